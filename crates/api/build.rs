@@ -49,7 +49,7 @@ macro_rules! register_all {
     ($generator:expr, $kinds:expr, $($kind:ty),* $(,)?) => { $( register::<$kind>($generator, $kinds); )* };
 }
 
-/// Every definition that a row of the resource table or one of its subresources speaks.
+/// Collects the definitions used by all built-in resources and their subresources.
 fn definitions() -> (BTreeMap<String, Value>, Kinds) {
     let mut generator = SchemaSettings::draft07().into_generator();
     let mut kinds = Kinds::new();
@@ -148,14 +148,14 @@ fn short_name(name: &str) -> &str {
     prefixes.iter().find_map(|p| name.strip_prefix(p)).unwrap_or(name)
 }
 
-/// What the overlay says about one field.
+/// The overlay's annotations for one field.
 #[derive(Default)]
 struct FieldOverlay {
     list: Option<String>,
     map: Option<String>,
     patch: Option<String>,
     default: Option<Value>,
-    /// Whether an empty or zero value is as good as none; `None` where the type decides.
+    /// Whether an empty or zero value counts as absent; `None` to decide by type.
     zero_is_absent: Option<bool>,
 }
 
@@ -233,7 +233,7 @@ impl Overlay {
     }
 }
 
-/// Definitions that have a type of their own in the compact table.
+/// The type code of a definition that is a built-in type in the compact table.
 fn special(name: &str) -> Option<&'static str> {
     Some(match name {
         "io.k8s.apimachinery.pkg.apis.meta.v1.Time" => "t",
@@ -283,8 +283,8 @@ fn code(schema: &Value, numbers: &BTreeMap<&str, usize>) -> Result<String, AnyEr
     })
 }
 
-/// Whether a zero value means nothing: text and lists that Go omits when empty, and what the overlay
-/// says.
+/// Whether a zero value counts as absent. True for optional strings and lists, which Go omits when empty,
+/// unless the overlay overrides it.
 fn zero_is_absent(annotations: Option<&FieldOverlay>, code: &str, required: bool) -> bool {
     let by_type = !required && matches!(code.as_bytes()[0], b's' | b'y' | b'[');
     annotations.and_then(|f| f.zero_is_absent).unwrap_or(by_type)
@@ -368,7 +368,7 @@ fn openapi(definitions: &BTreeMap<String, Value>, kinds: &Kinds, overlay: &Overl
         if overlay.atomic.contains(name) {
             schema["x-kubernetes-map-type"] = json!("atomic");
         }
-        // It may be anything, and kubectl would take a type at its word.
+        // `JSON` may be any value, but kubectl would enforce a declared type.
         if name.ends_with(".JSON")
             && let Some(schema) = schema.as_object_mut()
         {
@@ -405,7 +405,7 @@ fn annotate(field: &mut Value, annotations: &FieldOverlay) {
             field["x-kubernetes-patch-merge-key"] = json!(key.trim_end_matches(')'));
         }
     }
-    // That Go writes `null` for what is absent is no default that clients could make use of.
+    // A `null` default only mirrors how Go serialises an absent field, so it is not published.
     if let Some(default) = annotations.default.as_ref().filter(|default| !default.is_null()) {
         field["default"] = default.clone();
     }

@@ -1,5 +1,5 @@
-//! Embeds what `cargo xtask ui` has put into `console/`: nothing, where it never ran. The folder is always there,
-//! since Cargo would rebuild every time for one that is missing.
+//! Embeds the files that `cargo xtask ui` wrote to `console/`, if any. The directory always exists, since a
+//! missing one would make Cargo rebuild every time.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};

@@ -5,7 +5,7 @@ use std::env;
 use std::error::Error;
 use std::path::Path;
 
-/// Paths below `proto/` of everything this crate speaks.
+/// The protocol definitions, relative to `proto/`.
 const CONTRACTS: [&str; 4] = [
     "runtime/v1/api.proto",
     "coracle/network/v1/network.proto",

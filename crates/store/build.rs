@@ -1,11 +1,11 @@
-//! Compiles the interface of etcd in `proto/etcd` into servers and clients, with protox in
-//! place of protoc so that no build needs a C++ tool.
+//! Generates gRPC servers and clients from etcd's API in `proto/etcd`. Uses protox instead of protoc, so that
+//! the build needs no C++ tool.
 
 use std::{env, error::Error, fs, path::Path};
 
 use prost::Message;
 
-/// Paths below `proto/` of everything this crate speaks.
+/// The files to compile, relative to `proto/`.
 const PROTO_FILES: [&str; 3] = ["etcd/kv.proto", "etcd/auth.proto", "etcd/rpc.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -1,4 +1,4 @@
-//! Groups that an extension server serves, found and used through the API server.
+//! API aggregation: discovering and using groups served by an extension API server.
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::cluster::Cluster;
 use crate::outside::serve;
 
-/// What the extension server says: what it has, and who asks for it.
+/// The extension server's handler: serves discovery and echoes the caller's identity.
 fn respond(request: &Parts, _: &Value) -> Value {
     if request.uri.path() == "/apis/boats.example/v1" {
         let boats = json!({"name": "boats", "singularName": "boat", "namespaced": true, "kind": "Boat",
@@ -49,7 +49,7 @@ async fn an_extension_server_is_found_and_told_who_asks() -> Result<()> {
         sans: vec!["boats.default.svc".to_owned()],
         ..CertRequest::client("boats", None)
     };
-    // Whoever the front proxy's authority has signed is served, and nobody else.
+    // Accept only clients signed by the front proxy CA.
     let port = serve(tls::mutual_server(&pki.issue(&certificate)?, front_proxy_ca)?, respond).await?;
     let manifest = format!(
         "{{apiVersion: v1, kind: Service, metadata: {{name: boats}}, \

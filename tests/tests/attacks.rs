@@ -1,4 +1,4 @@
-//! What somebody on the network may try: each attempt is refused, and the server goes on.
+//! Network attacks: each is rejected, and the server keeps serving.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ use crate::cluster::Cluster;
 
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 
-/// A cluster with its keys, as a thief of the data directory would have them.
+/// A cluster and its keys, as an attacker with the data directory would have them.
 struct Target {
     cluster: Cluster,
     pki: Pki,
@@ -50,7 +50,7 @@ impl Target {
         Ok(TlsConnector::from(Arc::new(config)).connect(ServerName::try_from("127.0.0.1")?, stream).await?)
     }
 
-    /// Code and body of the answer to a GET, whose path is sent as it is.
+    /// Sends a GET with the path verbatim. Returns the status code and body.
     async fn get(
         &self,
         credential: Option<&Credential>,
@@ -75,7 +75,7 @@ impl Target {
         Ok(self.get(None, path, &[(AUTHORIZATION, &format!("Bearer {token}"))]).await?.0)
     }
 
-    /// A token as the API gives it, for a ServiceAccount of `default`.
+    /// Requests a token for the ServiceAccount `default/default`.
     async fn token(&self, spec: Value) -> Result<String> {
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
         let uri = "/api/v1/namespaces/default/serviceaccounts/default/token";
@@ -84,7 +84,7 @@ impl Target {
         Ok(response["status"]["token"].as_str().context("there is no token")?.to_owned())
     }
 
-    /// Whether it still answers.
+    /// Checks that the server is still healthy.
     async fn ensure_healthy(&self) -> Result<()> {
         ensure!(self.get(None, "/healthz", &[]).await?.0 == 200);
         Ok(())
@@ -124,7 +124,7 @@ async fn tricks_with_paths_and_headers_open_nothing() -> Result<()> {
     let stranger = [(UPGRADE, "websocket"), (ORIGIN, "https://evil.example")];
     ensure!(target.get(None, "/version", &stranger).await?.0 == 403);
 
-    // A second request hidden in the body of the first is one of its own, without credentials.
+    // Request smuggling: a request hidden in another's body must not inherit its credentials.
     let admin = target.pki.issue(&CertRequest::client("someone", None))?;
     let mut stream = target.connect(Some(&admin), false).await?;
     let hidden = format!("GET {SECRETS} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
@@ -135,7 +135,7 @@ async fn tricks_with_paths_and_headers_open_nothing() -> Result<()> {
     );
     stream.write_all(first.as_bytes()).await?;
     let mut responses = Vec::new();
-    // The server may hang up without a farewell.
+    // The server may close the connection abruptly.
     let _ = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut responses)).await;
     let responses = String::from_utf8_lossy(&responses);
     ensure!(!responses.contains(" 200 ") && responses.starts_with("HTTP/1.1 4"), "{responses}");
@@ -151,7 +151,7 @@ async fn floods_and_slow_clients_hurt_nobody_else() -> Result<()> {
     let response = target.get(None, "/version", &[(HeaderName::from_static("x-long"), &long)]).await;
     ensure!(response.as_ref().map_or(true, |(code, _)| *code == 431), "{response:?}");
 
-    // Heads that never end.
+    // Slowloris: request heads that never finish.
     let started_at = Instant::now();
     let mut slow = Vec::new();
     for _ in 0..50 {
@@ -159,7 +159,7 @@ async fn floods_and_slow_clients_hurt_nobody_else() -> Result<()> {
         stream.write_all(b"GET /version HTTP/1.1\r\nHost: x\r\nX-Slow: ").await?;
         slow.push(stream);
     }
-    // Streams that are reset as soon as they begin.
+    // HTTP/2 rapid reset.
     let stream = TokioIo::new(target.connect(None, true).await?);
     let (sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await?;
     let connection = tokio::spawn(connection);

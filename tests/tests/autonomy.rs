@@ -1,4 +1,4 @@
-//! The cluster's side of an autonomous node that is away: its pods stay, and nothing waits for them.
+//! The control plane's handling of an offline autonomous node: its pods stay, and nothing waits for them.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::cluster::Cluster;
 use crate::fake_nodes::{wait_for_fields, wait_for_pod_fields};
 
-/// With the image `old`, one pod of each on either node. The daemon tolerates everything, as many do.
+/// With the image `old`, each workload has one pod per node. The DaemonSet tolerates all taints, as many do.
 fn workloads(image: &str) -> String {
     let workload = |kind: &str, name: &str, spec: &str, pod: &str| {
         format!(
@@ -42,7 +42,7 @@ fn workloads(image: &str) -> String {
     .join("\n---\n")
 }
 
-/// Waits until so many pods of an image are ready on a node, and no others are there.
+/// Waits until `node` has exactly `count` pods, all ready and running `image`.
 async fn wait_for_pods(cluster: &Cluster, node: &str, image: &str, count: usize) -> Result<()> {
     let pods = Api::<Pod>::default_namespaced(cluster.client());
     eventually(&format!("{count} of {image} on {node}"), || async {
@@ -65,7 +65,7 @@ async fn pods_of_a_node_that_is_away_stay_and_rollouts_pass_them() -> Result<()>
     cluster.apply(&workloads("old")).await?;
     wait_for_pods(&cluster, "fake-1", "old", 4).await?;
     wait_for_pods(&cluster, "fake-2", "old", 4).await?;
-    // A StatefulSet is updated from its last pod on.
+    // A StatefulSet updates from its highest ordinal down.
     let last = wait_for_pod_fields(&cluster, "db-1", &[]).await?;
     let (offline, other) =
         if last["spec"]["nodeName"] == "fake-1" { ("fake-1", "fake-2") } else { ("fake-2", "fake-1") };

@@ -1,4 +1,4 @@
-//! Workloads that grow with what their pods use.
+//! Horizontal pod autoscaling on resource usage.
 
 use anyhow::{Result, ensure};
 use coracle_testkit::{eventually, tool};
@@ -8,7 +8,7 @@ use kube::Api;
 
 use crate::cluster::Cluster;
 
-/// Pods that always use more than they ask for.
+/// Pods whose usage always exceeds their requests.
 const BUSY: &str = "apiVersion: apps/v1
 kind: Deployment
 metadata: {name: busy}

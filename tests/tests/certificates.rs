@@ -73,7 +73,7 @@ async fn the_clusters_authority_signs_only_for_development() -> Result<()> {
     Ok(())
 }
 
-/// A cluster, and a Pebble for which every name leads to its node.
+/// A cluster and a Pebble ACME server that resolves every name to its node.
 struct Fixture {
     cluster: Cluster,
     directory: String,
@@ -84,7 +84,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Without `has_port_80` Pebble looks for HTTP-01 where nothing listens. `None` where it is not installed.
+    /// Without `has_port_80`, Pebble tries HTTP-01 on a closed port. Returns `None` if Pebble is not
+    /// installed.
     async fn start(has_port_80: bool) -> Result<Option<Self>> {
         let (Some(pebble), Some(name_server)) = (tool("pebble"), tool("pebble-challtestsrv")) else {
             return Ok(None);
@@ -113,7 +114,7 @@ impl Fixture {
                 (flags.acme_email, flags.acme_dns_webhook) = (Some("ann@example.com".into()), Some(webhook));
             })
             .await?;
-        // Keeps the ports open, whose numbers Pebble has to know.
+        // This Ingress keeps the gateway's ports open, since Pebble needs their numbers.
         cluster
             .apply(&format!("{}\n---\n{}", web("default"), ingress("plain", "plain.example.com", json!({}))))
             .await?;
@@ -156,7 +157,7 @@ fn spawn(program: &Path, arguments: &str) -> Result<Child> {
         .spawn()?)
 }
 
-/// Serves a webhook that sets records in Pebble's name server; answers its URL.
+/// Serves a webhook that sets records in Pebble's DNS server. Returns its URL.
 async fn dns_webhook(name_server: SocketAddr) -> Result<String> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}/hook", listener.local_addr()?);
@@ -216,7 +217,7 @@ async fn acme_proves_names_by_http_and_wildcards_by_dns() -> Result<()> {
 async fn acme_backs_off_after_a_failure_and_then_tries_tls_alpn() -> Result<()> {
     let Some(fixture) = Fixture::start(false).await? else { return Ok(()) };
     let cluster = &fixture.cluster;
-    // Any change of an Ingress has the controller look again.
+    // Any change to an Ingress triggers a reconcile.
     let touched = |round: &str| {
         ingress("shop", "shop.example.com", json!({"gateway.coracle.dev/issuer": "acme", "round": round}))
     };

@@ -1,4 +1,4 @@
-//! A clock that tests move.
+//! The test clock of ephemeral clusters.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ async fn a_cron_job_runs_when_its_day_has_come_and_its_job_expires() -> Result<(
         Cluster::start().agents(0).into_future()
     )?;
     let controls = cluster.controls();
-    // Objects are stamped by the moved clock: by the machine's, this CronJob would have missed a run.
+    // Objects get their timestamps from the test clock; by the real one, this CronJob would have missed a
+    // run.
     let started_at = controls.advance(DAY * 400).await?;
     ensure!(other.controls().now().await? < Timestamp::now() + DAY);
     let schedule = (started_at + DAY * 10).strftime("0 0 %-d %-m *");

@@ -20,14 +20,14 @@ use k8s_openapi::api::core::v1::{Event, Pod, Service};
 use kube::Api;
 use kube::api::ListParams;
 
-/// What a cluster is to be; awaiting it starts it.
+/// Configures a cluster; await it to start the cluster.
 #[derive(Debug, Clone)]
 pub struct Builder {
     config: ClusterConfig,
 }
 
 impl Builder {
-    /// How many workers; 1 by default, 0 for a control plane alone.
+    /// Sets the number of workers: 1 by default, 0 for only a control plane.
     #[must_use]
     pub fn agents(mut self, agents: u16) -> Self {
         self.config.agents = agents;
@@ -37,36 +37,36 @@ impl Builder {
     /// Gives LoadBalancer Services addresses of a range, as `--load-balancer-range` does.
     ///
     /// # Errors
-    /// When `range` is no CIDR of IPv4.
+    /// If `range` is not an IPv4 CIDR.
     pub fn load_balancer_range(mut self, range: &str) -> Result<Self> {
         self.config.load_balancer_range = Some(range.parse()?);
         Ok(self)
     }
 
-    /// Adds nodes whose runtime only pretends; `spec` is the YAML of `--fake-nodes-config`, `{}` for the defaults.
+    /// Adds fake nodes. `spec` is the YAML of `--fake-nodes-config`, or `{}` for the defaults.
     ///
     /// # Errors
-    /// What is wrong with `spec`.
+    /// If `spec` is invalid.
     pub fn fake_nodes(mut self, count: u16, spec: &str) -> Result<Self> {
         (self.config.fake_nodes, self.config.fake_spec) = (count, spec.parse()?);
         Ok(self)
     }
 
-    /// How many masters; 1 by default.
+    /// Sets the number of masters; 1 by default.
     #[must_use]
     pub fn servers(mut self, servers: u16) -> Self {
         self.config.servers = servers;
         self
     }
 
-    /// Nodes remove every image that no container uses, some seconds after it came.
+    /// Makes nodes garbage-collect every unused image within seconds.
     #[must_use]
     pub fn aggressive_image_gc(mut self) -> Self {
         self.config.node.image_gc = Policy { high_percent: 0, low_percent: 0, min_age_s: 1, max_age_s: 0 };
         self
     }
 
-    /// Tells the nodes what their administrator decides.
+    /// Configures the nodes' kubelets.
     #[must_use]
     pub fn node(mut self, change: impl FnOnce(&mut Settings)) -> Self {
         change(&mut self.config.node);
@@ -80,7 +80,7 @@ impl Builder {
         self
     }
 
-    /// Decides who is let in, and what is written down, as the flags of `coracle up` do.
+    /// Configures the security flags of `coracle up`.
     #[must_use]
     pub fn security(mut self, change: impl FnOnce(&mut SecurityArgs)) -> Self {
         change(&mut self.config.security);
@@ -95,7 +95,7 @@ impl Builder {
         self
     }
 
-    /// Says where certificates for routes come from, as the flags of `coracle up` do.
+    /// Configures the ACME flags of `coracle up`.
     #[must_use]
     pub fn acme(mut self, change: impl FnOnce(&mut coracle::cli::AcmeArgs)) -> Self {
         change(&mut self.config.acme);
@@ -138,14 +138,14 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Describes a cluster of one worker without state on disk; await it to start it.
+    /// Returns a builder for an ephemeral single-worker cluster; await it to start the cluster.
     #[must_use]
     pub fn start() -> Builder {
         let config = ClusterConfig { port: 0, node_ip: unique_address(), ..ClusterConfig::ephemeral() };
         Builder { config }
     }
 
-    /// A client with all rights, in this process.
+    /// An in-process client with administrator rights.
     #[must_use]
     pub fn client(&self) -> kube::Client {
         self.inner.admin_client()
@@ -157,7 +157,7 @@ impl Cluster {
         coracle::controls::Controls::new(self.client())
     }
 
-    /// A client with all rights at the `index`-th master (from 0).
+    /// An administrator's client for the master at `index`.
     ///
     /// # Panics
     /// When there is no such master.
@@ -175,7 +175,7 @@ impl Cluster {
         self.inner.servers()[index].url()
     }
 
-    /// Stops a master that is not the first; answers whether there was one.
+    /// Stops the master at `index`. Returns `false` if `index` is 0 or out of range.
     pub async fn stop_server(&mut self, index: usize) -> bool {
         self.inner.stop_server(index).await
     }
@@ -209,7 +209,7 @@ impl Cluster {
     /// Applies a manifest of one or more documents.
     ///
     /// # Errors
-    /// What is wrong with the manifest, or the server's answer.
+    /// If the manifest is invalid or the server rejects it.
     pub async fn apply(&self, manifest: &str) -> Result<()> {
         let file = tempfile::NamedTempFile::new()?;
         std::fs::write(file.path(), manifest)?;
@@ -238,7 +238,7 @@ impl Cluster {
     /// Waits for an event about an object, such as `FailedMount` of a pod, and returns its message.
     ///
     /// # Errors
-    /// When it does not come in time.
+    /// On timeout.
     pub async fn event(&self, name: &str, reason: &str) -> Result<String> {
         let events: Api<Event> = Api::all(self.client());
         eventually(&format!("{reason} of {name}"), || async {
@@ -265,7 +265,7 @@ impl Cluster {
     /// One HTTP GET through a socket of the host, as a user outside the cluster makes it.
     ///
     /// # Errors
-    /// When the connection fails or the answer is not HTTP.
+    /// If the connection fails or the response is not HTTP.
     pub async fn http_get(&self, address: Ipv4Addr, port: u16, path: &str) -> Result<(u16, String)> {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
         let exchange = async {
@@ -297,7 +297,7 @@ impl Cluster {
         Ok(stdout)
     }
 
-    /// As [`Cluster::run`], but a failure of the program is an answer too.
+    /// Like [`Cluster::run`], but returns the output even if the program fails.
     ///
     /// # Errors
     /// When it does not start.

@@ -1,4 +1,5 @@
-//! What Kubernetes' conformance suite has found, tried with the images that it runs here (`docs/conformance.md`).
+//! Regression tests for findings of the Kubernetes conformance suite, using its images
+//! (`docs/conformance.md`).
 
 use std::path::Path;
 
@@ -18,7 +19,7 @@ const AGNHOST: &str = "example.test/agnhost:1";
 const SAMPLE_APISERVER: &str = "example.test/sample-apiserver:1";
 const TOOLBOX: &str = "coracle.local/samples/toolbox:latest";
 
-/// A cluster that has the images, made as the documentation says. None without `openssl`, which that takes.
+/// Starts a cluster with the images, built as documented. Returns `None` if `openssl` is missing.
 async fn cluster_with_images(dir: &Path) -> Result<Option<Cluster>> {
     if tool("openssl").is_none() {
         return Ok(None);
@@ -31,7 +32,7 @@ async fn cluster_with_images(dir: &Path) -> Result<Option<Cluster>> {
     Ok(Some(Cluster::start().data_dir(&data).await?))
 }
 
-/// Creates a pod of one container that runs once. `spec` and `container` have what else they are to say.
+/// Creates a single-container pod that runs once. `spec` and `container` supply the other fields.
 async fn create(cluster: &Cluster, name: &str, mut spec: Value, mut container: Value) -> Result<()> {
     container["name"] = json!("c");
     (spec["containers"], spec["restartPolicy"]) = (json!([container]), json!("Never"));
@@ -144,7 +145,7 @@ async fn a_pod_resolves_its_full_name_without_a_service() -> Result<()> {
     Ok(())
 }
 
-/// One cluster for all, since each would compile the images anew.
+/// The cases share one cluster, to compile the images only once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_programs_of_the_suite_tell_what_they_observe() -> Result<()> {
     let dir = tempfile::tempdir()?;

@@ -1,4 +1,4 @@
-//! The server's side of the console, asked as a browser on loopback asks it.
+//! The console backend, as used by a browser on loopback.
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
@@ -37,7 +37,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: ann}
 subjects: [{kind: ServiceAccount, name: ann, namespace: team}]
 ";
 
-/// A tab: the master that it is at, and the token that it holds.
+/// A browser tab: its master's address and its token.
 #[derive(Clone)]
 struct Browser {
     address: String,
@@ -98,7 +98,7 @@ impl Browser {
         Ok(self.ok(Request::post(WHOAMI), json!({})).await?["status"]["userInfo"]["username"].take())
     }
 
-    /// The lines of the history up to the first of which `is_last` holds.
+    /// Reads history lines up to the first one that satisfies `is_last`.
     async fn history(&self, query: &str, is_last: impl Fn(&Value) -> bool) -> Result<Vec<Value>> {
         let mut body = self.send(Request::get(format!("/ui/api/history?{query}")), "").await?.into_body();
         let mut text = String::new();
@@ -158,7 +158,7 @@ async fn a_code_works_at_every_master_once_and_gives_no_more_than_its_maker_has(
     ensure!(admin.status(codes().header("impersonate-user", "bob"), json!({})).await? == 403);
     ensure!(admin.status(codes().header("sec-fetch-site", "cross-site"), json!({})).await? == 403);
 
-    // A token is handed on as it is, so a session cannot prolong itself, nor outlive a ServiceAccount.
+    // A code yields the same token, so a session can neither extend itself nor outlive a ServiceAccount.
     for creator in [&at_first, &Browser::ann(&cluster).await?] {
         let code = creator.ok(codes(), json!({})).await?;
         ensure!(anonymous.redeem(&code).await?.token == creator.token);
@@ -256,7 +256,7 @@ async fn what_a_pod_serves_never_has_the_origin_of_the_console() -> Result<()> {
         Ok(opened["url"].as_str().context("no url")?.parse()?)
     };
 
-    // At its own host everything is the pod's, the API's paths too.
+    // On the ticket's host, all paths go to the pod, including API paths.
     let own = open(&origin).await?;
     let at_host =
         |path: &str| Request::get(path).header("host", own.authority().map_or("", |it| it.as_str()));
@@ -286,7 +286,7 @@ async fn what_a_pod_serves_never_has_the_origin_of_the_console() -> Result<()> {
     Ok(())
 }
 
-/// An issuer whose ID token tells what it was asked with, and a Prometheus whose series do.
+/// A fake OIDC issuer and Prometheus, which echo the request in the ID token and in the series.
 fn fake_upstreams(parts: &Parts, body: &Value) -> Value {
     let header =
         |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();

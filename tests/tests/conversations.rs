@@ -1,7 +1,8 @@
-//! Conversations with a real kube-apiserver 1.36, replayed against ours: requests, and what it answered. All agree.
+//! Replays requests recorded against a real kube-apiserver 1.36 and checks that our responses match.
 //!
-//! `tests/conversations/<area>/<name>.json` has the steps of each; [`step`] says what a step is. What no two servers share
-//! (uids, versions, times, generated names) is left out of the comparison, and so are texts for people.
+//! Each conversation is in `tests/conversations/<area>/<name>.json`; [`step`] describes the format.
+//! Server-specific values (UIDs, versions, times, generated names) and human-readable messages are not
+//! compared.
 
 mod compare;
 mod server;
@@ -17,7 +18,7 @@ use server::Server;
 use crate::cluster::Cluster;
 
 const CONVERSATIONS: &str = concat!(env!("CORACLE_ROOT"), "tests/conversations");
-/// Conversations that are replayed at once.
+/// Number of conversations replayed concurrently.
 const CONCURRENCY: usize = 4;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,8 +28,8 @@ async fn every_recorded_conversation_agrees() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;
     let server = Server::from_kubeconfig(&cluster.kubeconfig())?;
     let differing = replay(&server, &files, CONCURRENCY).await;
-    // Some conversations wait for what happens by itself, with a limit that a busy machine
-    // may miss: they get a second chance, one at a time.
+    // Some conversations wait for asynchronous changes and may time out on a busy machine, so retry failures
+    // one at a time.
     let files: Vec<PathBuf> = differing.into_iter().map(|(file, _)| file).collect();
     let differing = replay(&server, &files, 1).await;
     let reports: Vec<String> = differing
@@ -40,7 +41,7 @@ async fn every_recorded_conversation_agrees() -> Result<()> {
     Ok(())
 }
 
-/// The conversations that differ, and in what.
+/// Replays `files` and returns those that differ, with their differences.
 async fn replay(server: &Server, files: &[PathBuf], concurrency: usize) -> Vec<(PathBuf, Vec<String>)> {
     let replayed = futures::stream::iter(files).map(|file| async move {
         let differences = step::replay(server, file).await;

@@ -1,5 +1,4 @@
-//! Commands in containers, their own programs' streams, files and ports, as clients of every kind
-//! reach them.
+//! Exec, attach, file copy and port forwarding, with various clients.
 
 use std::path::Path;
 use std::process::{Output, Stdio};
@@ -33,7 +32,7 @@ spec:
   containers: [{name: c, image: 'coracle.local/samples/toolbox:latest', command: [cat], stdin: true}]
 ";
 
-/// Runs kubectl with something to read.
+/// Runs kubectl with `input` on stdin.
 async fn with_input(cluster: &Cluster, program: &Path, args: &[&str], input: &[u8]) -> Result<Output> {
     let mut child = Command::new(program)
         .args(args)
@@ -45,7 +44,7 @@ async fn with_input(cluster: &Cluster, program: &Path, args: &[&str], input: &[u
         .spawn()?;
     let mut stdin = child.stdin.take().context("no standard input")?;
     let write = async {
-        // A program that ends before it has read everything is none of this function's business.
+        // Ignore write errors: the program may exit before reading all input.
         let _ = stdin.write_all(input).await;
         drop(stdin);
     };
@@ -190,7 +189,7 @@ spec:
         .await?;
         ensure!(pods.logs(&name, &LogParams::default()).await? == "one\ntwo\n");
     }
-    // An input that others may have too stays open; who has said everything leaves.
+    // A shared stdin stays open, and a client detaches once it has sent its input.
     cluster.apply(READER).await?;
     cluster.ready_pod("default", "reader").await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
@@ -208,11 +207,11 @@ spec:
     Ok(())
 }
 
-/// A kubectl that forwards a port. It ends when nobody can read any more what it says.
+/// A `kubectl port-forward` process. It exits if its stdout is closed.
 struct Forwarder {
     _kubectl: Child,
     _stdout: Lines<BufReader<ChildStdout>>,
-    /// The port of this machine that it has chosen.
+    /// The local port that it chose.
     port: u16,
 }
 
@@ -260,7 +259,7 @@ async fn the_python_clients_streams() -> Result<()> {
     Ok(())
 }
 
-/// kube-apiserver lets nobody execute commands who may only read, whichever way the stream begins.
+/// As in kube-apiserver, read access does not allow exec, however the stream is opened.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reading_is_not_enough_to_execute() -> Result<()> {
     let Some(program) = tool("kubectl") else { return Ok(()) };
@@ -389,7 +388,7 @@ spec:
     {
         last = log;
     }
-    // The container heard of its end from the hook, whose sleep ended with the container.
+    // The hook told the container to stop, and the hook's sleep ended with the container.
     ensure!(last.is_empty() || last == "asked to stop\n", "{last}");
     eventually("the pod to be gone", || async {
         ensure!(pods.get_opt("hooked").await?.is_none());

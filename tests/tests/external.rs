@@ -41,7 +41,7 @@ async fn three_ready_pods(client: &Client, what: &str) -> Result<()> {
     .await
 }
 
-/// Starting and stopping etcd blocks, which the cluster in the same process must not notice.
+/// Starting and stopping etcd blocks, which must not stall the in-process cluster.
 fn blocking(work: impl FnOnce()) {
     tokio::task::block_in_place(work);
 }
@@ -56,7 +56,7 @@ async fn a_cluster_on_an_external_etcd_survives_restarts() -> Result<()> {
     answers(&cluster, "hello to answer").await?;
     ensure!(!data.join("store").exists(), "no embedded store beside the external one");
 
-    // etcd dies under the cluster. A watch that was open before tells what came after.
+    // Kill etcd. A watch opened before must still deliver later changes.
     let maps: Api<ConfigMap> = Api::default_namespaced(cluster.client());
     let before = maps.create(&PostParams::default(), &map("before", "1")?).await?;
     let version = before.metadata.resource_version.clone().unwrap_or_default();
@@ -84,7 +84,7 @@ async fn a_cluster_on_an_external_etcd_survives_restarts() -> Result<()> {
     drop(changes);
     cluster.stop().await;
 
-    // The API server comes back, to an etcd that came back too.
+    // Restart both etcd and the API server.
     blocking(|| etcd.restart(0));
     let cluster = Cluster::start().data_dir(&data).datastore(etcd.endpoints()).await?;
     let maps: Api<ConfigMap> = Api::default_namespaced(cluster.client());

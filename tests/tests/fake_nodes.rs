@@ -1,4 +1,4 @@
-//! Nodes whose runtime only pretends.
+//! Nodes with a fake runtime.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(crate) async fn wait_for_fields(
     .await
 }
 
-/// The same for a pod of namespace `default`.
+/// Like `wait_for_fields`, for a pod in the `default` namespace.
 pub(crate) async fn wait_for_pod_fields(
     cluster: &Cluster,
     name: &str,

@@ -1,4 +1,4 @@
-//! Faults on demand.
+//! Fault injection.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ spec:
         Ok(())
     })
     .await?;
-    // It has told nobody.
+    // The node did not report its shutdown.
     wait_for_pod_fields(&cluster, "door", &[("/status/containerStatuses/0/ready", json!(true))]).await?;
     controls.advance(Duration::from_secs(60)).await?;
     wait_for_fields(

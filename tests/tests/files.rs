@@ -1,4 +1,4 @@
-//! What containers write: beside the files of their image, into memory, and copied from outside.
+//! Container file writes: on top of the image, to memory, and copied in from outside.
 
 use anyhow::{Result, ensure};
 use coracle_images::{Puller, Store};

@@ -1,4 +1,4 @@
-//! The front of the API server: answers to HEAD, and the way through its proxy.
+//! The API server's HTTP front end: HEAD requests and the proxy subresource.
 
 use anyhow::{Result, ensure};
 use coracle_testkit::eventually;
@@ -16,7 +16,7 @@ spec:
   - {name: web, image: 'coracle.local/samples/hello:latest', ports: [{containerPort: 8080}]}
 ";
 
-/// Status, header fields and body of the answer to a request without a body.
+/// Sends a request without a body. Returns the response's status, headers and body.
 async fn send(cluster: &Cluster, method: &str, path: &str) -> Result<(StatusCode, http::HeaderMap, Vec<u8>)> {
     let request = Request::builder().method(method).uri(path).body(kube::client::Body::empty())?;
     let (parts, body) = cluster.client().send(request).await?.into_parts();

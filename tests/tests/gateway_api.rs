@@ -1,4 +1,4 @@
-//! The Gateway API with real traffic: from objects to answers, and to the statuses that report them.
+//! The Gateway API with real traffic: routing and status reporting.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub fn web(namespace: &str) -> String {
     )
 }
 
-/// Where the first node serves a port, once it does.
+/// Waits until the first node serves `port` and returns its actual address.
 pub async fn address(cluster: &Cluster, port: u16) -> Result<SocketAddr> {
     eventually("the gateway to open the port", || async {
         let node = Api::<Node>::all(cluster.client()).get("node-1").await?;
@@ -41,7 +41,7 @@ pub async fn address(cluster: &Cluster, port: u16) -> Result<SocketAddr> {
     .await
 }
 
-/// The whole answer to a GET of `host/path`, as text.
+/// Sends a GET for `host/path` and returns the raw response.
 pub async fn fetch(address: SocketAddr, url: &str, tls: Option<&ClientConfig>) -> Result<String> {
     async fn exchange(mut io: impl AsyncRead + AsyncWrite + Unpin, request: String) -> Result<String> {
         io.write_all(request.as_bytes()).await?;
@@ -59,7 +59,7 @@ pub async fn fetch(address: SocketAddr, url: &str, tls: Option<&ClientConfig>) -
     exchange(connector.connect(host.to_owned().try_into()?, socket).await?, request).await
 }
 
-/// Waits for an answer that has `text`.
+/// Waits for a response that contains `text`.
 pub async fn wait_for_response(
     cluster: &Cluster,
     url: &str,
@@ -86,7 +86,7 @@ async fn get(cluster: &Cluster, path: String) -> Result<Value> {
     Ok(cluster.client().request(http::Request::get(path).body(Vec::new())?).await?)
 }
 
-/// Waits for a condition, as `Type:Reason`, at a place in the status of `plural/name`.
+/// Waits for a `Type:Reason` condition at `pointer` in the status of `plural/name`.
 async fn wait_for_condition(cluster: &Cluster, object: &str, pointer: &str, condition: &str) -> Result<()> {
     let (type_, reason) = condition.split_once(':').context("no reason")?;
     eventually(&format!("{object} to report {condition}"), || async {
@@ -165,7 +165,7 @@ async fn gateways_of_a_class_with_a_range_do_not_meet() -> Result<()> {
     Ok(())
 }
 
-/// The API server is the backend that speaks TLS.
+/// The API server serves as the TLS backend.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_is_terminated_passed_through_and_spoken_to_backends() -> Result<()> {
     let cluster = Cluster::start().await?;

@@ -1,4 +1,4 @@
-//! Images that users bring: loading, running by name, and refusing what cannot run.
+//! User-supplied images: loading, running by name, and rejecting those that cannot run.
 
 use anyhow::{Result, bail, ensure};
 use coracle_testkit::eventually;

@@ -1,5 +1,4 @@
-//! Ingresses, from the objects to answers through the nodes' gateways. What the proxy does with bytes is tested in its
-//! own crate.
+//! Ingresses end to end, through the nodes' gateways. Proxying details are tested in the gateway crate.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -56,7 +55,8 @@ spec:
     )
 }
 
-/// A cluster with the application, and where each node serves HTTP and HTTPS, as the Ingress says.
+/// Starts a cluster with the application. Also returns each node's HTTP and HTTPS addresses from the Ingress
+/// status.
 async fn start(agents: u16, manifest: &str) -> Result<(Cluster, Vec<[SocketAddr; 2]>)> {
     let cluster = Cluster::start()
         .agents(agents)
@@ -257,7 +257,7 @@ async fn network_policies_judge_the_client() -> Result<()> {
 async fn requests_wake_an_application_at_zero_and_probes_do_not() -> Result<()> {
     let annotations = "scale.coracle.dev/idle-time: 2s, scale.coracle.dev/ignored-paths: /healthz";
     let (cluster, nodes) = start(1, &application(1, 1, annotations)).await?;
-    // A budget holds back evictions, not scaling.
+    // A PodDisruptionBudget blocks evictions, not scaling.
     let budget = "{minAvailable: 1, selector: {matchLabels: {app: hello}}}";
     cluster
         .apply(&format!(

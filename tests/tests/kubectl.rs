@@ -9,13 +9,13 @@ use tokio::sync::Mutex;
 use crate::cluster::Cluster;
 
 const HELLO: &str = concat!(env!("CORACLE_ROOT"), "wasm-samples/hello.yaml");
-/// Where the long session and the manifests that it names are.
+/// The directory of the session script and its manifests.
 const SESSION_DIR: &str = concat!(env!("CORACLE_ROOT"), "tests/kubectl");
 const SESSION: &str = include_str!("../kubectl/session.txt");
 /// Older and newer versions, which some machines have beside their kubectl.
 const VERSIONS: [&str; 3] = ["kubectl.1.27", "kubectl.1.30", "kubectl.1.33"];
 
-/// The versions beside a kubectl, or that one alone.
+/// Returns the versioned kubectl binaries next to `program`, or just `program` if there are none.
 pub(crate) fn versions(program: &Path) -> Result<Vec<PathBuf>> {
     let folder = program.canonicalize()?.parent().context("kubectl is in no folder")?.to_owned();
     let programs: Vec<PathBuf> =
@@ -69,7 +69,7 @@ async fn a_users_first_session() -> Result<()> {
         Ok(())
     })
     .await?;
-    // Nothing orders the proxy's next sync before the end of the other pods.
+    // The proxy may not have synced yet when the other pods terminate.
     let (code, _) =
         eventually("the node port to lead to it", || cluster.http_get(cluster.node_ip(0), 30080, "/"))
             .await?;
@@ -157,7 +157,7 @@ spec:
     Ok(())
 }
 
-/// One command of the long session.
+/// One command of the session script.
 struct Step<'a> {
     line: &'a str,
     succeeds: bool,
@@ -217,7 +217,7 @@ async fn session(cluster: &Cluster, program: &Path, namespace: &str) -> Result<(
             command.env(name, value);
             words.next();
         }
-        // kubectl writes all taints of the node that it has read; another session's would be lost.
+        // kubectl rewrites all of a node's taints, so a concurrent session's update would be lost.
         let _alone = match words.peek().is_some_and(|word| word == "taint") {
             true => Some(TAINTING.lock().await),
             false => None,

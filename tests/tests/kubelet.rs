@@ -286,7 +286,7 @@ spec:
     Ok(())
 }
 
-/// `web` lives once the init container has run twice.
+/// `web` stays alive once the init container has run twice.
 const RESTARTING: &str = "apiVersion: v1
 kind: Pod
 metadata: {name: again}

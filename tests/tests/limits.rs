@@ -1,4 +1,4 @@
-//! Input that is too much, or nonsense: a clear 4xx, and the server lives on.
+//! Oversized or malformed input gets a clear 4xx, and the server keeps running.
 
 use anyhow::{Result, ensure};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -60,19 +60,19 @@ async fn server_side_apply_shares_fields_and_refuses_conflicts() -> Result<()> {
     let answer = apply(PatchParams::apply("beta"), json!({"rope": "short"})).await;
     ensure!(matches!(&answer, Err(kube::Error::Api(s)) if s.code == 409), "{answer:?}");
     apply(PatchParams::apply("beta").force(), json!({"rope": "short", "own": "b"})).await?;
-    // alpha lost the rope and drops the flag; what beta states stays.
+    // alpha no longer owns `rope` and drops `flag`; beta's fields remain.
     let left = apply(PatchParams::apply("alpha"), json!({})).await?;
     let data = left.data.unwrap_or_default();
     ensure!(data.keys().eq(["own", "rope"]), "{data:?}");
     let managers: Vec<_> =
         left.metadata.managed_fields.into_iter().flatten().filter_map(|m| m.manager).collect();
-    // An empty map is stated, and so owned, as much as a full one.
+    // An applied empty map is owned just like a non-empty one.
     ensure!(managers == ["alpha", "beta"], "{managers:?}");
     cluster.stop().await;
     Ok(())
 }
 
-/// What costs the square of its length would hold the server up for minutes here.
+/// A quadratic algorithm would stall the server for minutes here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_lists_are_no_way_to_stop_the_server() -> Result<()> {
     const ITEMS: usize = 40_000;
@@ -147,7 +147,7 @@ spec:
         Ok(())
     })
     .await?;
-    // Adam may not read either, but he was heard.
+    // Adam is not authorized either, but his request was processed.
     ensure!(ask("adam").await?.0 == 403);
     cluster.stop().await;
     Ok(())

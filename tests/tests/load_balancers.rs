@@ -90,7 +90,7 @@ async fn a_port_that_another_program_has_is_told() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_service_gets_an_address_of_the_range_for_tcp_and_udp() -> Result<()> {
-    // Nodes of tests are below 127.255.0.0.
+    // Test nodes use addresses below 127.255.0.0.
     let address = |last| Ipv4Addr::new(127, 255, std::process::id().to_le_bytes()[0], last);
     let cluster = Cluster::start().load_balancer_range(&format!("{}/28", address(0)))?.await?;
     cluster.apply(WEB).await?;

@@ -1,4 +1,4 @@
-//! The main job: a manifest is applied, a wasm pod behind a Service answers on a node port.
+//! The core use case: apply a manifest, and a wasm pod behind a Service responds on a node port.
 
 use anyhow::{Result, ensure};
 use coracle_testkit::eventually;

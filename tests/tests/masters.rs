@@ -1,5 +1,4 @@
-//! Several masters, each with its API server and its copy of the state: what one does, all
-//! know.
+//! Consistency across several masters, each with its own API server and store replica.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +41,7 @@ async fn what_one_master_does_all_know() -> Result<()> {
     let maps = |n: usize| Api::<ConfigMap>::default_namespaced(cluster.client_of(n));
     masters_in_endpoints(&cluster.client_of(1), 3).await?;
 
-    // A watch at one master, writes at the others, in one order.
+    // A watch on one master sees writes to the others in order.
     let version =
         maps(2).list(&ListParams::default()).await?.metadata.resource_version.context("no version")?;
     let mut seen = maps(2).watch(&WatchParams::default(), &version).await?.boxed();
@@ -50,7 +49,7 @@ async fn what_one_master_does_all_know() -> Result<()> {
     for n in 0..12 {
         let name = format!("m{n}");
         let created = maps(n % 3).create(&PostParams::default(), &map(&name)?).await?;
-        // Who has written may read it anywhere.
+        // A write is immediately readable on any master.
         let found = maps((n + 1) % 3).get(&name).await?;
         ensure!(found.metadata.uid == created.metadata.uid);
         expected.push(name);
@@ -96,7 +95,7 @@ async fn masters_never_give_an_address_twice() -> Result<()> {
         created.iter().filter_map(|s| s.spec.as_ref()?.ports.as_ref()?.first()?.node_port).collect();
     ensure!((addresses.len(), ports.len()) == (60, 60), "{addresses:?} {ports:?}");
 
-    // What is freed at one master may be asked for at another; what is taken may not.
+    // An address freed on one master can be requested on another; an allocated one cannot.
     let taken = created[0].spec.as_ref().and_then(|s| s.cluster_ip.clone()).context("no address")?;
     let asking = |name: &str| -> Result<Service> {
         let spec = json!({"clusterIP": taken, "ports": [{"port": 80}]});

@@ -100,7 +100,7 @@ async fn the_api_server_hands_requests_on_to_pods_and_services() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_guest_calls_a_service_by_name_from_every_node() -> Result<()> {
     let cluster = Cluster::start().agents(2).await?;
-    // An address outside of the cluster leads there too.
+    // An external IP routes to the Service too.
     let web = WEB.replace("type: NodePort", "type: NodePort\n  externalIPs: [192.0.2.7]");
     cluster.apply(&web).await?;
     cluster.ready_pod("default", "web").await?;
@@ -147,8 +147,8 @@ spec:
     Ok(())
 }
 
-/// Asks for the address of `kube-dns.kube-system.svc.cluster.local` by datagram and by connection, and shows the last
-/// four bytes of the answers.
+/// A pod that resolves `kube-dns.kube-system.svc.cluster.local` over UDP and TCP, and prints the last four
+/// bytes of each response.
 const DNS_CLIENT: &str = r#"apiVersion: v1
 kind: Pod
 metadata: {name: asker}

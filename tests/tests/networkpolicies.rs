@@ -1,4 +1,4 @@
-//! NetworkPolicies: who reaches a web server, from its own node and from another.
+//! NetworkPolicies: which clients reach a web server, from the same node and from another.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use coracle_testkit::eventually;
@@ -20,7 +20,7 @@ spec:
   containers: [{name: c, image: 'coracle.local/samples/hello:latest', ports: [{containerPort: 8080}]}]
 ";
 
-/// Those who ask: name, which is also a label, namespace and node.
+/// The client pods: name (also a label), namespace and node.
 const CALLERS: [(&str, &str, &str); 3] =
     [("friend", "default", "node-1"), ("stranger", "default", "node-2"), ("visitor", "ops", "node-2")];
 
@@ -66,7 +66,7 @@ async fn reaches(cluster: &Cluster, caller: &str, namespace: &str, address: &str
 }
 
 async fn only(cluster: &Cluster, address: &str, allowed: &[&str]) -> Result<()> {
-    // At once, since a refusal takes its time.
+    // Concurrently, since a denied connection takes a while to fail.
     let callers = CALLERS.map(|(caller, namespace, _)| async move {
         eventually(&format!("only {allowed:?} to reach the server"), || async {
             let reaches = reaches(cluster, caller, namespace, address).await?;

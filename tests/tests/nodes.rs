@@ -1,4 +1,4 @@
-//! Nodes that come back, are deleted behind their kubelet's back, or fall silent.
+//! Nodes that restart, are deleted while their kubelet runs, or stop sending heartbeats.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ async fn ready_is_this_kubelets_own_word() -> Result<()> {
         let cluster = start().await?;
         let nodes: Api<Node> = Api::all(cluster.client());
         let status = nodes.get("node-1").await?.status.context("no status")?;
-        // The port is chosen anew at each start: that of the run before answers nobody.
+        // Each start picks a new port, so the previous run's would be stale.
         let port = status.daemon_endpoints.and_then(|all| all.kubelet_endpoint).context("no port")?.port;
         let dialled = tokio::net::TcpStream::connect((cluster.node_ip(0), u16::try_from(port)?)).await;
         ensure!(dialled.is_ok(), "nobody listens at {port}: {dialled:?}");
@@ -74,7 +74,7 @@ async fn a_deleted_node_comes_back_with_its_lease() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_node_is_noticed_and_its_pods_leave() -> Result<()> {
-    // With one that is ready beside it: were all silent, nobody would be evicted.
+    // Keep one Ready node: if all were unreachable, nothing would be evicted.
     let cluster = Cluster::start().await?;
     let nodes: Api<Node> = Api::all(cluster.client());
     let node: Node = serde_json::from_value(json!({"metadata": {"name": "ghost"}}))?;
@@ -95,7 +95,7 @@ spec:
         )
         .await?;
     eventually("the node to be unknown", || async {
-        // In steps: its grace begins when the controller has seen it.
+        // Advance in steps, since the grace period starts when the controller first sees the node.
         cluster.controls().advance(Duration::from_secs(10)).await?;
         let (status, reason) = ready(&nodes.get("ghost").await?).context("no condition")?;
         ensure!(status == "Unknown" && reason == "NodeStatusUnknown", "{status} {reason}");

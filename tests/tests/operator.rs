@@ -1,5 +1,5 @@
-//! An operator as people write it with `kube`: a controller that applies what it owns, cleans up
-//! behind a finalizer, and is read through a reflector.
+//! A typical `kube` operator: a controller that applies owned objects, cleans up with a finalizer, and
+//! exposes a reflector.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ const OWNED: &str = "role=wish";
 #[error("a reconciliation failed: {0}")]
 struct Failed(String);
 
-/// For each wish (a ConfigMap) a Secret of the same name; what is left behind is told in another.
+/// Creates a Secret for each `wish` ConfigMap, with the same name. Cleanup is recorded in another ConfigMap.
 async fn reconcile(wish: Arc<ConfigMap>, client: Arc<Client>) -> Result<Action, Failed> {
     let maps: Api<ConfigMap> = Api::default_namespaced((*client).clone());
     let secrets: Api<Secret> = Api::default_namespaced((*client).clone());
@@ -78,7 +78,7 @@ async fn an_operator_reconciles_and_cleans_up() -> Result<()> {
     let change = Patch::Merge(json!({"data": {"colour": "blue"}}));
     maps.patch("boat", &PatchParams::default(), &change).await?;
     eventually("the change", || colour("blue")).await?;
-    // What is owned comes back when somebody deletes it.
+    // A deleted owned object is recreated.
     secrets.delete("boat", &DeleteParams::default()).await?;
     eventually("the Secret to be back", || colour("blue")).await?;
     eventually("the reflector to know", || async {

@@ -14,8 +14,8 @@ use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-/// Serves JSON until the test ends; answers the port. `answer` gets a request and the JSON in it;
-/// another body is a string.
+/// Serves JSON until the test ends and returns the port. `answer` gets the request head and JSON body; other
+/// bodies are passed as strings.
 pub async fn serve(tls: rustls::ServerConfig, answer: fn(&Parts, &Value) -> Value) -> Result<u16> {
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
@@ -31,7 +31,7 @@ pub async fn serve(tls: rustls::ServerConfig, answer: fn(&Parts, &Value) -> Valu
                     let answer = answer(&parts, &serde_json::from_slice(&body).unwrap_or_else(text));
                     Ok::<_, hyper::Error>(Response::new(answer.to_string()))
                 });
-                // Who shows no certificate, or hangs up, gets nothing.
+                // Ignore failed handshakes and dropped connections.
                 if let Ok(stream) = acceptor.accept(stream).await {
                     let _ = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(stream), service)

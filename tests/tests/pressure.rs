@@ -1,4 +1,4 @@
-//! More is wanted than there is: pods make room for others, and end where the node runs out or down.
+//! Resource pressure: preemption, node-pressure eviction and node shutdown.
 
 use std::time::Duration;
 

@@ -101,7 +101,7 @@ async fn kubectls_imperative_commands_work() -> Result<()> {
     Ok(())
 }
 
-/// GET of a path; answers code, media type and body.
+/// Sends a GET and returns the status code, media type and body.
 async fn get(client: &kube::Client, path: &str, accept: &str) -> Result<(u16, String, Vec<u8>)> {
     let request = http::Request::get(path).header("accept", accept).body(Body::empty())?;
     let response = client.send(request).await?;

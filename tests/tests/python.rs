@@ -27,7 +27,7 @@ async fn typed_calls_for_every_kind() -> Result<()> {
     run("typed.py").await
 }
 
-/// Helm's requests; its client library is of no matter to the server.
+/// Sends Helm's requests; the client library makes no difference to the server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn releases_as_helm_makes_them() -> Result<()> {
     run("helm.py").await

@@ -27,7 +27,7 @@ const HELLO: &[u8] = include_bytes!("../../wasm-samples/prebuilt/hello.wasm");
 pub(crate) const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 pub(crate) const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 
-/// An image as an archive that `coracle image load` reads: what any build tool could make.
+/// Builds an image archive for `coracle image load`, as any build tool might.
 pub(crate) struct Archive {
     blobs: BTreeMap<String, Vec<u8>>,
     manifests: Vec<Value>,
@@ -87,7 +87,7 @@ spec:
     )
 }
 
-/// Makes the pull secret `login` of what proves a user to the registry.
+/// Creates the pull secret `login` with the given registry credentials.
 async fn create_pull_secret(cluster: &Cluster, registry: &DockerRegistry, auth: Value) -> Result<()> {
     let login = json!({"auths": {&registry.host: auth}}).to_string();
     let secret = json!({
@@ -97,7 +97,7 @@ async fn create_pull_secret(cluster: &Cluster, registry: &DockerRegistry, auth: 
     cluster.apply(&secret.to_string()).await
 }
 
-/// What pulls from, and pushes to, the registry of one master.
+/// Returns a puller for one master's registry.
 fn puller_of(master: &ClusterRegistry) -> Result<Puller> {
     let puller = Puller::from(Store::open(None)?);
     let servers = coracle_client::ApiServers::new(&[&master.url])?;
@@ -105,7 +105,7 @@ fn puller_of(master: &ClusterRegistry) -> Result<Puller> {
     Ok(puller)
 }
 
-/// Why something was refused, that must be.
+/// Returns the error of an operation that is expected to fail.
 fn expect_error<T, E>(outcome: std::result::Result<T, E>) -> Result<E> {
     outcome.err().context("it was not refused")
 }
@@ -120,7 +120,7 @@ async fn wait_for_log(cluster: &Cluster, pod: &str, text: &str) -> Result<()> {
     .await
 }
 
-/// Waits for an event about a pod; its message.
+/// Waits for an event about a pod and returns its message.
 async fn event(cluster: &Cluster, pod: &str, reason: &str, text: &str) -> Result<String> {
     let events: Api<Event> = Api::default_namespaced(cluster.client());
     let params = ListParams::default().fields(&format!("involvedObject.name={pod}"));
@@ -156,7 +156,7 @@ async fn a_private_registry_is_pulled_from_with_the_pods_secret() -> Result<()> 
     outside.push_module(CLI.into(), &image, &registry.login(), &progress).await?;
 
     let cluster = Cluster::start().await?;
-    // Somebody who forgot the secret, and makes it later.
+    // The pull secret is missing at first and created later.
     let early = registry.image("team/early:v1");
     outside.push_module(CLI.into(), &early, &registry.login(), &progress).await?;
     cluster.apply(&pod("early", &early, "imagePullSecrets: [{name: login}]")).await?;
@@ -170,12 +170,12 @@ async fn a_private_registry_is_pulled_from_with_the_pods_secret() -> Result<()> 
 
     let auth = STANDARD.encode(format!("{}:{}", USER.0, USER.1));
     create_pull_secret(&cluster, &registry, json!({"auth": auth})).await?;
-    // By the pod, and by its ServiceAccount.
+    // Pull secrets from the pod, and from its ServiceAccount.
     cluster.apply(&pod("own", &image, "imagePullSecrets: [{name: login}]")).await?;
     let pulled = event(&cluster, "own", "Pulled", "Successfully pulled image").await?;
     ensure!(pulled.contains("Image size: ") && !pulled.contains("size: 0 "), "{pulled}");
     wait_for_log(&cluster, "own", "from-own").await?;
-    // What one pod's secret brought here is for those who have one too.
+    // A cached private image is available only to pods that also have credentials.
     cluster.apply(&pod("friend", &image, "imagePullSecrets: [{name: login}]")).await?;
     event(&cluster, "friend", "Pulled", "already present on machine and can be accessed").await?;
     cluster.apply(&pod("stranger", &image, "")).await?;
@@ -220,7 +220,7 @@ async fn ordinary_images_run_with_their_files_and_linux_images_are_refused_by_na
     archive.image(&wasm, (CONFIG, &config), &[(LAYER, files), (LAYER, upper)]);
     let config = json!({"os": "linux", "architecture": "amd64", "config": {"Cmd": ["/bin/sh"]}});
     let shell = tar(&[("bin/sh".to_owned(), b"\x7fELF")])?;
-    // Not one that can be loaded: it goes to the registry as it is.
+    // This image cannot be loaded, so push it to the registry directly.
     let mut foreign = Archive::new();
     foreign.image(&linux, (CONFIG, &config), &[(LAYER, shell)]);
     let (good, bad) = (dir.path().join("good.tar"), dir.path().join("bad.tar"));
@@ -250,7 +250,7 @@ async fn ordinary_images_run_with_their_files_and_linux_images_are_refused_by_na
     Ok(())
 }
 
-/// What an image volume shows is the image's files, whatever system they were made for.
+/// An image volume exposes the image's files, regardless of its platform.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_image_is_a_volume() -> Result<()> {
     let Some(registry) = DockerRegistry::start().await? else { return Ok(()) };
@@ -286,7 +286,7 @@ async fn an_image_is_a_volume() -> Result<()> {
     Ok(())
 }
 
-/// Pushes what this program would not: through the API, as `docker push` does.
+/// Pushes through the registry API as `docker push` does, for images that Coracle would reject.
 async fn push_raw(registry: &DockerRegistry, repository: &str, tag: &str, archive: &Archive) -> Result<()> {
     let manifest = archive.manifests[0]["digest"].as_str().context("a digest")?.trim_start_matches("sha256:");
     for (hex, bytes) in archive.blobs.iter().filter(|(hex, _)| *hex != manifest) {
@@ -341,7 +341,7 @@ async fn pulls_share_work_go_on_where_they_broke_off_and_believe_nothing() -> Re
     let outside = Puller::from(Store::open(None)?);
     outside.push_module(module.clone().into(), &image, &registry.login(), &Progress::default()).await?;
 
-    // Half of it is there from an earlier attempt.
+    // Simulate a half-finished earlier download.
     let dir = tempfile::tempdir()?;
     let store = Store::open(Some(dir.path()))?;
     std::fs::create_dir_all(dir.path().join("ingest"))?;
@@ -375,7 +375,7 @@ async fn pulls_share_work_go_on_where_they_broke_off_and_believe_nothing() -> Re
     let absent = expect_error(absent)?;
     ensure!(matches!(&*absent, PullError::Registry(RegistryError::NotFound { .. })), "{absent}");
 
-    // The registry's disk lies.
+    // Corrupt the blob on the registry's disk.
     let hex = digest.to_hex();
     let blob = registry.data().join(format!("docker/registry/v2/blobs/sha256/{}/{hex}/data", &hex[..2]));
     let mut changed = std::fs::read(&blob)?;
@@ -398,7 +398,7 @@ async fn the_clusters_own_registry_takes_what_a_user_pushes_and_every_node_runs_
         wait_for_log(&cluster, node, &format!("from-{node}")).await?;
     }
 
-    // A ServiceAccount has no images until a role gives it some.
+    // A ServiceAccount has no registry access until a role grants it.
     cluster
         .apply(
             "apiVersion: v1
@@ -420,7 +420,7 @@ rules: [{apiGroups: [registry.coracle.dev], resources: [repositories], verbs: [g
     let request = serde_json::from_value(json!({"spec": {"audiences": []}}))?;
     let token = accounts.create_token_request("ci", &Default::default(), &request).await?;
     let token = token.status.and_then(|status| status.token).context("a token")?;
-    // Without a certificate, and the token as tools send it: as a password.
+    // No client certificate; the token is sent as a password, as registry tools do.
     let ca_pem = std::fs::read_to_string(cluster.kubeconfig())?;
     let ca_pem = ca_pem.lines().find_map(|line| line.trim().strip_prefix("certificate-authority-data: "));
     let ca_pem = String::from_utf8(STANDARD.decode(ca_pem.context("an authority")?.trim_matches('"'))?)?;
@@ -527,7 +527,7 @@ async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
     std::fs::write(&policy, signed.to_string())?;
     ensure!(expect_error(pull().await)?.to_string().contains("no signature"));
 
-    // As `cosign sign --key` leaves it beside the image.
+    // The signature, in the layout that `cosign sign --key` uses.
     let payload = json!({"critical": {
         "identity": {"docker-reference": "docker.io/library/tool"},
         "image": {"docker-manifest-digest": digest},
@@ -561,7 +561,7 @@ async fn images_go_when_nobody_uses_them_and_the_disk_is_full() -> Result<()> {
     }
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     pods.delete("idle", &kube::api::DeleteParams::default().grace_period(0)).await?;
-    // What is left on the node shows when a pod may use it but not pull it.
+    // A pod with `imagePullPolicy: Never` reveals whether the image is still on the node.
     let left = async |name: &str| -> Result<bool> {
         let probe = format!("{name}-probe");
         let image = format!("coracle.local/{name}:v1");

@@ -1,4 +1,4 @@
-//! Scale to zero: workloads go when nobody connects, and the next connection brings them back and is answered.
+//! Scale to zero: idle workloads scale down, and the next connection wakes them and is served.
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_plan::scale_to_zero::Activation;
@@ -18,7 +18,7 @@ metadata: {name: web}
 spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
 ";
 
-/// A workload at zero that is idle after a second, with further `annotations`, and its Service.
+/// A workload at zero replicas with a one-second idle time and extra `annotations`, plus its Service.
 fn web(kind: &str, annotations: &str) -> String {
     format!(
         "apiVersion: apps/v1
@@ -46,13 +46,14 @@ async fn activation(cluster: &Cluster) -> Result<Option<Activation>> {
     Ok(Activation::of(&Api::<Service>::default_namespaced(cluster.client()).get("web").await?))
 }
 
-/// Asks at the node port. Before the node knows that the Service scales to zero a connection is refused, and no load.
+/// Polls the node port. Until the node knows that the Service scales to zero, connections are refused and do
+/// not count as load.
 async fn fetch(cluster: &Cluster) -> Result<String> {
     let port = cluster.node_port("default", "web").await?;
     eventually("an answer", || async { Ok(cluster.http_get(cluster.node_ip(0), port, "/").await?.1) }).await
 }
 
-/// Opens a connection that the node holds, as the event of the wake-up proves.
+/// Opens a connection and confirms through the wake-up event that the node is holding it.
 async fn hold(cluster: &Cluster, name: &str) -> Result<TcpStream> {
     let port = cluster.node_port("default", "web").await?;
     eventually("a connection to be held", || async {

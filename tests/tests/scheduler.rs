@@ -1,4 +1,4 @@
-//! Placement: spreading over nodes, and saying why a pod stays where it is not.
+//! Scheduling: spreading over nodes, and reporting why a pod is unschedulable.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ async fn an_unschedulable_pod_says_why_and_goes_when_it_can() -> Result<()> {
     let cluster = Cluster::start().await?;
     cluster.apply(&pod("picky", "nodeSelector: {disk: fast}")).await?;
     let events: Api<Event> = Api::default_namespaced(cluster.client());
-    // At first the node may still bear the taint of its start.
+    // At first the node may still have its startup taint.
     let reason = "0/1 nodes are available: 1 node(s) didn't match Pod's node affinity/selector";
     eventually("a FailedScheduling event with the reason", || async {
         let all = events.list(&ListParams::default()).await?;
@@ -110,7 +110,7 @@ async fn a_cordoned_node_takes_no_pods() -> Result<()> {
     nodes
         .patch(&names[0], &PatchParams::default(), &Patch::Merge(json!({"spec": {"unschedulable": true}})))
         .await?;
-    // Nodes and pods are watched apart: a pod may be seen before what was done to a node just before.
+    // Nodes and pods have separate watches, so a new pod may be observed before an earlier node update.
     eventually("others to have seen it", || async {
         let taints = nodes.get(&names[0]).await?.spec.and_then(|spec| spec.taints).unwrap_or_default();
         ensure!(taints.iter().any(|taint| taint.key == "node.kubernetes.io/unschedulable"), "{taints:?}");

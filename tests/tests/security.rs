@@ -1,4 +1,4 @@
-//! Closed by default: who shows nothing gets nothing.
+//! Secure by default: requests without credentials are denied.
 
 use std::path::PathBuf;
 
@@ -86,8 +86,8 @@ async fn files_are_for_their_owner_only() -> Result<()> {
     Ok(())
 }
 
-/// What a webhook knows: whose token `sesame` is, and that she may list ConfigMaps and act as bob. It
-/// answers only to who shows a token of its own.
+/// An authentication and authorization webhook: the user of the token `sesame` may list ConfigMaps and
+/// impersonate bob. Callers must present the webhook's own token.
 fn auth_webhook(request: &Parts, review: &Value) -> Value {
     let presented = request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     if presented != Some("Bearer of-the-server") {

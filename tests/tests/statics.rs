@@ -1,4 +1,4 @@
-//! Static pods: what a file of the node describes runs, and the API server shows it.
+//! Static pods: manifests on the node run and appear as mirror pods.
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_testkit::eventually;

@@ -1,4 +1,4 @@
-//! What the cluster keeps itself comes back after somebody has deleted it.
+//! Built-in objects are recreated after deletion.
 
 use anyhow::{Result, ensure};
 use coracle_testkit::eventually;
@@ -29,7 +29,7 @@ async fn what_the_cluster_keeps_comes_back() -> Result<()> {
     ];
     let mut before = Vec::new();
     for path in kept {
-        // Some are made when the node comes.
+        // Some are created only once the node has registered.
         before.push(eventually(path, || get(path)).await?);
     }
     for path in kept {

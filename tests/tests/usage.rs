@@ -1,4 +1,4 @@
-//! What nodes and pods use: the kubelet's numbers, and `metrics.k8s.io` with `kubectl top` on them.
+//! Resource usage of nodes and pods: kubelet stats, `metrics.k8s.io` and `kubectl top`.
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_testkit::{eventually, tool};

@@ -42,7 +42,7 @@ spec: {{accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Mi}}}}{
     )
 }
 
-/// What a pod that has ended well has printed.
+/// Waits for a pod to succeed and returns its log.
 async fn printed(cluster: &Cluster, name: &str) -> Result<String> {
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     eventually(&format!("{name} to succeed"), || async {

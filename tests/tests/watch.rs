@@ -100,7 +100,7 @@ async fn a_list_in_pages_is_one_consistent_list() -> Result<()> {
     let first = api.list(&ListParams::default().labels("l=p").limit(10)).await?;
     let mut names: Vec<String> = first.items.iter().filter_map(|m| m.metadata.name.clone()).collect();
     let mut token = first.metadata.continue_.clone();
-    // Written between two pages: must not show, since a list is of one moment.
+    // Created between two pages; it must not appear, since a list is a consistent snapshot.
     api.create(&PostParams::default(), &map("m99", "p")).await?;
     while let Some(next) = token.filter(|t| !t.is_empty()) {
         let page = api.list(&ListParams::default().labels("l=p").limit(10).continue_token(&next)).await?;
@@ -129,7 +129,7 @@ async fn a_stale_write_conflicts_and_changes_nothing() -> Result<()> {
     Ok(())
 }
 
-/// A controller manager beside a few hundred CustomResourceDefinitions has so many.
+/// A controller manager with a few hundred CustomResourceDefinitions has this many watches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_remote_client_has_more_watches_than_a_connection_has_streams() -> Result<()> {
     let cluster = Cluster::start().agents(0).await?;

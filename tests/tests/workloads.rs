@@ -176,7 +176,7 @@ spec: {minAvailable: 1, selector: {matchLabels: {app: web}}}
     pods.evict(&names[0], &EvictParams::default()).await?;
     let refused = pods.evict(&names[1], &EvictParams::default()).await;
     ensure!(matches!(&refused, Err(kube::Error::Api(status)) if status.code == 429), "{refused:?}");
-    // Its successor makes room for the next.
+    // Once its replacement is ready, the budget allows the next eviction.
     allowed(1).await?;
     pods.evict(&names[1], &EvictParams::default()).await?;
     let deployments: Api<Deployment> = Api::default_namespaced(cluster.client());

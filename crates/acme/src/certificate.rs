@@ -1,4 +1,4 @@
-//! Requests for servers' certificates, and what an issued one says.
+//! Certificate signing requests, and inspection of issued certificates.
 
 use jiff::Timestamp;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
@@ -7,10 +7,10 @@ use x509_parser::pem::parse_x509_pem;
 
 use crate::Error;
 
-/// Of a common name (RFC 5280); a longer host is named only among the alternative names.
+/// Maximum length of a common name (RFC 5280); a longer host appears only as an alternative name.
 const COMMON_NAME_BYTES_MAX: usize = 64;
 
-/// A new P-256 key, and a request to certify it (PKCS#10).
+/// A new P-256 key and a certificate signing request for it (PKCS#10).
 pub struct SigningRequest {
     pub(crate) der: Vec<u8>,
     /// The request, PEM.
@@ -20,10 +20,10 @@ pub struct SigningRequest {
 }
 
 impl SigningRequest {
-    /// For these host names.
+    /// Generates a key and a request for these host names.
     ///
     /// # Errors
-    /// When one is no name.
+    /// If a host name is invalid.
     pub fn new(hosts: &[String]) -> Result<Self, Error> {
         let mut params = CertificateParams::new(hosts)?;
         params.distinguished_name = DistinguishedName::new();
@@ -36,7 +36,7 @@ impl SigningRequest {
     }
 }
 
-/// The host names of the first certificate of a chain, when it begins and when it ends.
+/// Returns the DNS names, `notBefore` and `notAfter` of the first certificate in a chain.
 #[must_use]
 pub fn inspect(chain_pem: &[u8]) -> Option<(Vec<String>, Timestamp, Timestamp)> {
     let (_, pem) = parse_x509_pem(chain_pem).ok()?;

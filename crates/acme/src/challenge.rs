@@ -12,25 +12,25 @@ use serde_json::json;
 use crate::Error;
 use crate::transport::{Transport, error_for_status};
 
-/// What the authority wants to see for one name.
+/// A challenge that proves control of one name to the CA.
 #[derive(Debug)]
 pub struct Challenge {
-    /// Where it will look.
+    /// The validation method.
     pub type_: ChallengeType,
-    /// The name; of a wildcard, its domain.
+    /// The host name; for a wildcard, its base domain.
     pub host: String,
     /// The last segment of HTTP-01's path.
     pub token: String,
-    /// The body of HTTP-01's answer.
+    /// The key authorization, which is also the HTTP-01 response body.
     pub key_authorization: KeyAuthorization,
     pub(crate) authorization_url: String,
 }
 
 impl Challenge {
-    /// What a handshake with the protocol `acme-tls/1` is to be answered with.
+    /// Generates the certificate for an `acme-tls/1` handshake (TLS-ALPN-01).
     ///
     /// # Errors
-    /// When the host is no name.
+    /// If the host name is invalid.
     pub fn alpn_certificate(&self) -> Result<Credential, Error> {
         let mut params = CertificateParams::new([self.host.clone()])?;
         params.custom_extensions =
@@ -39,18 +39,18 @@ impl Challenge {
         Ok(Credential { cert_pem: params.self_signed(&key)?.pem(), key_pem: key.serialize_pem() })
     }
 
-    /// Whether the server at `address` has the answer of HTTP-01.
+    /// Whether the server at `address` serves the expected HTTP-01 response.
     pub async fn is_served_at(&self, transport: &Transport, address: SocketAddr) -> bool {
         let url = format!("http://{address}/.well-known/acme-challenge/{}", self.token);
         let response = transport.send(Request::get(url).header(HOST, &self.host), Vec::new()).await;
         response.is_ok_and(|response| *response.body() == self.key_authorization.as_str())
     }
 
-    /// Asks a webhook to `present` the TXT record of DNS-01, or to `cleanup`. The calls are those of lego's provider
-    /// `httpreq`, for which there are servers.
+    /// Asks a webhook to `present` or `cleanup` the DNS-01 TXT record. The API is that of lego's `httpreq`
+    /// provider, so existing servers work.
     ///
     /// # Errors
-    /// When the webhook is away or refuses.
+    /// If the webhook is unreachable or returns an error.
     pub async fn call_dns_webhook(
         &self,
         transport: &Transport,

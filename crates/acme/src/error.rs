@@ -1,53 +1,53 @@
-//! Why no certificate came.
+//! Errors in obtaining a certificate.
 
 use std::time::Duration;
 
 use instant_acme::Problem;
 
-/// Of a server's explanation, which goes into events; the rest is cut off.
+/// A server's error detail is truncated to this length, since it ends up in events.
 const DETAIL_CHARS_MAX: usize = 500;
 
-/// What ended an exchange with an authority, or with who answers its challenges.
+/// An error in an exchange with the CA or a challenge solver.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// No answer came.
+    /// The request got no response.
     #[error("cannot reach {url}")]
     Unreachable {
-        /// What was asked.
+        /// The request's URL.
         url: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The answer was a refusal (RFC 8555, section 6.7).
+    /// The server returned an error (RFC 8555, section 6.7).
     #[error("{kind}: {detail}")]
     Refused {
         /// The last part of the problem's type, such as `rateLimited`; or else the status code.
         kind: String,
         /// The server's explanation.
         detail: String,
-        /// How long it wants to be left alone.
+        /// The server's `Retry-After`, if any.
         retry_after: Option<Duration>,
     },
-    /// The answer was not what the protocol prescribes.
+    /// The response violates the protocol.
     #[error("the authority's answer is not understood: {0}")]
     Protocol(String),
-    /// The authority did not come to a decision.
+    /// Polling the CA for a result timed out.
     #[error("the authority has not decided in time")]
     Timeout,
-    /// A key cannot be read or made.
+    /// The account key cannot be parsed or used.
     #[error("the account's key is unusable")]
     Key,
-    /// A certificate or a request for one cannot be made.
+    /// Generating a certificate or a signing request failed.
     #[error("cannot make a request for these names")]
     Certificate(#[from] rcgen::Error),
-    /// There is no authority to verify servers with.
+    /// There are no root certificates to verify servers with.
     #[error("cannot set up TLS")]
     Tls(#[from] coracle_pki::Error),
 }
 
 impl Error {
-    /// A refusal by a problem document (RFC 7807).
+    /// Converts a problem document (RFC 7807).
     pub(crate) fn from_problem(problem: &Problem, retry_after: Option<Duration>) -> Self {
         let short = |text: Option<&str>| text.unwrap_or_default().chars().take(DETAIL_CHARS_MAX).collect();
         let kind = short(problem.r#type.as_deref().and_then(|it| it.rsplit(':').next()));
@@ -60,7 +60,7 @@ impl From<instant_acme::Error> for Error {
         match error {
             instant_acme::Error::Api(problem) => Self::from_problem(&problem, None),
             instant_acme::Error::Timeout(_) => Self::Timeout,
-            // What our transport has answered the library with.
+            // Recover the error that our transport returned to the library.
             instant_acme::Error::Other(other) => {
                 other.downcast().map_or_else(|other| Self::Protocol(other.to_string()), |ours| *ours)
             }

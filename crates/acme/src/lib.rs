@@ -1,5 +1,5 @@
-//! Certificates by ACME (RFC 8555), which `instant-acme` speaks: an [`Order`] hands the authority's challenges to its
-//! caller, who publishes the answers. It keeps nothing, and leaves it to the caller when to ask.
+//! An ACME (RFC 8555) client built on `instant-acme`: an [`Order`] returns the CA's challenges, and the
+//! caller publishes the responses. It stores nothing, and the caller decides when to order.
 //!
 //! Architecture invariant: nothing here knows Kubernetes.
 #![cfg_attr(test, allow(clippy::unwrap_used))]

@@ -1,4 +1,4 @@
-//! An account, and one order from the names to the certificate (RFC 8555, sections 7.3 to 7.5).
+//! ACME accounts and the order flow (RFC 8555, sections 7.3 to 7.5).
 
 use std::time::Duration;
 
@@ -10,35 +10,35 @@ use crate::challenge::Challenge;
 use crate::error::Error;
 use crate::transport::Transport;
 
-/// How the authority is polled while it validates the names, and while it issues.
+/// How the CA is polled during validation and issuance.
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(120));
 
 /// A registered account.
 pub struct Account(instant_acme::Account);
 
-/// An order that the authority has taken.
+/// An order that the CA has accepted.
 pub struct Order(instant_acme::Order);
 
 impl Account {
     /// A key for a new account, PEM.
     ///
     /// # Errors
-    /// When the machine has no random numbers.
+    /// If the system's random number generator fails.
     pub fn generate_key() -> Result<String, Error> {
         Ok(rcgen::KeyPair::generate()?.serialize_pem())
     }
 
-    /// Finds the account of a key, or registers one, which accepts the authority's terms of service.
+    /// Looks up the key's account or registers a new one, which accepts the CA's terms of service.
     ///
     /// # Errors
-    /// When the key is none, or the authority is away or refuses.
+    /// If the key is invalid, or the CA is unreachable or returns an error.
     pub async fn open(
         transport: Transport,
         directory: &str,
         key_pem: &str,
         email: Option<&str>,
     ) -> Result<Self, Error> {
-        // The library panics at a directory that is no URL.
+        // The library panics on an invalid directory URL.
         directory.parse::<Uri>().map_err(instant_acme::Error::from)?;
         let der = rcgen::KeyPair::from_pem(key_pem).map_err(|_| Error::Key)?.serialize_der();
         let key = Key::from_pkcs8_der(der.as_slice().into()).map_err(|_| Error::Key)?;
@@ -54,7 +54,7 @@ impl Account {
     /// Orders one certificate for all `hosts`.
     ///
     /// # Errors
-    /// When the authority is away or refuses.
+    /// If the CA is unreachable or returns an error.
     pub async fn order(&self, hosts: &[String]) -> Result<Order, Error> {
         let identifiers: Vec<_> = hosts.iter().cloned().map(Identifier::Dns).collect();
         Ok(Order(self.0.new_order(&NewOrder::new(&identifiers)).await?))
@@ -62,11 +62,11 @@ impl Account {
 }
 
 impl Order {
-    /// One challenge for each name that the account has not proven yet: the first of `preferred` that the authority
-    /// offers, and DNS-01 for a wildcard.
+    /// Returns one challenge for each name that is not yet authorised: the first of `preferred` that the CA
+    /// offers, or DNS-01 for a wildcard.
     ///
     /// # Errors
-    /// As [`Account::order`], and when it offers none of them.
+    /// As [`Account::order`], and if the CA offers no suitable challenge.
     pub async fn challenges(&mut self, preferred: &[ChallengeType]) -> Result<Vec<Challenge>, Error> {
         let (mut challenges, mut authorizations) = (Vec::new(), self.0.authorizations());
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
@@ -95,10 +95,10 @@ impl Order {
         Ok(challenges)
     }
 
-    /// Has the authority check challenges whose answers are published, and waits for its verdict.
+    /// Asks the CA to validate challenges whose responses are published, and waits for the result.
     ///
     /// # Errors
-    /// What it found wrong with the first that failed.
+    /// The CA's error for the first challenge that failed.
     pub async fn validate(&mut self, challenges: &[Challenge]) -> Result<(), Error> {
         let mut authorizations = self.0.authorizations();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
@@ -116,7 +116,7 @@ impl Order {
         Err(self.failed_challenge().await?.unwrap_or(failure))
     }
 
-    /// The chain of certificates, PEM.
+    /// Submits the signing request and returns the issued certificate chain as PEM.
     ///
     /// # Errors
     /// As [`Account::order`].

@@ -1,4 +1,4 @@
-//! HTTP requests with small answers, bounded in time and size.
+//! An HTTP client for small responses, with a timeout and a size limit.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use jiff::fmt::rfc2822::DateTimeParser;
 
 use crate::Error;
 
-/// For one request with its answer. A DNS webhook takes longest, since it waits for name servers.
+/// Covers a request and its response. DNS webhooks are slowest, since they wait for name servers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// Of an answer; a chain of certificates has a few thousand. Beyond it the request fails.
+/// A larger response body fails the request. A certificate chain is a few kilobytes.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// A longer `Retry-After` counts as this.
+/// A longer `Retry-After` is clamped to this.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Sends requests, with or without TLS. Cheap to clone.
@@ -29,10 +29,10 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 pub struct Transport(Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
 
 impl Transport {
-    /// Trusts the machine's authorities, and those in `ca_pem`.
+    /// Trusts the system's root certificates and those in `ca_pem`.
     ///
     /// # Errors
-    /// When there are none at all.
+    /// If there are no root certificates at all.
     pub fn new(ca_pem: &str) -> Result<Self, Error> {
         let mut tls = coracle_pki::tls::public_client_with_ca(None, ca_pem)?;
         tls.alpn_protocols.clear();
@@ -41,10 +41,10 @@ impl Transport {
         Ok(Self(Client::builder(TokioExecutor::new()).build(connector)))
     }
 
-    /// The answer, whatever its status is.
+    /// Sends a request and returns the response, whatever its status.
     ///
     /// # Errors
-    /// When none comes.
+    /// If the request fails or times out, or the body is too large.
     pub async fn send(&self, request: request::Builder, body: Vec<u8>) -> Result<Response<Bytes>, Error> {
         let url = request.uri_ref().map(ToString::to_string).unwrap_or_default();
         let request = request.header(USER_AGENT, concat!("coracle-acme/", env!("CARGO_PKG_VERSION")));
@@ -78,8 +78,8 @@ impl HttpClient for Transport {
     }
 }
 
-/// The library would drop a refusal's `Retry-After`, and panics at one that no clock can show. A 400 is left to it:
-/// that may be a stale nonce, which it replaces.
+/// Adapts a response for `instant-acme`, which drops `Retry-After` from errors and panics if it overflows the
+/// clock. A 400 passes through: it may be a stale nonce, which the library retries.
 fn sanitize_response(mut response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
     if let Some(delay) = retry_after(&response) {
         response.headers_mut().insert(RETRY_AFTER, delay.as_secs().into());
@@ -89,7 +89,7 @@ fn sanitize_response(mut response: Response<Bytes>) -> Result<Response<Bytes>, E
     if response.status() == StatusCode::BAD_REQUEST { Ok(response) } else { error_for_status(response) }
 }
 
-/// The answer, if its status is one of success.
+/// Turns a non-2xx response into an error.
 pub(crate) fn error_for_status(response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
     if response.status().is_success() {
         return Ok(response);
@@ -104,7 +104,7 @@ pub(crate) fn error_for_status(response: Response<Bytes>) -> Result<Response<Byt
     Err(Error::from_problem(&problem, retry_after(&response)))
 }
 
-/// `Retry-After`, which has seconds or a date.
+/// Parses `Retry-After`, given as seconds or a date.
 fn retry_after(response: &Response<Bytes>) -> Option<Duration> {
     let text = response.headers().get(RETRY_AFTER).map(HeaderValue::to_str)?.ok()?;
     let delay = text.trim().parse().ok().map(Duration::from_secs).or_else(|| {

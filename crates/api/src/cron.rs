@@ -1,9 +1,8 @@
-//! Cron schedules as CronJobs have them: five fields, or one of the `@` words.
+//! CronJob schedules: five fields, or an `@` descriptor.
 //!
-//! What a text means, down to the words of its errors, is as in kube-controller-manager (the
-//! standard parser of robfig/cron v3): names of months and days, `*/n`, `n/m` as `n-max/m`, and a
-//! day that matches either of day-of-month and day-of-week where neither is `*`. Local times that
-//! a change of clocks skips are skipped; those that it repeats match twice.
+//! Semantics and error messages match kube-controller-manager (the standard parser of robfig/cron v3): month
+//! and day names, `*/n`, and `n/m` as `n-max/m`. If neither day-of-month nor day-of-week is `*`, either may
+//! match. Local times skipped by a DST change never match; repeated ones match twice.
 
 use jiff::civil::Weekday;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
@@ -13,10 +12,10 @@ const MONTHS: [&str; 12] =
     ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
-/// How far ahead a time is looked for; `0 0 30 2 *` has none.
+/// How far ahead to search for a match; `0 0 30 2 *` has none.
 const YEARS_MAX: i16 = 5;
 
-/// When something is to happen again and again.
+/// A parsed cron schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule(Form);
 
@@ -26,7 +25,7 @@ enum Form {
     Fields { minute: Field, hour: Field, day: Field, month: Field, weekday: Field },
 }
 
-/// The numbers that match, as bits.
+/// A bit set of the matching values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Field {
     bits: u64,
@@ -40,8 +39,7 @@ impl Field {
     }
 }
 
-/// Whether a time zone is called exactly so. Go, which reads its zones from files, takes `Local` and
-/// an empty name too.
+/// Whether `name` is an exact IANA time zone name. As in Go, `Local` and the empty name are valid too.
 #[must_use]
 pub fn is_zone(name: &str) -> bool {
     matches!(name, "" | "Local")
@@ -49,10 +47,10 @@ pub fn is_zone(name: &str) -> bool {
 }
 
 impl Schedule {
-    /// Reads a schedule.
+    /// Parses a schedule.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A message that describes the syntax error.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = match text.strip_prefix("TZ=").or_else(|| text.strip_prefix("CRON_TZ=")) {
             Some(rest) => {
@@ -91,8 +89,7 @@ impl Schedule {
         }))
     }
 
-    /// The first time after `after`, by the clocks of `zone`; `None` if there is none within
-    /// five years.
+    /// The first match after `after` in time zone `zone`; `None` if there is none within five years.
     #[must_use]
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         match &self.0 {
@@ -122,7 +119,7 @@ impl Schedule {
         }
     }
 
-    /// The last time after `after` and not after `until`.
+    /// The last match in `(after, until]`.
     #[must_use]
     pub fn last(&self, after: Timestamp, until: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let first = self.next(after, zone).filter(|first| *first <= until)?;
@@ -131,8 +128,7 @@ impl Schedule {
             let times = until.duration_since(first).as_secs() / whole;
             return first.checked_add(SignedDuration::from_secs(times.saturating_mul(whole))).ok();
         }
-        // Looked for in ever longer stretches that end at `until`, so that a long silence costs
-        // few steps.
+        // Search growing windows that end at `until`, so that a long gap takes few steps.
         let windows = [1, 24, 24 * 32, 24 * 366].map(SignedDuration::from_hours);
         let starts = windows.into_iter().filter_map(|length| until.checked_sub(length).ok());
         let mut found = starts
@@ -160,7 +156,7 @@ fn floor(time: Zoned, seconds: i64) -> Option<Zoned> {
     time.checked_sub(past).ok()
 }
 
-/// `1h30m`, as Go writes durations; at least a second.
+/// Parses a Go duration such as `1h30m`, raising it to at least one second.
 fn duration(text: &str) -> Option<SignedDuration> {
     let plain = text.bytes().all(|b| b.is_ascii_digit() || matches!(b, b'h' | b'm' | b's' | b'.'));
     let parsed: SignedDuration = text.parse().ok().filter(|_| plain)?;
@@ -192,7 +188,7 @@ fn range(part: &str, (low, high): (u32, u32), names: &[&str]) -> Result<Field, S
     let is_star = matches!(span, "*" | "?");
     let number = |text: &str| -> Result<u32, String> {
         let named = names.iter().position(|name| text.eq_ignore_ascii_case(name));
-        // Months count from one, days of the week from zero: from `low`, both.
+        // Names count from `low`: 1 for months, 0 for days of the week.
         match named.and_then(|at| u32::try_from(at).ok()) {
             Some(at) => Ok(at + low),
             None => text.parse().map_err(|_| format!("failed to parse int from {text}")),
@@ -222,7 +218,7 @@ fn range(part: &str, (low, high): (u32, u32), names: &[&str]) -> Result<Field, S
 mod tests {
     use super::*;
 
-    /// The next `count` times after `after`, by the clocks of `zone`.
+    /// The next `count` matches after `after` in time zone `zone`.
     fn times(schedule: &str, after: &str, zone: &str, count: usize) -> Vec<String> {
         let schedule = Schedule::parse(schedule).unwrap();
         let zone = TimeZone::get(zone).unwrap();

@@ -1,4 +1,4 @@
-//! Requests for certificates (PKCS#10, RFC 2986), as the API carries them.
+//! Parses the certificate signing requests (PKCS#10, RFC 2986) in API objects.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,25 +8,25 @@ use x509_parser::pem::{Pem, parse_x509_pem};
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::AttributeTypeAndValue;
 
-/// Whom a certificate would be for.
+/// The subject and subject alternative names (SANs) of a CSR.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestedIdentity {
     /// The common name: the user.
     pub user: String,
     /// The organisations: the groups.
     pub groups: Vec<String>,
-    /// Host names that a server would answer to.
+    /// The DNS SANs.
     pub dns_names: Vec<String>,
-    /// Whether it would answer to IP addresses.
+    /// Whether there are IP address SANs.
     pub has_addresses: bool,
-    /// Whether there are further names: mailboxes, URIs.
+    /// Whether there are other SANs, such as email addresses or URIs.
     pub has_other_names: bool,
 }
 
-/// Reads a request, PEM in base64.
+/// Parses the requested identity from a base64-encoded PEM CSR.
 ///
 /// # Errors
-/// Why it is no request.
+/// A message, if the CSR is malformed.
 pub fn parse_identity(encoded: &str) -> Result<RequestedIdentity, String> {
     let pem = decode_pem(encoded)?;
     let (_, request) = X509CertificationRequest::from_der(&pem.contents).map_err(|e| e.to_string())?;
@@ -50,10 +50,10 @@ pub fn parse_identity(encoded: &str) -> Result<RequestedIdentity, String> {
     Ok(requested)
 }
 
-/// The PEM block of a request.
+/// Decodes the PEM block of a base64-encoded CSR.
 ///
 /// # Errors
-/// Why it is none.
+/// A message, if it is not base64 or not a `CERTIFICATE REQUEST` block.
 pub fn decode_pem(encoded: &str) -> Result<Pem, String> {
     let bytes = STANDARD.decode(encoded).map_err(|e| e.to_string())?;
     match parse_x509_pem(&bytes) {

@@ -1,25 +1,25 @@
-//! Field errors: what is wrong with which field of an object, worded and coded as
-//! kube-apiserver reports it in the causes of an `Invalid` status.
+//! Field validation errors, with the messages and reasons that kube-apiserver reports in the causes of an
+//! `Invalid` status.
 
 use std::fmt;
 
 use serde_json::Value;
 
-/// The errors of one object, in the order in which its fields are looked at.
+/// The errors of one object, in validation order.
 pub type FieldErrors = Vec<FieldError>;
 
-/// What is wrong with a field.
+/// The type of a field error (upstream's `field.ErrorType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorType {
-    /// The field must be there.
+    /// A required field is missing.
     Required,
     /// The value breaks a rule.
     Invalid,
-    /// The value is none of those allowed.
+    /// The value is not one of the supported values.
     NotSupported,
     /// The field may not be set, or not be changed, here.
     Forbidden,
-    /// The value is there twice where it must be unique.
+    /// A value that must be unique is repeated.
     Duplicate,
     /// The value is too long.
     TooLong,
@@ -65,14 +65,14 @@ impl ErrorType {
     }
 }
 
-/// One thing that is wrong with one field.
+/// A validation error of one field (upstream's `field.Error`).
 #[derive(Clone, Debug, PartialEq)]
 pub struct FieldError {
-    /// Where, as `spec.containers[0].name`.
+    /// The field's path, such as `spec.containers[0].name`.
     pub path: String,
-    /// What sort of error.
+    /// The error type.
     pub kind: ErrorType,
-    /// The value in question, for the kinds that show it.
+    /// The offending value, for the types that show it.
     pub value: Option<Value>,
     /// The explanation; may be empty.
     pub detail: String,
@@ -88,7 +88,7 @@ impl FieldError {
         Self { path: path.to_string(), kind, value, detail: detail.into() }
     }
 
-    /// A field that must be there is not.
+    /// A required field is missing.
     pub fn required(path: impl fmt::Display, detail: impl Into<String>) -> Self {
         Self::new(path, ErrorType::Required, None, detail)
     }
@@ -98,12 +98,12 @@ impl FieldError {
         Self::new(path, ErrorType::Invalid, Some(value.into()), detail)
     }
 
-    /// A rule is broken by more than the value of one field, so that none is shown.
+    /// An `Invalid` error that shows no value, for rules that involve several fields.
     pub fn invalid_without_value(path: impl fmt::Display, detail: impl Into<String>) -> Self {
         Self::new(path, ErrorType::Invalid, None, detail)
     }
 
-    /// `value` is none of `supported`.
+    /// `value` is not one of `supported`.
     pub fn not_supported<S: fmt::Debug>(
         path: impl fmt::Display,
         value: impl Into<Value>,
@@ -174,7 +174,7 @@ impl FieldError {
     }
 }
 
-/// A value as Go writes it as JSON: safe to stand in HTML.
+/// Serialises a value with the HTML escaping of Go's JSON encoder.
 fn go_json(value: &Value) -> String {
     let text = value.to_string();
     if !text.contains(['<', '>', '&']) {
@@ -189,7 +189,7 @@ impl fmt::Display for FieldError {
     }
 }
 
-/// A path that costs nothing until it is printed: a list of segments on the caller's stack.
+/// A field path as a linked list on the caller's stack. It allocates nothing until it is formatted.
 #[derive(Clone, Copy, Debug)]
 pub struct FieldPath<'a> {
     parent: Option<&'a FieldPath<'a>>,
@@ -213,7 +213,7 @@ impl<'a> FieldPath<'a> {
         Self { parent: None, segment: Segment::Field(name) }
     }
 
-    /// The field `name` of this.
+    /// The child field `name`.
     pub const fn child(&'a self, name: &'a str) -> FieldPath<'a> {
         FieldPath { parent: Some(self), segment: Segment::Field(name) }
     }
@@ -228,8 +228,7 @@ impl<'a> FieldPath<'a> {
         FieldPath { parent: Some(self), segment: Segment::Key(key) }
     }
 
-    /// The field names on the way, without list indexes and map keys: how Go's JSON decoder
-    /// names a place.
+    /// The path as in Go's JSON decoding errors: field names only, without list indexes or map keys.
     pub fn names(&self) -> String {
         let mut out = self.parent.map(FieldPath::names).unwrap_or_default();
         if let Segment::Field(name) = self.segment {
@@ -241,7 +240,7 @@ impl<'a> FieldPath<'a> {
         out
     }
 
-    /// The path as strict decoding names it: keys of maps are like fields.
+    /// The path as in strict decoding errors, where map keys are written like fields.
     pub fn dotted(&self) -> String {
         let mut out = self.parent.map(FieldPath::dotted).unwrap_or_default();
         match self.segment {

@@ -1,8 +1,8 @@
-//! The vocabulary of the Kubernetes API, version 1.36: which resources there are, what their
-//! objects look like, and the small languages that objects and requests are written in.
+//! The basic types of the Kubernetes 1.36 API: resources, schemas, and the syntax of names, quantities,
+//! selectors and schedules.
 //!
-//! Everything here is a function of its arguments. There is no I/O, no clock and no randomness,
-//! and nothing here decides what a request does: that is `machinery` and the drivers.
+//! Everything here is pure: no I/O, clock or randomness. Request semantics are in `machinery` and the
+//! drivers.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -25,5 +25,5 @@ pub use resource::{Gvk, Resource, Scope};
 pub use status::Status;
 pub use user::UserInfo;
 
-/// The Kubernetes version that every component reports, with our mark.
+/// The Kubernetes version that every component reports, with Coracle's build suffix.
 pub const VERSION: &str = "v1.36.0+coracle";

@@ -1,7 +1,7 @@
-//! Reading and writing an object's `kind`, `apiVersion` and `metadata` while it is a JSON value.
+//! Accessors for `kind`, `apiVersion` and `metadata` of unstructured JSON objects.
 //!
-//! Readers answer empty strings and `None` for what is not there or has the wrong type, so they
-//! can be used before validation.
+//! Getters return an empty string or `None` for missing or mistyped fields, so they can be used before
+//! validation.
 
 use serde_json::{Map, Value};
 
@@ -22,7 +22,7 @@ pub struct OwnerReference<'a> {
     pub block_owner_deletion: bool,
 }
 
-/// The text at `object[key]`, or `""`.
+/// The string at `object[key]`, or `""`.
 pub fn text<'a>(object: &'a Value, key: &str) -> &'a str {
     object.get(key).and_then(Value::as_str).unwrap_or_default()
 }
@@ -81,7 +81,7 @@ pub fn deletion_grace_period_seconds(object: &Value) -> Option<i64> {
     object.get("metadata")?.get("deletionGracePeriodSeconds")?.as_i64()
 }
 
-/// Whether deletion has been asked for.
+/// Whether `metadata.deletionTimestamp` is set.
 pub fn is_deleting(object: &Value) -> bool {
     deletion_timestamp(object).is_some()
 }
@@ -143,7 +143,7 @@ pub fn controller_of(object: &Value) -> Option<OwnerReference<'_>> {
     owner_references(object).into_iter().find(|o| o.controller)
 }
 
-/// `metadata` for writing; made if it is not there. `None` if `object` is no JSON object.
+/// Mutable `metadata`, created if missing. `None` if `object` is not a JSON object.
 pub fn metadata_mut(object: &mut Value) -> Option<&mut Map<String, Value>> {
     let members = object.as_object_mut()?;
     if !members.get("metadata").is_some_and(Value::is_object) {
@@ -169,7 +169,7 @@ pub fn set(object: &mut Value, key: &str, value: impl Into<Value>) {
 pub fn set_type(object: &mut Value, api_version: &str, kind: &str) {
     let Some(members) = object.as_object_mut() else { return };
     for (key, value) in [("apiVersion", api_version), ("kind", kind)] {
-        // Most objects say it already.
+        // Avoid allocating: the value is usually set already.
         if members.get(key).and_then(Value::as_str) != Some(value) {
             members.insert(key.to_owned(), value.into());
         }

@@ -1,7 +1,7 @@
-//! The rules for names, label keys and values, ports, variables and addresses.
+//! Validation of names, label keys and values, ports, environment variables and addresses.
 //!
-//! A check answers the messages of every rule that the text breaks, in kube-apiserver's words;
-//! an empty list means that the text is fine. None of them allocates for text that is fine.
+//! Each validator returns kube-apiserver's message for every violated rule. Valid input yields an empty list,
+//! without allocating.
 
 mod addresses;
 
@@ -156,7 +156,7 @@ pub fn port_number(port: i64) -> Vec<String> {
     in_range(port, 1, 65535)
 }
 
-/// Whether `value` lies between `low` and `high`, both allowed.
+/// Validates that `value` is in `low..=high`.
 pub fn in_range(value: i64, low: i64, high: i64) -> Vec<String> {
     if (low..=high).contains(&value) {
         Vec::new()
@@ -185,7 +185,7 @@ pub fn config_map_key(text: &str) -> Vec<String> {
     out
 }
 
-/// A name that only has to fit into one segment of a URL's path, as the names of RBAC objects.
+/// A name that only has to be a valid URL path segment, as for RBAC objects.
 pub fn path_segment(text: &str) -> Vec<String> {
     match text {
         "." => return vec!["may not be '.'".to_owned()],

@@ -11,7 +11,7 @@ use crate::resource;
 
 static TEXT: &str = include_str!("../data/protobuf.txt");
 
-/// What comes before `<group>.<version>.<Kind>` in the full names of definitions.
+/// The prefixes before `<group>.<version>.<Kind>` in full definition names.
 const PREFIXES: [&str; 4] = [
     "io.k8s.api.",
     "io.k8s.apimachinery.pkg.apis.",
@@ -22,10 +22,10 @@ const PREFIXES: [&str; 4] = [
 /// The group of aggregated discovery, which has no rows in the resource table.
 const DISCOVERY: &str = "apidiscovery.k8s.io";
 
-/// A message.
+/// A protobuf message descriptor.
 #[derive(Debug)]
 pub struct Message {
-    /// Its definition, short: `core.v1.Pod`.
+    /// The short definition name, such as `core.v1.Pod`.
     pub name: &'static str,
     /// Its fields by ascending number.
     pub fields: Vec<Field>,
@@ -38,37 +38,37 @@ pub struct Field {
     pub number: u32,
     /// The name in JSON; empty for [`Shape::Inlined`].
     pub name: &'static str,
-    /// How often it may be there.
+    /// The field's cardinality.
     pub shape: Shape,
-    /// What its values are.
+    /// The value type.
     pub ty: Type,
 }
 
-/// How often a field may be there, and how JSON shows that.
+/// A field's cardinality and its JSON representation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
-    /// Once.
+    /// A singular field.
     One,
-    /// Once; a message whose fields are among the parent's own in JSON.
+    /// A singular message whose fields are inlined into the parent in JSON.
     Inlined,
-    /// Any number of times: a list.
+    /// A repeated field: a JSON array.
     List,
-    /// Any number of times, as pairs of key and value: an object.
+    /// A map field: a JSON object.
     Map,
 }
 
-/// What the values of a field are; the table says how each looks in JSON and on the wire.
+/// A field's value type. The table documents the JSON and wire form of each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Type {
     /// A boolean.
     Bool,
-    /// A 32-bit whole number.
+    /// A 32-bit integer.
     Int32,
-    /// A 64-bit whole number.
+    /// A 64-bit integer.
     Int64,
     /// A float.
     Double,
-    /// Text.
+    /// A string.
     String,
     /// Bytes; base64 in JSON.
     Bytes,
@@ -78,31 +78,31 @@ pub enum Type {
     MicroTime,
     /// A quantity.
     Quantity,
-    /// A whole number or text.
+    /// An integer or a string.
     IntOrString,
     /// Any JSON.
     Json,
-    /// A list of texts in a message of its own.
+    /// A list of strings, wrapped in its own message.
     Strings,
     /// A schema of a custom resource, or a list of them.
     SchemaOrList,
     /// A schema of a custom resource, or a boolean.
     SchemaOrBool,
-    /// A schema of a custom resource, or a list of texts.
+    /// A schema of a custom resource, or a list of strings.
     SchemaOrStrings,
-    /// A message, by its number in the table.
+    /// A message, by its index in the table.
     Message(usize),
 }
 
 impl Message {
-    /// The field of a number.
+    /// Looks up a field by number.
     pub fn field(&self, number: u32) -> Option<&Field> {
         self.fields.binary_search_by_key(&number, |field| field.number).ok().map(|at| &self.fields[at])
     }
 }
 
 impl Type {
-    /// The message, if it is one.
+    /// The descriptor of a message or schema union type.
     pub fn message(self) -> Option<&'static Message> {
         match self {
             Self::Message(number) => TABLE.messages.get(number),
@@ -117,13 +117,12 @@ pub fn message(definition: &str) -> Option<&'static Message> {
     by_short_name(PREFIXES.iter().find_map(|prefix| definition.strip_prefix(prefix))?)
 }
 
-/// The message of the objects of a kind. Lists, `Status` and the documents of discovery are
-/// kinds too.
+/// Looks up the message of a kind, including lists, `Status` and discovery documents.
 pub fn for_kind(api_version: &str, kind: &str) -> Option<&'static Message> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let found = || message(&resource::Resource::definition(group, version, kind));
     match group {
-        // What all groups share is under `v1` or meta.k8s.io, whose versions have types in common.
+        // Shared types appear under `v1` or meta.k8s.io, whose versions have types in common.
         "" | "meta.k8s.io" => found().or_else(|| by_short_name(&format!("meta.v1.{kind}"))),
         DISCOVERY => found(),
         _ if resource::builtin().iter().any(|row| row.group == group) => found(),
@@ -131,7 +130,7 @@ pub fn for_kind(api_version: &str, kind: &str) -> Option<&'static Message> {
     }
 }
 
-/// The message of schemas in CustomResourceDefinitions, which the unions are made of.
+/// The `JSONSchemaProps` message, which the schema unions contain.
 pub fn crd_schema() -> Option<&'static Message> {
     by_short_name("apiextensions.v1.JSONSchemaProps")
 }
@@ -152,7 +151,7 @@ fn by_short_name(name: &str) -> Option<&'static Message> {
     TABLE.numbers.get(name).and_then(|number| TABLE.messages.get(*number))
 }
 
-/// Reads the table. What cannot be read is a bug that a test finds; it is left out.
+/// Parses the table, skipping malformed lines, which a test catches.
 fn read(text: &'static str) -> Table {
     let lines = || text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let names: Vec<&'static str> = lines().filter(|line| !line.starts_with(' ')).collect();

@@ -1,9 +1,8 @@
 //! Quantities: `100m`, `1.5Gi`, `1e3`.
 //!
-//! A quantity is a whole number of billionths in an `i128`, so no operation rounds but the parse
-//! of something finer than a billionth, which rounds up as in Kubernetes. What has a binary suffix is
-//! capped at 2^63-1, likewise; decimals are only capped where sums of them could overflow. Text is
-//! bounded before any arithmetic, so `1e9999999999` is refused at once.
+//! A quantity is an `i128` count of nano-units, so arithmetic is exact. As in Kubernetes, parsing rounds
+//! finer values up and caps binary-suffixed values at 2^63-1. Decimal values are capped only to keep sums
+//! from overflowing. Input is bounded before any arithmetic, so `1e9999999999` is rejected at once.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -11,20 +10,18 @@ use std::str::FromStr;
 
 use serde_json::Value;
 
-/// The longest text that is read as a quantity, in bytes; longer text is refused.
+/// Maximum input length. Longer input is rejected.
 const TEXT_BYTES_MAX: usize = 128;
-/// Significant digits that are kept; finer ones round up. The largest quantity has as many in
-/// billionths.
+/// Significant digits kept, enough for the largest quantity in nano-units. Further digits round up.
 const DIGITS_MAX: usize = 33;
 /// The same before a binary suffix: 20 digits shifted by 2^60 fit an `i128`.
 const BINARY_DIGITS_MAX: usize = 20;
-/// The most digits with which a decimal quantity stays as it was written.
+/// Maximum number of digits for a decimal quantity to be stored verbatim.
 const VERBATIM_DIGITS_MAX: usize = 18;
-/// The largest decimal exponent that is looked at; larger ones are refused.
+/// Maximum decimal exponent. Larger ones are rejected.
 const EXPONENT_MAX: i32 = 999;
 const NANO: i128 = 1_000_000_000;
-/// The largest quantity, in billionths: many times what there is of anything, and little enough for
-/// arithmetic.
+/// The largest quantity, in nano-units: far above any real value, with headroom for arithmetic.
 const CAP: i128 = 10_i128.pow(33);
 /// The largest with a binary suffix.
 const BINARY_CAP: i128 = i64::MAX as i128 * NANO;
@@ -40,26 +37,26 @@ pub enum Format {
     Exponent,
 }
 
-/// A fixed-point number with a preferred way of writing it.
+/// A fixed-point number with a preferred format (upstream's `resource.Quantity`).
 #[derive(Clone, Copy, Debug)]
 pub struct Quantity {
     nano: i128,
     format: Format,
 }
 
-/// Why a text is no quantity.
+/// An error parsing a quantity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// Nothing there.
+    /// The input is empty.
     #[error("quantities must be non-empty")]
     Empty,
-    /// Not of the shape of a quantity.
+    /// The input is malformed.
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
     Shape,
     /// The suffix is unknown.
     #[error("unable to parse quantity's suffix")]
     Suffix,
-    /// More digits, or a larger exponent, than any quantity has.
+    /// The input is too long, or its exponent too large.
     #[error("quantity is longer or larger than any that is accepted")]
     Bounds,
 }
@@ -68,17 +65,17 @@ impl Quantity {
     /// Zero.
     pub const ZERO: Self = Self { nano: 0, format: Format::Decimal };
 
-    /// A whole number.
+    /// Creates a quantity from whole units.
     pub fn from_units(units: i64, format: Format) -> Self {
         Self { nano: i128::from(units) * NANO, format }
     }
 
-    /// Thousandths, as CPU is counted.
+    /// Creates a quantity from milli-units, as used for CPU.
     pub fn from_milli(milli: i64) -> Self {
         Self { nano: i128::from(milli) * 1_000_000, format: Format::Decimal }
     }
 
-    /// Reads a JSON string or number.
+    /// Parses a JSON string or number.
     pub fn from_value(value: &Value) -> Result<Self, ParseError> {
         match value {
             Value::String(text) => text.trim().parse(),
@@ -87,8 +84,8 @@ impl Quantity {
         }
     }
 
-    /// The text that an object keeps for a JSON string or number: as it was written, if the digits are
-    /// such as the canonical form could have, otherwise that form.
+    /// The string to store for a JSON string or number: the input itself if its digits are already canonical,
+    /// otherwise the canonical form.
     pub fn stored_text(value: &Value) -> Result<String, ParseError> {
         let quantity = Self::from_value(value)?;
         Ok(match value.as_str().map(str::trim).filter(|text| has_canonical_digits(text)) {
@@ -112,7 +109,7 @@ impl Quantity {
         self.nano
     }
 
-    /// How it is written.
+    /// The preferred format.
     pub fn format(&self) -> Format {
         self.format
     }
@@ -132,20 +129,20 @@ impl Quantity {
         self.nano == 0
     }
 
-    /// The same in whole thousandths; what is finer rounds up.
+    /// Rounds away from zero to whole milli-units.
     #[must_use]
     pub fn round_up_to_milli(self) -> Self {
         Self { nano: div_away(self.nano, 1_000_000) * 1_000_000, ..self }
     }
 
-    /// The sum, written as `self` is unless that is zero.
+    /// The sum, in `self`'s format unless `self` is zero.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         let format = if self.nano == 0 { other.format } else { self.format };
         Self { nano: self.nano.saturating_add(other.nano), format }
     }
 
-    /// The difference, written as `self` is unless that is zero.
+    /// The difference, in `self`'s format unless `self` is zero.
     #[must_use]
     pub fn minus(self, other: Self) -> Self {
         let format = if self.nano == 0 { other.format } else { self.format };
@@ -178,7 +175,7 @@ fn div_ceil(a: i128, b: i128) -> i128 {
     if a % b != 0 && a > 0 { q + 1 } else { q }
 }
 
-/// Away from zero, as Kubernetes rounds what is finer than it keeps.
+/// Divides, rounding away from zero as Kubernetes does.
 fn div_away(a: i128, b: i128) -> i128 {
     let q = a / b;
     if a % b == 0 { q } else { q + a.signum() }
@@ -223,8 +220,8 @@ fn scale(suffix: &str) -> Result<Scale, ParseError> {
     }
 }
 
-/// Whether a decimal quantity is whole in a unit that there is, and not in the next larger one, as
-/// `1500m` and `1.500` are.
+/// Whether a decimal quantity's digits form an integer at one SI scale but not at the next larger one, like
+/// `1500m` and `1.500`.
 fn has_canonical_digits(text: &str) -> bool {
     let (whole, fraction, suffix) = parts(text);
     let Ok(Scale::Decimal(power, _)) = scale(suffix) else { return false };
@@ -238,7 +235,7 @@ fn has_canonical_digits(text: &str) -> bool {
         && zeros < 3
 }
 
-/// The digits before and after the point, and the suffix; a sign is passed over.
+/// Splits into integer digits, fraction digits and suffix, skipping any sign.
 fn parts(text: &str) -> (&str, &str, &str) {
     let rest = text.strip_prefix(['+', '-']).unwrap_or(text);
     let end = rest.bytes().position(|b| !b.is_ascii_digit() && b != b'.').unwrap_or(rest.len());

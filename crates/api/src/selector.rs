@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use crate::field::{FieldError, FieldErrors, FieldPath};
 use crate::names;
 
-/// The longest selector text that is read, in bytes; longer ones are refused.
+/// Maximum length of a selector string. Longer ones are rejected.
 pub const TEXT_BYTES_MAX: usize = 64 * 1024;
 
 /// How a label must relate to the values of a requirement.
@@ -33,7 +33,7 @@ pub enum Operator {
 }
 
 impl Operator {
-    /// The one that `matchExpressions` call by this name.
+    /// Parses an operator name from `matchExpressions`.
     pub fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "In" => Self::In,
@@ -105,7 +105,7 @@ impl fmt::Display for Requirement {
 /// Conditions on labels that must all hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LabelSelector {
-    /// The conditions; none of them means that everything matches.
+    /// The requirements. An empty list matches everything.
     pub requirements: Vec<Requirement>,
     /// Whether nothing matches, whatever the conditions (an absent `LabelSelector` object).
     pub nothing: bool,
@@ -122,7 +122,7 @@ impl LabelSelector {
         Self { requirements: Vec::new(), nothing: true }
     }
 
-    /// Reads the form `a=b,c in (d,e),!f`. The error is the message of a 400.
+    /// Parses the form `a=b,c in (d,e),!f`. The error is the message for a 400 response.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(format!("selector is longer than {TEXT_BYTES_MAX} bytes"));
@@ -131,7 +131,7 @@ impl LabelSelector {
         Ok(Self { requirements, nothing: false })
     }
 
-    /// Reads a `LabelSelector` object; `Null` matches nothing, `{}` everything.
+    /// Converts a `LabelSelector` object; `Null` matches nothing, `{}` everything.
     pub fn from_json(selector: &Value) -> Result<Self, FieldErrors> {
         let Some(object) = selector.as_object() else { return Ok(Self::nothing()) };
         let mut errors = Vec::new();
@@ -151,7 +151,7 @@ impl LabelSelector {
         if errors.is_empty() { Ok(Self { requirements, nothing: false }) } else { Err(errors) }
     }
 
-    /// Labels that must all be there, as a ReplicationController's or Service's selector.
+    /// An equality selector from a label map, as in a ReplicationController or Service.
     pub fn from_labels(labels: &Map<String, Value>) -> Self {
         Self { requirements: equalities(labels).collect(), nothing: false }
     }
@@ -166,7 +166,7 @@ impl LabelSelector {
         self.matches_with(|key| labels.get(key).and_then(Value::as_str))
     }
 
-    /// Whether `object` (a whole one) matches.
+    /// Whether the `metadata.labels` of `object` match.
     pub fn matches_object(&self, object: &Value) -> bool {
         let labels = crate::meta::labels(object);
         self.matches_with(|key| labels.and_then(|l| l.get(key)).and_then(Value::as_str))
@@ -178,7 +178,7 @@ impl LabelSelector {
     }
 }
 
-/// In the order of the keys, as clients see selectors in a `Scale` and in Tables.
+/// Formats the requirements sorted by key, as shown in a `Scale` and in Tables.
 impl fmt::Display for LabelSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut sorted: Vec<&Requirement> = self.requirements.iter().collect();
@@ -374,7 +374,7 @@ impl<'a> Parser<'a> {
         Ok(Requirement { key, operator, values })
     }
 
-    /// A single value; nothing at all is the empty string.
+    /// Parses a single value. A missing one is the empty string.
     fn value(&mut self) -> Result<String, String> {
         match self.peek() {
             Token::Word(word) => {
@@ -433,21 +433,21 @@ fn check_values(key: &str, operator: Operator, values: &[String]) -> Result<(), 
 pub struct FieldTerm {
     /// The field, as `metadata.name`.
     pub field: String,
-    /// What it must be, or must not be.
+    /// The value to compare with.
     pub value: String,
-    /// Whether it must not be `value`.
+    /// Whether the operator is `!=`.
     pub negated: bool,
 }
 
 /// Terms on fields that must all hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSelector {
-    /// The terms; none of them means that everything matches.
+    /// The terms. An empty list matches everything.
     pub terms: Vec<FieldTerm>,
 }
 
 impl FieldSelector {
-    /// Reads the form `a=b,c!=d`. The error is the message of a 400.
+    /// Parses the form `a=b,c!=d`. The error is the message for a 400 response.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(format!("selector is longer than {TEXT_BYTES_MAX} bytes"));
@@ -459,7 +459,7 @@ impl FieldSelector {
             }
             let term = field_term(term)
                 .ok_or_else(|| format!("invalid selector: '{text}'; can't understand '{term}'"))?;
-            // No field that is to be nothing is no demand.
+            // Ignore a term whose field and value are both empty.
             if !term.field.is_empty() || !term.value.is_empty() {
                 terms.push(term);
             }
@@ -467,7 +467,7 @@ impl FieldSelector {
         Ok(Self { terms })
     }
 
-    /// Refuses terms on fields other than `known`. The error is the message of a 400.
+    /// Rejects terms on fields that are not `supported`. The error is the message for a 400 response.
     pub fn check(&self, supported: &[&str]) -> Result<(), String> {
         match self.terms.iter().find(|t| !supported.contains(&t.field.as_str())) {
             None => Ok(()),
@@ -485,13 +485,13 @@ impl FieldSelector {
         self.terms.iter().all(|t| (get(&t.field).unwrap_or_default() == t.value) != t.negated)
     }
 
-    /// The value that `field` must have, if a term says so.
+    /// The exact value that a term requires for `field`, if any.
     pub fn exact(&self, field: &str) -> Option<&str> {
         self.terms.iter().find(|t| !t.negated && t.field == field).map(|t| t.value.as_str())
     }
 }
 
-/// Splits at commas that no backslash precedes.
+/// Splits at unescaped commas.
 fn split_terms(text: &str) -> Vec<&str> {
     let (mut out, mut start, mut escaped) = (Vec::new(), 0, false);
     for (i, c) in text.char_indices() {

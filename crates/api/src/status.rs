@@ -1,5 +1,5 @@
-//! `metav1.Status`, the answer to every request that gives no object, with the codes, reasons
-//! and wording of kube-apiserver. This is the one place where a failure becomes a status.
+//! `metav1.Status`, the response to every request that returns no object, with kube-apiserver's codes,
+//! reasons and messages. All failures are converted to a status here.
 
 use std::collections::HashSet;
 
@@ -8,8 +8,8 @@ use serde_json::{Map, Value};
 
 use crate::field::FieldError;
 
-/// Bytes of errors that an answer tells: more than mistakes come to, and little enough for many such answers
-/// at once. The errors beyond are only counted.
+/// Size limit for the errors listed in a response: above what honest mistakes produce, yet small enough for
+/// many concurrent responses. Further errors are only counted.
 const ERRORS_BYTES_MAX: usize = 4 << 20;
 
 /// A `metav1.Status`.
@@ -26,13 +26,13 @@ pub struct Status {
     pub metadata: Map<String, Value>,
     /// `Success` or `Failure`.
     pub status: String,
-    /// For people.
+    /// A human-readable description.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// For machines; empty on success.
+    /// A machine-readable reason; empty on success.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// What the message is about.
+    /// The affected object and the causes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<Box<Details>>,
     /// The HTTP status code; on success 0, which is left out.
@@ -60,10 +60,10 @@ pub struct Details {
     /// The object's uid.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub uid: String,
-    /// What was wrong, one by one.
+    /// The individual causes of the failure.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub causes: Vec<Cause>,
-    /// When to try again; 0 means nothing is said.
+    /// The suggested retry delay; 0 if there is none.
     #[serde(default, skip_serializing_if = "is_zero_u32")]
     pub retry_after_seconds: u32,
 }
@@ -75,13 +75,13 @@ fn is_zero_u32(value: &u32) -> bool {
 /// One cause of a failure.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cause {
-    /// For machines.
+    /// A machine-readable reason.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// For people.
+    /// A human-readable description.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// Which field.
+    /// The path of the offending field.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub field: String,
 }
@@ -92,7 +92,7 @@ fn qualified(group: &str, name: &str) -> String {
 }
 
 impl Status {
-    /// A failure with a reason of its own; the constructors below cover the usual ones.
+    /// A failure with a custom code and reason. The constructors below cover the usual ones.
     pub fn failure(code: u16, reason: &str, message: impl Into<String>) -> Self {
         Self {
             kind: "Status".to_owned(),
@@ -106,7 +106,7 @@ impl Status {
         }
     }
 
-    /// Success, for deletions that leave nothing to show.
+    /// A success status, for deletions that return no object.
     pub fn success(details: Option<Details>) -> Self {
         Self { status: "Success".to_owned(), details: details.map(Box::new), ..Self::failure(0, "", "") }
     }
@@ -136,7 +136,7 @@ impl Status {
         self
     }
 
-    /// The HTTP code to answer with.
+    /// The HTTP status code of the response.
     pub fn http_code(&self) -> u16 {
         if self.code == 0 { 200 } else { self.code }
     }
@@ -147,20 +147,20 @@ impl Status {
         Self::failure(404, "NotFound", message).with_object(group, plural, name)
     }
 
-    /// 404: the path leads nowhere.
+    /// 404: no resource is served at this path.
     pub fn no_such_path() -> Self {
         let mut status = Self::failure(404, "NotFound", "the server could not find the requested resource");
         status.details = Some(Box::default());
         status
     }
 
-    /// 409: an object of that name is there already.
+    /// 409: an object with this name already exists.
     pub fn already_exists(group: &str, plural: &str, name: &str) -> Self {
         let message = format!("{} {name:?} already exists", qualified(group, plural));
         Self::failure(409, "AlreadyExists", message).with_object(group, plural, name)
     }
 
-    /// 409: the write does not fit what is stored.
+    /// 409: the write conflicts with the stored object.
     pub fn conflict(group: &str, plural: &str, name: &str, detail: impl std::fmt::Display) -> Self {
         let message =
             format!("Operation cannot be fulfilled on {} {name:?}: {detail}", qualified(group, plural));
@@ -174,7 +174,7 @@ impl Status {
         Self::conflict(group, plural, name, detail)
     }
 
-    /// 422: the object breaks rules; all of them are told, as far as an answer has room for them.
+    /// 422: validation failed. Lists all errors, up to a size limit.
     pub fn invalid(group: &str, kind: &str, name: &str, mut errors: Vec<FieldError>) -> Self {
         let (mut texts, mut bytes) = (Vec::new(), 0);
         for text in errors.iter().map(ToString::to_string) {
@@ -200,12 +200,12 @@ impl Status {
         status
     }
 
-    /// 400: the request cannot be understood.
+    /// 400: the request is malformed.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::failure(400, "BadRequest", message)
     }
 
-    /// 403: the caller may not do this, or nobody may do it here.
+    /// 403: the caller lacks permission, or the operation is not allowed at all.
     pub fn forbidden(group: &str, plural: &str, name: &str, detail: impl std::fmt::Display) -> Self {
         let resource = qualified(group, plural);
         let message = match (plural.is_empty(), name.is_empty()) {
@@ -216,19 +216,19 @@ impl Status {
         Self::failure(403, "Forbidden", message).with_object(group, plural, name)
     }
 
-    /// 401: the caller's credentials prove nothing.
+    /// 401: authentication failed.
     pub fn unauthorized() -> Self {
         Self::failure(401, "Unauthorized", "Unauthorized")
     }
 
-    /// 405: the resource is there but does not do that. `action` is a verb such as `update`.
+    /// 405: the resource does not support `action`, a verb such as `update`.
     pub fn method_not_allowed(group: &str, plural: &str, action: &str) -> Self {
         let message =
             format!("{action} is not supported on resources of kind {:?}", qualified(group, plural));
         Self::failure(405, "MethodNotAllowed", message).with_object(group, plural, "")
     }
 
-    /// 405 for a path whose method means nothing.
+    /// 405: the HTTP method is not supported on this path.
     pub fn method_unknown() -> Self {
         let mut status = Self::failure(
             405,
@@ -239,13 +239,13 @@ impl Status {
         status
     }
 
-    /// 406: the caller accepts none of the forms on offer.
+    /// 406: the `Accept` header matches none of the `offered` media types.
     pub fn not_acceptable(offered: &[&str]) -> Self {
         let message = format!("only the following media types are accepted: {}", offered.join(", "));
         Self::failure(406, "NotAcceptable", message)
     }
 
-    /// 415: the body is in none of the forms that are understood.
+    /// 415: the body's `Content-Type` is none of the `offered` media types.
     pub fn unsupported_media_type(offered: &[&str]) -> Self {
         let message = format!(
             "the body of the request was in an unknown format - accepted media types include: {}",
@@ -259,7 +259,7 @@ impl Status {
         Self::failure(410, "Expired", message)
     }
 
-    /// 410: what was asked for is gone for good.
+    /// 410: the requested item is no longer available.
     pub fn gone(message: impl Into<String>) -> Self {
         Self::failure(410, "Gone", message)
     }
@@ -269,7 +269,7 @@ impl Status {
         Self::failure(413, "RequestEntityTooLarge", format!("Request entity too large: {message}"))
     }
 
-    /// 504: the server gave up waiting; `group`, `plural` say for what, empty for no resource.
+    /// 504: the request timed out.
     pub fn timeout(message: impl std::fmt::Display, retry_after_seconds: u32) -> Self {
         Self::failure(504, "Timeout", format!("Timeout: {message}")).with_retry_after(retry_after_seconds)
     }
@@ -284,7 +284,7 @@ impl Status {
         Self::failure(503, "ServiceUnavailable", message)
     }
 
-    /// 500: the server is at fault.
+    /// 500: an internal server error.
     pub fn internal(message: impl std::fmt::Display) -> Self {
         let text = message.to_string();
         let mut status = Self::failure(500, "InternalError", format!("Internal error occurred: {text}"));

@@ -1,5 +1,4 @@
-//! The two time formats of Kubernetes: `Time` in whole seconds, `MicroTime` in microseconds; and Go's of
-//! durations.
+//! Kubernetes' time formats, `Time` in seconds and `MicroTime` in microseconds, and Go's duration format.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -21,8 +20,8 @@ pub fn micros(time: Timestamp) -> String {
     format!("{}.{:06}Z", up_to_seconds(t), t.subsec_nanosecond() / 1000)
 }
 
-/// What both formats begin with. Every write asks for it several times, and formatting costs many
-/// times what it takes to push two digits.
+/// The common prefix of both formats. Digits are pushed by hand: every write calls this several times, and
+/// `write!` is many times slower.
 fn up_to_seconds(t: DateTime) -> String {
     let mut text = String::with_capacity("2006-01-02T15:04:05Z".len());
     _ = write!(text, "{:04}", t.year());
@@ -34,7 +33,7 @@ fn up_to_seconds(t: DateTime) -> String {
     text
 }
 
-/// Reads RFC 3339 as Go does: a date, `T`, a time and an offset, nothing left out.
+/// Parses RFC 3339 strictly, as Go does: date, `T`, time and offset are all required.
 pub fn parse(text: &str) -> Option<Timestamp> {
     let bytes = text.as_bytes();
     let shaped = bytes.len() >= 20
@@ -48,10 +47,10 @@ pub fn parse(text: &str) -> Option<Timestamp> {
     if shaped { text.parse().ok() } else { None }
 }
 
-/// Reads a duration as Go writes it, such as `1m30s` or `0`. One below zero is none.
+/// Parses a Go duration such as `1m30s` or `0`. A negative duration becomes zero.
 ///
 /// # Errors
-/// What is wrong with it, in Go's words.
+/// Go's error message, if the duration is malformed.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("time: invalid duration {text:?}");
     let is_number = |c: char| c == '.' || c.is_ascii_digit();

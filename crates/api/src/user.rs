@@ -1,4 +1,4 @@
-//! Who makes a request. The value travels as a typed request extension, never as a header.
+//! The identity of a request's user. It is passed as a typed request extension, never as a header.
 
 use std::collections::BTreeMap;
 
@@ -16,17 +16,17 @@ pub struct UserInfo {
     /// The groups that the user is part of.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// Facts that the authenticator adds, such as the pod a token was issued for.
+    /// Extra attributes from the authenticator, such as the pod a token was issued for.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
 impl UserInfo {
-    /// The group that may do everything.
+    /// The superuser group.
     pub const MASTERS: &'static str = "system:masters";
-    /// The group of every identity that has proved itself.
+    /// The group of all authenticated users.
     pub const AUTHENTICATED: &'static str = "system:authenticated";
-    /// The group of requests without an identity.
+    /// The group of anonymous requests.
     pub const UNAUTHENTICATED: &'static str = "system:unauthenticated";
 
     /// An authenticated user in `groups` and in `system:authenticated`.

@@ -1,8 +1,8 @@
-//! The aggregation layer: groups that extension servers serve, as APIServices say.
+//! The aggregation layer: API groups served by extension servers, as registered by APIServices.
 //!
-//! A task looks after them: it asks each server what it has, writes whether it is available, and
-//! publishes the [`Extensions`] that discovery tells of and requests are handed to. What this server
-//! serves itself has APIServices too ([`local`]), and is never handed on.
+//! A controller task fetches each server's discovery document, updates the `Available` condition, and
+//! publishes the [`Extensions`] used for discovery and proxying. Locally served groups have APIServices too
+//! ([`local`]), but are never proxied.
 
 mod local;
 pub(crate) mod usage;
@@ -29,15 +29,15 @@ use crate::registry::Registry;
 
 const GROUP: &str = "apiregistration.k8s.io";
 const PLURAL: &str = "apiservices";
-/// Port of a Service that an APIService names none of.
+/// The Service port if the APIService sets none.
 const PORT_DEFAULT: u64 = 443;
-/// How long an extension server may take to say what it has (kube-aggregator's figure).
+/// Timeout of the discovery check, as in kube-aggregator.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often servers are asked that were available.
+/// The check interval while all servers are available.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// How often they are asked while one is not.
+/// The check interval while any is unavailable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Changes that come together are one reason to look.
+/// Coalesces a burst of changes into one sync.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 
 /// A group version that another server serves.
@@ -45,24 +45,24 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 pub(crate) struct Extension {
     pub(crate) group: String,
     pub(crate) version: String,
-    /// Where the server is; `None` for what this server gathers from its kubelets.
+    /// The backend; `None` for resource metrics, which this server collects from kubelets.
     pub(crate) server: Option<Server>,
-    /// What it said last that it has.
+    /// The resources from the last successful discovery check.
     pub(crate) resources: Vec<Resource>,
-    /// Whether it answered when it was asked last.
+    /// Whether the last check succeeded.
     pub(crate) is_available: bool,
 }
 
-/// All of them, the most important first.
+/// All extensions, highest priority first.
 #[derive(Debug, Default)]
 pub(crate) struct Extensions {
-    /// Rises with every change.
+    /// Incremented on every change.
     pub(crate) generation: u64,
     pub(crate) all: Vec<Extension>,
 }
 
 impl Extensions {
-    /// Who serves a group version.
+    /// Looks up the extension for a group version.
     pub(crate) fn find(&self, group: &str, version: &str) -> Option<&Extension> {
         self.all.iter().find(|one| one.group == group && one.version == version)
     }
@@ -77,8 +77,8 @@ impl Aggregation {
         self.0.load_full()
     }
 
-    /// Looks after the APIServices of `registry` until `stop`. Returns when discovery tells of all of them: of
-    /// what is missing there, clients such as the garbage collector think that it does not exist.
+    /// Spawns the APIService controllers, which run until `stop`. Returns once discovery lists all
+    /// APIServices, since clients such as the garbage collector treat an unlisted group as nonexistent.
     pub(crate) async fn start(&self, registry: &Registry, stop: &CancellationToken) {
         match remote_services(registry).await {
             Ok((services, has_metrics)) => {
@@ -104,7 +104,7 @@ impl Aggregation {
             match loopback::watch(registry, ResourcePath::v1(GROUP, PLURAL)).await {
                 Ok(mut changes) => loop {
                     let interval = if self.sync(registry).await { CHECK_INTERVAL } else { RETRY_INTERVAL };
-                    // A change and the passing of time are the same: a reason to look again.
+                    // Sync again on a change or when the interval elapses.
                     match tokio::time::timeout(interval, changes.next()).await {
                         Ok(None) => break,
                         Ok(Some(_)) => tokio::time::sleep(DEBOUNCE).await,
@@ -118,7 +118,7 @@ impl Aggregation {
         }
     }
 
-    /// Asks every server, and publishes what they say. False when one is not available.
+    /// Checks every server and publishes the results. Returns whether all are available.
     async fn sync(&self, registry: &Registry) -> bool {
         let (services, has_metrics) = match remote_services(registry).await {
             Ok(services) => services,
@@ -139,8 +139,8 @@ impl Aggregation {
     }
 }
 
-/// The APIServices that other servers answer for, the most important first, and whether there is one of the usage
-/// that this server gathers.
+/// Lists remote APIServices, highest priority first. The `bool` is whether the local resource metrics
+/// APIService exists.
 async fn remote_services(registry: &Registry) -> Result<(Vec<Value>, bool), Status> {
     let stored = registry.lister().list(GROUP, PLURAL).await?;
     let mut services: Vec<Value> = stored.iter().filter_map(|object| object.value()).collect();
@@ -154,7 +154,7 @@ async fn remote_services(registry: &Registry) -> Result<(Vec<Value>, bool), Stat
     Ok((services, has_metrics))
 }
 
-/// What is known of a group version before its server was asked.
+/// An extension before its check: unavailable, with any previously discovered resources.
 fn unchecked_extension(service: &Value, previous: &Extensions) -> Extension {
     let spec = service.get("spec").unwrap_or(&Value::Null);
     let (group, version) = (text(spec, "group"), text(spec, "version"));
@@ -170,7 +170,7 @@ fn unchecked_extension(service: &Value, previous: &Extensions) -> Extension {
     }
 }
 
-/// Asks one server what it has, and writes whether it answered.
+/// Runs one server's discovery check and updates its `Available` condition.
 async fn check_availability(registry: &Registry, service: &Value, previous: &Extensions) -> Extension {
     let spec = service.get("spec").unwrap_or(&Value::Null);
     let server = server_of(spec);
@@ -189,7 +189,7 @@ async fn check_availability(registry: &Registry, service: &Value, previous: &Ext
     extension
 }
 
-/// The group that this server answers by asking its kubelets.
+/// The resource metrics group, which this server serves from kubelet data.
 fn metrics_extension() -> Extension {
     Extension {
         group: usage::GROUP.to_owned(),
@@ -205,14 +205,14 @@ fn server_of(spec: &Value) -> Server {
     let port = spec.pointer("/service/port").and_then(Value::as_u64).unwrap_or(PORT_DEFAULT);
     Server {
         location: ServerLocation::Service(own("/service/namespace"), own("/service/name"), port.to_string()),
-        // What is no base64 was refused when it was written.
+        // Validation has already rejected invalid base64.
         ca_pem: STANDARD.decode(text(spec, "caBundle")).unwrap_or_default(),
         skip_verification: spec.get("insecureSkipTLSVerify") == Some(&Value::Bool(true)),
         auth: ServerAuth::FrontProxy,
     }
 }
 
-/// What a server has, or the reason and the message of a condition.
+/// Fetches a server's resources. The error is the condition's reason and message.
 async fn discover(
     registry: &Registry,
     spec: &Value,
@@ -239,7 +239,7 @@ async fn discover(
     Ok(resources_of(group, version, &list))
 }
 
-/// The rows of an `APIResourceList`.
+/// Parses an `APIResourceList`.
 fn resources_of(group: &str, version: &str, list: &Value) -> Vec<Resource> {
     let entries = list.get("resources").and_then(Value::as_array).into_iter().flatten();
     let own = |text: &str| -> Str { Str::Owned(text.to_owned()) };
@@ -282,7 +282,7 @@ fn resources_of(group: &str, version: &str, list: &Value) -> Vec<Resource> {
     resources.iter().map(parse_resource).collect()
 }
 
-/// Writes the condition `Available` when it is another than before.
+/// Updates the `Available` condition if its status or reason changed.
 async fn update_condition(
     registry: &Registry,
     service: &Value,
@@ -296,7 +296,7 @@ async fn update_condition(
         conditions.into_iter().flatten().cloned().partition(|one| text(one, "type") == "Available");
     let existing = existing.first().unwrap_or(&Value::Null);
     let is_same = text(existing, "status") == status;
-    // Messages tell of attempts, and may differ each time.
+    // Ignore the message, which may differ on every attempt.
     if is_same && text(existing, "reason") == reason {
         return Ok(());
     }

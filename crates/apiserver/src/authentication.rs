@@ -1,12 +1,11 @@
-//! Who asks: client certificate, ServiceAccount token, bootstrap token, or nobody.
+//! Authentication: client certificates, ServiceAccount tokens, bootstrap tokens, or anonymous.
 //!
-//! A client certificate wins over a bearer token; one that is bound to a Node ends with it.
-//! A token of this cluster must be meant for this
-//! server, and its ServiceAccount and the object it is bound to must still exist with the same
-//! uid. An administrator may add tokens from a file, other issuers (OpenID Connect) and a webhook.
-//! What was found out is remembered for [`REMEMBER`]. A request without credentials is
-//! `system:anonymous`, who by the default roles may read health and version only. Impersonation is
-//! checked here too, since it changes who asks.
+//! A client certificate takes precedence over a bearer token; one bound to a Node is valid only while that
+//! Node exists. A ServiceAccount token needs this server as an audience, and its account and bound object
+//! must still exist with the same UID. Administrators may add a static token file, OpenID Connect issuers and
+//! a webhook. Verified tokens are cached for [`TOKEN_CACHE_TTL`]. A request without credentials is
+//! `system:anonymous`, which the default roles allow to read only health and version. Impersonation is
+//! handled here too.
 
 mod bootstrap;
 mod given;
@@ -42,16 +41,15 @@ pub(crate) use nodes::{BoundNode, certificate_user};
 pub use settings::{Authentication, SettingsError, TokenAuthenticator};
 pub(crate) use tokens::{ServiceAccountTokens, user_of};
 
-/// How long an accepted token is believed without looking again, and so how long a deleted
-/// ServiceAccount's token may still work (kube-apiserver's figure).
+/// How long a verified token is cached, and so may outlive its ServiceAccount. As in kube-apiserver.
 pub(crate) const TOKEN_CACHE_TTL: Duration = Duration::from_secs(10);
 /// Name of the user without credentials.
 pub(crate) const ANONYMOUS: &str = "system:anonymous";
 
-/// Most accepted tokens that are remembered. Beyond it all are forgotten and looked at again.
+/// Maximum number of cached tokens. The cache is cleared when full.
 const CACHED_TOKENS_MAX: usize = 10_000;
 
-/// Why a bearer token is refused. This is for the log: a client only learns that it is.
+/// Why a bearer token was rejected. This is for the log, not the client.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TokenError {
     #[error(transparent)]
@@ -66,7 +64,7 @@ pub(crate) enum TokenError {
     Session(Status),
 }
 
-/// Finds out who asks.
+/// Determines the user of a request.
 pub(crate) struct Authenticator {
     registry: Registry,
     tokens: ServiceAccountTokens,
@@ -80,7 +78,7 @@ pub(crate) struct Authenticator {
 
 impl Authenticator {
     /// # Errors
-    /// What is wrong with the settings.
+    /// If a configuration file is invalid.
     pub(crate) fn new(
         config: &Authentication,
         tokens: ServiceAccountTokens,
@@ -105,10 +103,10 @@ impl Authenticator {
         })
     }
 
-    /// Who asks, after impersonation.
+    /// Authenticates a request and applies impersonation.
     ///
     /// # Errors
-    /// 401 for credentials that prove nothing, 403 for impersonation without the right to it.
+    /// 401 for invalid credentials, 403 for unauthorized impersonation.
     pub(crate) async fn identify(&self, parts: &Parts, authorizer: &Authorizer) -> Result<UserInfo, Status> {
         let user = self.authenticate(parts).await?;
         if let Some(audit) = AuditContext::from_parts(parts) {
@@ -117,7 +115,7 @@ impl Authenticator {
         impersonate::apply(user, &parts.headers, authorizer).await
     }
 
-    /// Checks a token for `audiences`; for TokenReview.
+    /// The ServiceAccount token signer and verifier, for TokenRequest and TokenReview.
     pub(crate) fn tokens(&self) -> &ServiceAccountTokens {
         &self.tokens
     }
@@ -133,7 +131,7 @@ impl Authenticator {
             return Ok(UserInfo::clone(user));
         }
         let Some(token) = bearer(parts) else {
-            // Any web site can make a browser send plain HTTP to loopback: it gets nothing by that.
+            // No anonymous access over plain HTTP: any web site can make a browser send that to loopback.
             let allows_anonymous = !parts.extensions.get::<Peer>().is_some_and(|peer| peer.is_plain)
                 && self.anonymous.as_ref().is_none_or(|rule| rule.allows(parts.uri.path()));
             return if allows_anonymous { Ok(UserInfo::anonymous()) } else { Err(Status::unauthorized()) };
@@ -141,17 +139,17 @@ impl Authenticator {
         self.authenticate_token(token).await.map_err(|why| {
             tracing::debug!(%why, "a bearer token was refused");
             match why {
-                // A store that is away for a moment must not sign everybody out.
+                // A brief storage outage must not sign everybody out.
                 TokenError::Session(status) => status,
                 _ => Status::unauthorized(),
             }
         })
     }
 
-    /// The user of a token of any sort that is meant for this server.
+    /// Authenticates a bearer token of any type whose audience is this server.
     ///
     /// # Errors
-    /// Why it is refused, for the log.
+    /// Why it was rejected, for the log.
     pub(crate) async fn authenticate_token(&self, token: &str) -> Result<UserInfo, TokenError> {
         if let Some((id, secret)) = bootstrap::parse(token) {
             return Ok(Box::pin(bootstrap::authenticate(&self.registry, id, secret)).await?);
@@ -168,7 +166,7 @@ impl Authenticator {
         {
             return Ok(user.clone());
         }
-        // Boxed, since it is seldom done, and much: others may have to be asked.
+        // Boxed: a cache miss is rare, and its future is large because it may make remote calls.
         let user = Box::pin(self.verify_token(token)).await?;
         let mut cache = self.cache.lock();
         if cache.len() >= CACHED_TOKENS_MAX {
@@ -178,7 +176,7 @@ impl Authenticator {
         Ok(user)
     }
 
-    /// The user of a token that an issuer, this cluster or the webhook knows.
+    /// Verifies a token, uncached: with its OIDC issuer, else as a ServiceAccount token, else by webhook.
     async fn verify_token(&self, token: &str) -> Result<UserInfo, TokenError> {
         let claimed = if self.issuers.is_empty() { None } else { claimed_issuer(token) };
         let issuer = self.issuers.iter().find(|issuer| claimed.as_deref() == Some(issuer.url()));
@@ -193,7 +191,7 @@ impl Authenticator {
     }
 }
 
-/// The token of `Authorization: Bearer …`. Other schemes are no credentials here.
+/// The token of `Authorization: Bearer …`. Other schemes are ignored.
 pub(crate) fn bearer(parts: &Parts) -> Option<&str> {
     let value = parts.headers.get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.trim().split_once(' ')?;

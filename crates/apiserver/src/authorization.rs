@@ -1,8 +1,7 @@
-//! May they: RBAC over the roles and bindings that the registry holds, what nodes may do, and a webhook
-//! that is asked where neither allows something.
+//! Authorization: RBAC, then the Node authorizer, then an optional webhook.
 //!
-//! The decisions themselves are `coracle_plan::rbac` and `coracle_plan::node_access`; here is the
-//! [`Index`] of roles, which [`crate::server::rbac_informer`] keeps up to date, and the wording of refusals.
+//! The logic is in `coracle_plan::rbac` and `coracle_plan::node_access`. This module holds the role
+//! [`Index`], which [`crate::server::rbac_informer`] keeps up to date, and formats denials.
 
 mod relations;
 mod reviewer;
@@ -21,37 +20,36 @@ use crate::request::{RequestInfo, Verb};
 pub(crate) use relations::NodeRelations;
 pub(crate) use reviewer::WebhookAuthorizer;
 
-/// Paths that everybody may read, whatever the roles say, so that probes work while the
-/// roles are not known yet.
+/// Paths that anyone may read, so that probes work before the roles have loaded.
 const ALWAYS_ALLOWED: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 
-/// The roles that say what nodes may do with what is theirs: Kubernetes' own, and what kubelets of
-/// Coracle do besides.
+/// The roles that bound a node's access to its own objects: upstream's, and the extra rules for Coracle's
+/// kubelet.
 const NODE_ROLES: [&str; 2] = ["system:node", "system:coracle:node"];
 
-/// What the roles or the webhook say of a question.
+/// An authorizer's decision.
 #[derive(Clone, Debug)]
 pub(crate) struct AccessDecision {
-    /// Whether they allow it.
+    /// Whether the request is allowed.
     pub(crate) is_allowed: bool,
-    /// Why, or why not; there is not always something to say.
+    /// The reason; may be empty.
     pub(crate) reason: String,
 }
 
-/// Decides; cheap to clone.
+/// The authorizer chain; cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Authorizer {
     index: Arc<RwLock<Index>>,
-    /// Without them nothing is a node's own.
+    /// If `None`, no object counts as related to a node.
     relations: Option<NodeRelations>,
-    /// Asked last, if there is one.
+    /// Consulted last.
     webhook: Option<Arc<WebhookAuthorizer>>,
-    /// What no role grants is allowed, too.
+    /// Allows requests even if no role grants them.
     always_allow: bool,
 }
 
 impl Authorizer {
-    /// One that knows no roles yet.
+    /// Creates an authorizer with an empty role index.
     pub(crate) fn new(
         relations: NodeRelations,
         webhook: Option<WebhookAuthorizer>,
@@ -65,23 +63,23 @@ impl Authorizer {
         }
     }
 
-    /// An authorizer over a given index, without a feed.
+    /// Creates an authorizer over a fixed index.
     #[cfg(test)]
     pub(crate) fn with(index: Index) -> Self {
         Self { index: Arc::new(RwLock::new(index)), ..Self::default() }
     }
 
-    /// The roles and bindings that it knows, for who keeps them up to date.
+    /// The index of roles and bindings, for the informer to update.
     pub(crate) fn index(&self) -> &Arc<RwLock<Index>> {
         &self.index
     }
 
-    /// What it knows of nodes.
+    /// The relations between nodes and objects.
     pub(crate) fn relations(&self) -> Option<&NodeRelations> {
         self.relations.as_ref()
     }
 
-    /// Lets a request pass or refuses it.
+    /// Authorizes a request.
     ///
     /// # Errors
     /// 403, worded as kube-apiserver does.
@@ -99,7 +97,7 @@ impl Authorizer {
         if is_granted { Ok(()) } else { refused }
     }
 
-    /// Lets a user do something beside the request itself, such as handing out rights, or refuses it.
+    /// Checks an additional permission that a request needs, such as `bind` or `escalate`.
     ///
     /// # Errors
     /// 403, worded as kube-apiserver does.
@@ -116,8 +114,8 @@ impl Authorizer {
         if is_granted { Ok(()) } else { refused }
     }
 
-    /// Whether the webhook allows what the roles do not; no without one. It is told the `version` of the
-    /// resource, too, which roles do not know.
+    /// Whether the webhook allows a request; `false` if there is none or the call fails. Unlike RBAC, it also
+    /// gets the API `version`.
     pub(crate) async fn is_allowed_by_webhook(
         &self,
         user: &UserInfo,
@@ -131,12 +129,12 @@ impl Authorizer {
         decision.is_ok_and(|decision| decision.is_allowed)
     }
 
-    /// The webhook, for who must ask it apart from the roles.
+    /// The webhook, for callers that must query it separately.
     pub(crate) fn webhook(&self) -> Option<&WebhookAuthorizer> {
         self.webhook.as_deref()
     }
 
-    /// What the roles say of something.
+    /// Returns the RBAC and Node authorizer decision with its reason. Does not call the webhook.
     pub(crate) fn explain(&self, attrs: &Attributes<'_>, selectors: RawSelectors<'_>) -> AccessDecision {
         let index = self.index.read();
         match index.allows(attrs) {
@@ -145,7 +143,7 @@ impl Authorizer {
         }
     }
 
-    /// [`Authorizer::explain`] of a request.
+    /// The reason that [`Authorizer::explain`] gives for a request.
     pub(crate) fn explain_request(&self, user: &UserInfo, info: &RequestInfo) -> String {
         self.explain(&attributes(user, info), RawSelectors::of(info)).reason
     }
@@ -169,8 +167,8 @@ impl Authorizer {
         Err(Status::forbidden(group, plural, name, format_args!("{attrs}: {reason}")))
     }
 
-    /// What is said of something that no role grants: it may be a node's own. Roles that are granted and do not
-    /// exist are told with a refusal.
+    /// Falls back to the Node authorizer when no role grants access. A denial names any bound roles that do
+    /// not exist.
     fn explain_ungranted(
         &self,
         index: &Index,
@@ -193,7 +191,7 @@ impl Authorizer {
         decision
     }
 
-    /// Whether a node asks for what is its own.
+    /// The Node authorizer: allows a node access to its own objects.
     fn authorize_node(
         &self,
         index: &Index,
@@ -236,7 +234,7 @@ impl Authorizer {
         self.index.read().rules_for(&user.name, &user.groups, namespace).cloned().collect()
     }
 
-    /// What is to be said of granted roles that do not exist; empty when there are none.
+    /// Describes roles that are bound to the user but do not exist; empty if there are none.
     pub(crate) fn missing_roles(&self, user: &UserInfo, namespace: Option<&str>) -> String {
         self.index.read().missing_roles(&user.name, &user.groups, namespace)
     }
@@ -247,7 +245,7 @@ impl Authorizer {
     }
 }
 
-/// What the objects of a question are to be, as requests state it; empty texts select everything.
+/// A request's selectors in query syntax. An empty string selects everything.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct RawSelectors<'a> {
     /// A field selector.
@@ -257,7 +255,7 @@ pub(crate) struct RawSelectors<'a> {
 }
 
 impl<'a> RawSelectors<'a> {
-    /// That of a request; only those for several objects have one.
+    /// Extracts a request's selectors. Only list, watch and deletecollection have any.
     fn of(info: &'a RequestInfo) -> Self {
         if !matches!(info.verb, Verb::List | Verb::Watch | Verb::DeleteCollection) {
             return Self::default();
@@ -273,7 +271,7 @@ impl<'a> RawSelectors<'a> {
                 let selector = FieldSelector::parse(self.fields).ok()?;
                 selector.exact(field).map(str::to_owned)
             }
-            // One plain equality, as kubelets ask.
+            // Only a single equality, which is what kubelets send.
             SelectorKey::Label(label) => {
                 let (key, value) = self.labels.split_once('=')?;
                 let is_plain = !value.contains([',', '=', ' ']);
@@ -283,7 +281,7 @@ impl<'a> RawSelectors<'a> {
     }
 }
 
-/// The question that a request asks.
+/// Builds the authorization attributes of a request.
 pub(crate) fn attributes<'a>(user: &'a UserInfo, info: &'a RequestInfo) -> Attributes<'a> {
     let target = if info.is_resource {
         Target::Resource {

@@ -1,8 +1,7 @@
-//! Faults on demand, for tests of an API server's clients: requests that are slow or fail, watches that expire,
-//! webhooks that hang.
+//! Fault injection for testing API clients: slow or failing requests, expired watches and hanging webhooks.
 //!
-//! Only requests for resources are ever affected, so whatever removes a fault stays reachable. The cluster's own
-//! components are spared unless a fault names their user.
+//! Only resource requests are affected, so the endpoint that clears faults stays reachable. Cluster
+//! components are exempt unless a fault names their user.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,9 +14,9 @@ use tokio::sync::{oneshot, watch};
 
 use crate::request::RequestInfo;
 
-/// Faults of one kind that are in force at a time; one more is refused.
+/// Maximum number of active faults of each kind.
 const FAULTS_MAX: usize = 256;
-/// How the users of the cluster's own components begin.
+/// User name prefixes of cluster components.
 const COMPONENT_USER_PREFIXES: [&str; 3] = ["system:kube-", "system:node:", "system:apiserver"];
 /// The verbs of requests for resources.
 const VERBS: [&str; 8] = ["get", "list", "watch", "create", "update", "patch", "delete", "deletecollection"];
@@ -29,7 +28,7 @@ pub struct Faults(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     requests: Mutex<Vec<RequestFault>>,
-    /// Tells delayed requests that faults were cleared.
+    /// Wakes delayed requests when faults are cleared.
     cleared: watch::Sender<()>,
     webhooks: watch::Sender<BTreeSet<String>>,
     watches: Mutex<Vec<OpenWatch>>,
@@ -43,7 +42,7 @@ struct OpenWatch {
     expire: oneshot::Sender<()>,
 }
 
-/// Selects requests; what is left out matches all.
+/// Selects requests. An unset field matches everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RequestMatch {
@@ -51,32 +50,32 @@ pub struct RequestMatch {
     pub resources: Vec<String>,
     /// The namespace that the request names.
     pub namespace: Option<String>,
-    /// Who asks.
+    /// The requesting user.
     pub user: Option<String>,
 }
 
-/// Requests that are slow, or fail without any effect.
+/// Delays requests, or fails them before they have any effect.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct RequestFault {
-    /// Which requests.
+    /// The requests affected.
     #[serde(rename = "match")]
     pub matching: RequestMatch,
-    /// Verbs as roles have them; none is all.
+    /// RBAC verbs; empty matches all.
     pub verbs: Vec<String>,
-    /// How long they wait first, in milliseconds.
+    /// The delay before the request proceeds or fails.
     pub delay_ms: u64,
     /// The HTTP status that they fail with.
     pub status: Option<u16>,
-    /// For so many requests; otherwise until faults are cleared.
+    /// The number of requests to affect; `None` until faults are cleared.
     pub times: Option<u32>,
 }
 
 impl Faults {
-    /// Puts a fault into force. Of several that match a request, the oldest applies.
+    /// Activates a fault. If several match a request, the oldest applies.
     ///
     /// # Errors
-    /// 400 for one that could never show, and beyond the most that there may be.
+    /// 400 if the fault could never take effect, or there are too many.
     pub fn add(&self, fault: RequestFault) -> Result<(), Status> {
         if let Some(verb) = fault.verbs.iter().find(|verb| !VERBS.contains(&verb.as_str())) {
             return Err(Status::bad_request(format!("{verb:?} is none of the verbs {}", VERBS.join(", "))));
@@ -96,10 +95,10 @@ impl Faults {
         Ok(())
     }
 
-    /// Has calls of an admission webhook wait until they time out.
+    /// Makes calls to an admission webhook hang until they time out.
     ///
     /// # Errors
-    /// 400 beyond the most that there may be.
+    /// 400 if there are too many.
     pub fn hang_webhook(&self, name: String) -> Result<(), Status> {
         if self.0.webhooks.borrow().len() >= FAULTS_MAX {
             return Err(too_many());
@@ -108,7 +107,7 @@ impl Faults {
         Ok(())
     }
 
-    /// Ends open watches with 410, and tells how many.
+    /// Ends matching watches with 410 and returns their number.
     pub fn expire_watches(&self, matching: &RequestMatch) -> usize {
         let mut watches = self.0.watches.lock();
         let expired = watches
@@ -116,13 +115,13 @@ impl Faults {
         expired.filter_map(|watch| watch.expire.send(()).ok()).count()
     }
 
-    /// The faults of requests that are in force, and the webhooks that hang.
+    /// Returns the active request faults and the names of hanging webhooks.
     #[must_use]
     pub fn list(&self) -> (Vec<RequestFault>, Vec<String>) {
         (self.0.requests.lock().clone(), self.0.webhooks.borrow().iter().cloned().collect())
     }
 
-    /// Ends all faults. Requests and calls that wait go on.
+    /// Clears all faults. Delayed requests and webhook calls resume.
     pub fn clear(&self) {
         self.0.requests.lock().clear();
         self.0.webhooks.send_replace(BTreeSet::new());
@@ -134,7 +133,7 @@ impl Faults {
         !self.0.requests.lock().is_empty()
     }
 
-    /// Delays or fails a request, if a fault says so.
+    /// Delays or fails a request if a fault matches it.
     pub(crate) async fn inject(&self, info: &RequestInfo, user: &str) -> Result<(), Status> {
         let Some((fault, mut cleared)) = self.take(info, user) else { return Ok(()) };
         let delay = Duration::from_millis(fault.delay_ms);
@@ -144,17 +143,17 @@ impl Faults {
         fault.status.map_or(Ok(()), |code| Err(failure(code)))
     }
 
-    /// Waits while a webhook hangs; false if that is as long as `limit`.
+    /// Waits while the webhook is set to hang. Returns `false` on timeout.
     pub(crate) async fn wait_for_webhook(&self, name: &str, timeout: Duration) -> bool {
         let mut hanging = self.0.webhooks.subscribe();
         tokio::time::timeout(timeout, hanging.wait_for(|names| !names.contains(name))).await.is_ok()
     }
 
-    /// Notes an open watch; the answer comes when it is to expire.
+    /// Registers a watch. The receiver fires when the watch must expire.
     pub(crate) fn register_watch(&self, info: &RequestInfo, user: &str) -> oneshot::Receiver<()> {
         let (expire, expired) = oneshot::channel();
         let mut watches = self.0.watches.lock();
-        // Those that have ended make room before the list grows.
+        // Drop closed watches before the vector reallocates.
         if watches.len() == watches.capacity() {
             watches.retain(|watch| !watch.expire.is_closed());
         }
@@ -197,7 +196,7 @@ impl RequestMatch {
     }
 }
 
-/// With the reason by which clients know such a status.
+/// Builds a status with the standard reason for `code`.
 fn failure(code: u16) -> Status {
     let reason = match code {
         400 => "BadRequest",

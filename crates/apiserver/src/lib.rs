@@ -1,29 +1,28 @@
-//! The API server: the only door to the store.
+//! The API server, through which all access to the store goes.
 //!
-//! The rooms have the names of `k8s.io/apiserver`. Each knows only those below it:
+//! Modules are named as in `k8s.io/apiserver`. Each depends only on those below it:
 //!
-//! | room | what is there |
+//! | module | contents |
 //! |---|---|
-//! | [`server`] | the listener, the filters of a request in their order, health, objects that every cluster has |
-//! | [`endpoints`] | negotiation, discovery, OpenAPI, reviews, tokens, logs; answers as HTTP responses |
-//! | [`aggregator`] | groups of others, which are handed to extension servers |
-//! | [`authentication`] | who asks: certificate, bearer token, impersonation |
+//! | [`server`] | the listener, request filters, health, default objects |
+//! | [`endpoints`] | negotiation, discovery, OpenAPI, reviews, tokens, logs; HTTP responses |
+//! | [`aggregator`] | API groups proxied to extension servers |
+//! | [`authentication`] | client certificates, bearer tokens, impersonation |
 //! | [`loopback`] | the server's own calls |
-//! | [`registry`] | what create, get, list, watch, update, patch and delete mean |
-//! | [`admission`] | what the cluster adds to an object, or has against it |
-//! | [`audit`] | what is written down about requests |
-//! | [`authorization`] | may they: RBAC, nodes, a webhook |
+//! | [`registry`] | create, get, list, watch, update, patch and delete |
+//! | [`admission`] | mutating and validating plugins |
+//! | [`audit`] | audit policy and log |
+//! | [`authorization`] | RBAC, the Node authorizer, a webhook |
 //! | [`outbound`] | calls to webhooks, extension servers and kubelets |
-//! | [`resources`] | what is served, and the forms that objects have |
+//! | [`resources`] | the resource index and version conversion |
 //! | [`storage`] | objects as bytes, in the store and in the watch cache |
-//! | [`faults`], `clock` | what tests make go wrong, and the time that they move |
-//! | [`request`] | what a request asks for |
+//! | [`faults`], `clock` | fault injection and an adjustable clock for tests |
+//! | [`request`] | request parsing |
 //!
 //! In-process callers enter at [`Handle::router`] with a `UserInfo` request extension and
 //! skip TLS and authentication, never authorization. Identity is never read from a header.
 //!
-//! Wire behaviour is that of kube-apiserver 1.36; recorded conversations with a real one
-//! settle every question of form.
+//! Wire behaviour matches kube-apiserver 1.36; recorded exchanges with a real one are the reference.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -48,7 +47,7 @@ mod testing;
 
 pub use server::{Config, Error, Extension, Handle, Service, config, masters, name_server_ip};
 
-/// Where a server with [`faults`] resets a namespace.
+/// The endpoint that resets a namespace, on a server with [`faults`] enabled.
 pub const RESET_PATH: &str = "/coracle/v1/reset";
 
 /// The prefix of the store's keys for the objects of a resource.

@@ -1,7 +1,7 @@
-//! The server's own calls on its registry: the same path as everybody's, without HTTP.
+//! The loopback client: the server's own requests to its registry, on the normal code path but without HTTP.
 //!
-//! Used for bootstrap, for the objects behind tokens and logs, and to follow roles. The
-//! identity is `system:apiserver`, so that what it writes can be told from what users write.
+//! Used for bootstrap, for token and log lookups, and to watch roles. It acts as `system:apiserver`, which
+//! distinguishes its writes from users'.
 
 mod drift;
 
@@ -29,7 +29,7 @@ pub(crate) struct ResourcePath<'a> {
     pub(crate) namespace: Option<&'a str>,
     /// Name, for one object.
     pub(crate) name: Option<&'a str>,
-    /// Which part of it, for one such as `status`.
+    /// The subresource, such as `status`.
     pub(crate) subresource: Option<&'a str>,
 }
 
@@ -44,19 +44,19 @@ impl<'a> ResourcePath<'a> {
         Self { group, version: "v1", plural, namespace: None, name: None, subresource: None }
     }
 
-    /// The same in a namespace.
+    /// Sets the namespace.
     pub(crate) const fn within(mut self, namespace: &'a str) -> Self {
         self.namespace = Some(namespace);
         self
     }
 
-    /// One object of it.
+    /// Sets the object name.
     pub(crate) const fn named(mut self, name: &'a str) -> Self {
         self.name = Some(name);
         self
     }
 
-    /// A part of it.
+    /// Sets the subresource.
     pub(crate) const fn subresource(mut self, subresource: &'a str) -> Self {
         self.subresource = Some(subresource);
         self
@@ -83,7 +83,7 @@ impl<'a> ResourcePath<'a> {
 /// Reads one object.
 ///
 /// # Errors
-/// The registry's, 404 among them.
+/// The registry's error, such as 404.
 pub(crate) async fn get(registry: &Registry, path: ResourcePath<'_>) -> Result<Value, Status> {
     request_object(registry, path.info(Verb::Get, Method::GET, ""), Bytes::new()).await
 }
@@ -91,7 +91,7 @@ pub(crate) async fn get(registry: &Registry, path: ResourcePath<'_>) -> Result<V
 /// Creates an object.
 ///
 /// # Errors
-/// The registry's, 409 `AlreadyExists` among them.
+/// The registry's error, such as 409 `AlreadyExists`.
 pub(crate) async fn create(
     registry: &Registry,
     path: ResourcePath<'_>,
@@ -100,7 +100,7 @@ pub(crate) async fn create(
     create_as(registry, path, value, MANAGER).await
 }
 
-/// Creates an object whose fields are another manager's.
+/// Creates an object as the field manager `manager`.
 ///
 /// # Errors
 /// As [`create`].
@@ -113,10 +113,10 @@ pub(crate) async fn create_as(
     write(registry, path.info(Verb::Create, Method::POST, ""), value, manager).await
 }
 
-/// Replaces an object; with a resourceVersion in it, only if it is still that one.
+/// Replaces an object. Its resourceVersion, if set, is a precondition.
 ///
 /// # Errors
-/// The registry's, 409 `Conflict` among them.
+/// The registry's error, such as 409 `Conflict`.
 pub(crate) async fn update(
     registry: &Registry,
     path: ResourcePath<'_>,
@@ -125,7 +125,7 @@ pub(crate) async fn update(
     update_as(registry, path, value, MANAGER).await
 }
 
-/// Replaces an object whose changed fields are another manager's.
+/// Replaces an object as the field manager `manager`.
 ///
 /// # Errors
 /// As [`update`].
@@ -151,25 +151,25 @@ async fn write(
 /// Deletes an object.
 ///
 /// # Errors
-/// The registry's, 404 among them.
+/// The registry's error, such as 404.
 pub(crate) async fn delete(registry: &Registry, path: ResourcePath<'_>) -> Result<(), Status> {
     request_object(registry, path.info(Verb::Delete, Method::DELETE, ""), Bytes::new()).await.map(drop)
 }
 
-/// Everything that a collection holds now, then a bookmark, then changes.
+/// Watches a collection: initial events, then a bookmark, then changes.
 ///
 /// # Errors
-/// The registry's.
+/// The registry's error.
 pub(crate) async fn watch(registry: &Registry, path: ResourcePath<'_>) -> Result<Frames, Status> {
     let query = "watch=true&allowWatchBookmarks=true&sendInitialEvents=true\
                  &resourceVersionMatch=NotOlderThan&timeoutSeconds=86400";
     open_watch(registry, path, query).await
 }
 
-/// The changes of a collection, or of one object, from now on.
+/// Watches a collection or one object, without initial events.
 ///
 /// # Errors
-/// The registry's.
+/// The registry's error.
 pub(crate) async fn watch_from_now(registry: &Registry, path: ResourcePath<'_>) -> Result<Frames, Status> {
     let query = "watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan&timeoutSeconds=86400";
     open_watch(registry, path, query).await

@@ -1,4 +1,4 @@
-//! What `/metrics` tells, in the OpenMetrics text format and with kube-apiserver's names.
+//! The `/metrics` endpoint, in OpenMetrics text format and with kube-apiserver's metric names.
 //!
 //! Labels come only from the resource table and fixed sets, never from what a client sends,
 //! so that the number of series is bounded.
@@ -48,7 +48,7 @@ struct LatencyLabels {
     scope: &'static str,
 }
 
-/// Labels of what is under way.
+/// Labels of in-flight requests.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct InFlightLabels {
     request_kind: &'static str,
@@ -62,7 +62,7 @@ struct LongRunningLabels {
     resource: String,
 }
 
-/// Labels of a decision on whether a request may pass.
+/// Labels of an authorization decision.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct AuthorizationLabels {
     result: &'static str,
@@ -83,10 +83,10 @@ fn stage_histogram() -> Histogram {
     Histogram::new(STAGE_BUCKETS_S)
 }
 
-/// Appends the figures of what else runs in this process, in the OpenMetrics text format.
+/// Appends the metrics of other components in this process, in OpenMetrics text format.
 pub type OtherMetrics = Arc<dyn Fn(&mut String) + Send + Sync>;
 
-/// How long it takes to decide about requests; clones share the figures.
+/// Authorization and admission latency. Clones share the histograms.
 #[derive(Clone)]
 pub(crate) struct DecisionMetrics {
     authorization: Stage<AuthorizationLabels>,
@@ -103,13 +103,13 @@ impl Default for DecisionMetrics {
 }
 
 impl DecisionMetrics {
-    /// A request was let pass or refused by roles.
+    /// Records an authorization decision.
     pub(crate) fn observe_authorization(&self, is_allowed: bool, elapsed: Duration) {
         let result = if is_allowed { "allowed" } else { "denied" };
         self.authorization.get_or_create(&AuthorizationLabels { result }).observe(elapsed.as_secs_f64());
     }
 
-    /// Plugins have looked at a write: `step` is `admit` or `validate`.
+    /// Records an admission step, `admit` or `validate`.
     pub(crate) fn observe_admission(
         &self,
         step: &'static str,
@@ -127,7 +127,7 @@ fn latency_histogram() -> Histogram {
     Histogram::new(LATENCY_BUCKETS_S)
 }
 
-/// The figures of one API server.
+/// The metrics of one API server.
 pub(crate) struct Metrics {
     registry: Registry,
     requests: Family<RequestLabels, Counter>,
@@ -191,24 +191,24 @@ impl Metrics {
         self.latency.get_or_create(&latency).observe(elapsed.as_secs_f64());
     }
 
-    /// Counts a request as under way until the guard is dropped.
+    /// Counts a request as in flight until the guard is dropped.
     pub(crate) fn track_in_flight(&self, write: bool) -> GaugeGuard {
         let labels = InFlightLabels { request_kind: if write { "mutating" } else { "readOnly" } };
         GaugeGuard::new(self.in_flight.get_or_create_owned(&labels))
     }
 
-    /// Counts a watch or stream as under way until the guard is dropped.
+    /// Counts a watch or stream as in flight until the guard is dropped.
     pub(crate) fn track_long_running(&self, verb: &'static str, group: &str, resource: &str) -> GaugeGuard {
         let labels = LongRunningLabels { verb, group: group.to_owned(), resource: resource.to_owned() };
         GaugeGuard::new(self.long_running.get_or_create_owned(&labels))
     }
 
-    /// Counts a request that was refused for load.
+    /// Counts a request rejected because of overload.
     pub(crate) fn count_dropped(&self) {
         self.dropped.inc();
     }
 
-    /// The text of `/metrics`, with what `others` add. Figures of the store are taken now.
+    /// Renders `/metrics`, including `others`. Store metrics are sampled at this point.
     pub(crate) async fn render(&self, kv: &dyn Kv, others: Option<&OtherMetrics>) -> String {
         if let Ok(StoreStatus { revision, compact_revision, db_bytes, leader, .. }) = kv.status().await {
             self.store_revision.set(revision);
@@ -229,7 +229,7 @@ impl Metrics {
     }
 }
 
-/// Keeps a gauge one higher while it lives.
+/// Increments a gauge, and decrements it on drop.
 pub(crate) struct GaugeGuard(Gauge);
 
 impl GaugeGuard {

@@ -1,15 +1,13 @@
-//! What a request asks for, taken apart once: the seam between the front and the registry.
+//! The parsed request: the interface between the HTTP layer and the registry.
 //!
-//! [`RequestInfo`] follows kube-apiserver's rules for turning a path and a method into verb,
-//! group, version, namespace, resource, subresource and name (including `watch=true`, the
-//! old `/watch/` prefix, the subresources of namespaces and trailing slashes). [`Call`] adds
-//! what the front has decided about it: who asks, in which form the answer must come, and
-//! the body. Nothing here owns state or does I/O.
+//! [`RequestInfo`] follows kube-apiserver's rules for turning a path and a method into verb, group, version,
+//! namespace, resource, subresource and name (including `watch=true`, the old `/watch/` prefix, the
+//! subresources of namespaces and trailing slashes). [`Call`] adds the user, the negotiated response format
+//! and the body. Nothing here holds state or does I/O.
 //!
-//! What the front has already done when the registry sees a [`Call`]: authentication,
-//! authorization, body limit, negotiation of the answer's form, and the check of `dryRun`,
-//! `fieldValidation` and `fieldManager` in the query of writes. Unknown groups never arrive;
-//! unknown resources and verbs that a resource lacks are the registry's to refuse.
+//! Before the registry sees a [`Call`], the HTTP layer has done authentication, authorization, the body size
+//! limit, content negotiation, and validation of `dryRun`, `fieldValidation` and `fieldManager` on writes. It
+//! also rejects unknown groups; the registry rejects unknown resources and unsupported verbs.
 
 mod caller;
 
@@ -27,14 +25,14 @@ pub(crate) use caller::{MANAGER, Peer, loopback_user};
 /// Longest name of a field manager, in bytes (kube-apiserver's limit); beyond it: 422.
 pub(crate) const FIELD_MANAGER_BYTES_MAX: usize = 128;
 
-/// What is to be done, in the words of RBAC.
+/// A request's verb, as used in RBAC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Verb {
     /// Read one object (GET or HEAD).
     Get,
     /// Read a collection.
     List,
-    /// Follow a collection or one object.
+    /// Watch a collection or one object.
     Watch,
     /// POST to a collection or a subresource.
     Create,
@@ -46,13 +44,13 @@ pub enum Verb {
     Delete,
     /// DELETE of a collection.
     DeleteCollection,
-    /// POST to a path that is no resource.
+    /// POST to a non-resource path.
     Post,
-    /// PUT to a path that is no resource.
+    /// PUT to a non-resource path.
     Put,
-    /// HEAD of a path that is no resource.
+    /// HEAD of a non-resource path.
     Head,
-    /// OPTIONS of a path that is no resource.
+    /// OPTIONS of a non-resource path.
     Options,
     /// Any other method.
     Other,
@@ -121,8 +119,8 @@ impl std::fmt::Display for Verb {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Query(Vec<(String, String)>);
 
-/// Most parameters that are read from one query string; the rest is ignored. No verb knows
-/// more than twenty, and unbounded parsing would be free work for anybody.
+/// Maximum number of query parameters parsed; the rest are ignored. No verb uses more than twenty, and the
+/// limit bounds the work that a client can cause.
 pub const QUERY_PARAMETERS_MAX: usize = 256;
 
 impl Query {
@@ -184,7 +182,7 @@ impl Query {
     }
 }
 
-/// What a request asks for.
+/// A request's verb and target, parsed from its method and URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestInfo {
     /// HTTP method.
@@ -197,14 +195,14 @@ pub struct RequestInfo {
     pub is_resource: bool,
     /// The verb.
     pub verb: Verb,
-    /// API group; empty for the core group and for paths that are no resource.
+    /// API group; empty for the core group and for non-resource paths.
     pub group: String,
     /// API version.
     pub version: String,
     /// Namespace in the path. For the resource `namespaces` it is the object's own name
     /// (as in kube-apiserver, so that a Role can grant reading its own namespace).
     pub namespace: Option<String>,
-    /// Resource, plural and lower case (`pods`); empty for paths that are no resource.
+    /// Resource, plural and lower case (`pods`); empty for non-resource paths.
     pub plural: String,
     /// Subresource (`status`, `log`…).
     pub subresource: Option<String>,
@@ -215,13 +213,13 @@ pub struct RequestInfo {
 }
 
 impl RequestInfo {
-    /// Whether it is about namespaces themselves, whose name is also told as [`RequestInfo::namespace`].
+    /// Whether the resource is `namespaces`, for which [`RequestInfo::namespace`] is the object's name.
     #[must_use]
     pub fn is_namespace(&self) -> bool {
         self.group.is_empty() && self.plural == "namespaces"
     }
 
-    /// Takes a request line apart.
+    /// Parses a request's method, path and query.
     #[must_use]
     pub fn parse(method: &Method, path: &str, query: Option<&str>) -> Self {
         let mut info = Self {
@@ -271,7 +269,7 @@ impl RequestInfo {
         }
         if tail[0] == "namespaces" && tail.len() > 1 {
             self.namespace = Some(tail[1].clone());
-            // `namespaces/<ns>/status` and `/finalize` are the namespace's own.
+            // `namespaces/<ns>/status` and `/finalize` are subresources of the namespace.
             if tail.len() > 2 && !matches!(tail[2].as_str(), "status" | "finalize") {
                 tail = &tail[2..];
             }
@@ -332,7 +330,7 @@ impl RequestInfo {
     /// The options of list, watch and deletecollection.
     ///
     /// # Errors
-    /// 400 when a number is none.
+    /// 400 for an invalid number.
     pub fn list_options(&self) -> Result<ListOptions, Status> {
         let q = &self.query;
         let text = |name: &str| q.non_empty(name).map(str::to_owned);
@@ -350,7 +348,7 @@ impl RequestInfo {
     }
 }
 
-/// Options of list, watch and deletecollection as the query states them, not yet judged.
+/// The query options of list, watch and deletecollection, not yet validated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListOptions {
     /// `labelSelector`.
@@ -373,7 +371,7 @@ pub struct ListOptions {
     pub timeout_s: Option<i64>,
 }
 
-/// How objects are written down.
+/// A wire encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Encoding {
     /// `application/json`.
@@ -418,7 +416,7 @@ pub enum Include {
     Object,
 }
 
-/// Which version of `meta.k8s.io` a transformed answer is in.
+/// The `meta.k8s.io` version of a Table or partial metadata response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum MetaVersion {
     /// `meta.k8s.io/v1`.
@@ -454,12 +452,12 @@ pub enum Shape {
     },
     /// `PartialObjectMetadata` (or its list).
     Metadata {
-        /// Version of the answer.
+        /// Version of the response.
         version: MetaVersion,
     },
 }
 
-/// The negotiated form of an answer.
+/// The negotiated response format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ObjectFormat {
     /// JSON, YAML or protobuf.
@@ -470,16 +468,16 @@ pub struct ObjectFormat {
     pub pretty: bool,
 }
 
-/// A request that may be carried out.
+/// An authenticated and authorized request.
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// What is asked for.
+    /// The verb and target.
     pub info: RequestInfo,
-    /// Who asks (after impersonation).
+    /// The user, after impersonation.
     pub user: UserInfo,
-    /// Form of the answer. The front re-encodes JSON objects and indents them, so a registry
-    /// may ignore `encoding` and `pretty` in everything but watches; lists it had better write
-    /// as protobuf itself, object by object.
+    /// The response format. The HTTP layer transcodes and pretty-prints JSON, so the registry may ignore
+    /// `encoding` and `pretty` except in watches. It should still encode protobuf lists itself, object by
+    /// object.
     pub format: ObjectFormat,
     /// Media type of the body, lower case and without parameters; `None` when not sent.
     pub content_type: Option<String>,
@@ -489,8 +487,8 @@ pub struct Call {
     pub field_validation: FieldValidation,
     /// `dryRun=All` in the query of a create, update or patch. A deletion has options of its own.
     pub dry_run: bool,
-    /// Why the caller may not create the object, if it is one whose PUT or apply would create it
-    /// when it is not there; looked up for such calls only.
+    /// The error if the user is not authorized to create the object. Set only for a PUT or apply, which may
+    /// create it.
     pub create_denial: Option<Box<Status>>,
     /// `User-Agent`; empty when not sent.
     pub user_agent: String,
@@ -499,15 +497,15 @@ pub struct Call {
 }
 
 impl Call {
-    /// Lets a PUT or apply create the object that is not there.
+    /// Checks that a PUT or apply may create the missing object.
     ///
     /// # Errors
-    /// 403 when the caller may change objects and not create them.
+    /// 403 if the user may update but not create it.
     pub fn authorize_create(&self) -> Result<(), Status> {
         self.create_denial.as_deref().map_or(Ok(()), |status| Err(status.clone()))
     }
 
-    /// What the query of a create, update or patch says, as `CreateOptions` and `UpdateOptions` have it.
+    /// The write's query parameters as `CreateOptions` or `UpdateOptions`.
     #[must_use]
     pub fn write_options(&self) -> Value {
         let mut options = Map::new();
@@ -525,10 +523,10 @@ impl Call {
 
 /// Largest request body, in bytes (kube-apiserver's limit). Beyond it: 413.
 pub const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// The form of a body that holds an object.
+/// The format of an object body, from its content type.
 ///
 /// # Errors
-/// 415 for any that is not read.
+/// 415 if it is unsupported.
 pub(crate) fn body_format(content_type: Option<&str>) -> Result<Format, Status> {
     match content_type {
         None | Some("" | "application/json") => Ok(Format::Json),

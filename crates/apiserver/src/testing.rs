@@ -1,4 +1,4 @@
-//! A server for tests of what this one calls.
+//! A mock server for testing outbound calls.
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -15,8 +15,8 @@ use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-/// Answers JSON over TLS until the test ends: `answer` gets its URL, the path, and the body.
-/// Gives the URL, and the authority that believes its certificate.
+/// Serves JSON over TLS until the test ends. `answer` receives the server's URL, the path and the body.
+/// Returns the URL and the CA certificate as PEM.
 pub(crate) async fn serve(answer: fn(&str, &str, &Value) -> Value) -> (String, String) {
     let pki = Pki::load_or_create(None).unwrap();
     let request = CertRequest {

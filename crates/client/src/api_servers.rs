@@ -1,8 +1,8 @@
 //! The API servers of one cluster, in the order in which they are tried.
 //!
-//! The first is the one in use. A server that fails moves to the end, so that all clients that share the list
-//! change over at once, and watches of the server before end then: a server that lost its quorum still holds
-//! them open, and sends nothing.
+//! The first is the active one. A server that fails moves to the end, so all clients that share the list fail
+//! over together. Watches on the previous server are then ended: one that lost its quorum keeps them open but
+//! sends nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::connect::Error;
 
-/// Most servers that are remembered. Beyond it those that the cluster no longer lists are forgotten first.
+/// Maximum servers in the list. Those that the cluster no longer advertises are dropped first.
 const SERVERS_MAX: usize = 16;
-/// Port of a URL that names none: that of `coracle server`.
+/// Default port, that of `coracle server`.
 const PORT_DEFAULT: u16 = 6443;
-/// How long connecting may take, TLS included, while another server is there to be tried.
+/// Connect timeout, including TLS, while there are other servers to try.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-/// How long it may take where there is no other, or all of them were tried in vain: the link may be slow.
+/// Connect timeout for a single server, or after all have failed: the link may be slow.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
-/// How long it may take through an uplink, which fails its streams itself when its master is gone.
+/// Connect timeout through an uplink, which itself fails its streams when its master is gone.
 const CONNECT_TIMEOUT_UPLINK: Duration = Duration::from_secs(60);
 
 /// A cluster's API servers. Cheap to clone; clones share the list.
@@ -32,11 +32,11 @@ pub struct ApiServers(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
-    /// The first is in use; those that failed last stand last. Never empty.
+    /// The first is active; the most recently failed is last. Never empty.
     servers: Vec<Authority>,
-    /// Cancelled when another server comes first.
+    /// Cancelled when the active server changes.
     failover: CancellationToken,
-    /// Failures since a server last answered.
+    /// Failures since the last response.
     failures: usize,
     dialer: Dialer,
 }
@@ -45,13 +45,13 @@ impl ApiServers {
     /// The servers at these URLs, of the form `https://HOST[:PORT]`, in the order in which they are tried.
     ///
     /// # Errors
-    /// When there is none, or one is no such URL.
+    /// If the list is empty or a URL is not of that form.
     pub fn new<T: AsRef<str>>(urls: &[T]) -> Result<Self, Error> {
         let parsed: Result<Vec<Authority>, Error> = urls.iter().map(|url| authority(url.as_ref())).collect();
         Self::from_authorities(parsed?).ok_or_else(|| Error::Url { url: String::new() })
     }
 
-    /// Whichever master an uplink leads to. The uplink changes over to another by itself.
+    /// Uses the master at the other end of an uplink, which handles failover itself.
     #[must_use]
     pub fn via_uplink(uplink: Uplink) -> Self {
         let servers = vec![Authority::from_static(Dialer::UPLINK_AUTHORITY)];
@@ -64,7 +64,7 @@ impl ApiServers {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// How connections to these servers come about.
+    /// The dialer for connections to these servers.
     #[must_use]
     pub fn dialer(&self) -> Dialer {
         self.0.lock().dialer.clone()
@@ -89,8 +89,8 @@ impl ApiServers {
         self.0.lock().servers.iter().map(|server| format!("https://{server}")).collect()
     }
 
-    /// Adds the servers that the cluster lists, as `HOST:PORT`. Those that it no longer lists stay, as long as
-    /// there is room: whoever was away for long may find only them. Gives whether the set is another now.
+    /// Adds the servers that the cluster advertises, as `HOST:PORT`, and returns whether any was new.
+    /// Unlisted ones stay while there is room: a client that was long offline may reach only those.
     pub fn add_discovered<'a>(&self, listed: impl IntoIterator<Item = &'a str>) -> bool {
         let listed: Vec<Authority> = listed.into_iter().filter_map(|server| server.parse().ok()).collect();
         let mut state = self.0.lock();
@@ -112,7 +112,7 @@ impl ApiServers {
         self.0.lock().servers.clone()
     }
 
-    /// Cancelled once `server` is no longer the one in use.
+    /// A token that is cancelled once `server` is no longer active.
     pub(crate) fn failover_token(&self, server: &Authority) -> CancellationToken {
         let state = self.0.lock();
         if state.servers.first() == Some(server) {
@@ -123,7 +123,7 @@ impl ApiServers {
         cancelled
     }
 
-    /// A server answered: it is the one in use from now on.
+    /// Records a response from `server` and makes it the active one.
     pub(crate) fn record_success(&self, server: &Authority) {
         let mut state = self.0.lock();
         state.failures = 0;
@@ -133,7 +133,7 @@ impl ApiServers {
         }
     }
 
-    /// A connection to a server could not be made, or broke: it is tried after all others.
+    /// Records a failed or broken connection and moves `server` to the end of the list.
     pub(crate) fn record_failure(&self, server: &Authority) {
         let mut state = self.0.lock();
         state.failures = state.failures.saturating_add(1);
@@ -146,7 +146,7 @@ impl ApiServers {
         }
     }
 
-    /// How long connecting may take now, TLS included.
+    /// The current connect timeout, including TLS.
     pub(crate) fn connect_timeout(&self) -> Duration {
         let state = self.0.lock();
         if let Dialer::Uplink(_) = state.dialer {
@@ -214,7 +214,7 @@ mod tests {
         assert_eq!((order(&servers).as_str(), term.is_cancelled()), ("acb", false));
         servers.record_failure(&at("a:1"));
         assert_eq!((order(&servers).as_str(), term.is_cancelled()), ("cba", true));
-        // Whoever still asked the old one has no term to wait for.
+        // The token for the previous server is already cancelled.
         assert!(servers.failover_token(&at("a:1")).is_cancelled());
         assert!(!servers.failover_token(&at("c:3")).is_cancelled());
     }

@@ -1,8 +1,7 @@
-//! Making a `kube::Client`: over a router in this process, or over the network.
+//! Builds a `kube::Client`, either over an in-process router or over the network.
 //!
-//! In one process a request is a function call: no sockets, no TLS, no header that carries an
-//! identity. Who calls is a typed request extension which the API server trusts because nothing
-//! that arrived from a socket can set it.
+//! In-process, a request is a function call: no sockets, no TLS, no identity header. The caller's identity is
+//! a typed request extension, which the API server trusts because network requests cannot set it.
 
 use std::path::Path;
 
@@ -20,22 +19,22 @@ use crate::failover::Failover;
 /// The namespace that a client uses when a call names none.
 const DEFAULT_NAMESPACE: &str = "default";
 
-/// Why a remote client could not be made.
+/// A failure to build a remote client.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The kubeconfig is missing, unreadable or names what it does not hold.
+    /// The kubeconfig is missing, unreadable or has a dangling reference.
     #[error("kubeconfig {path} cannot be used")]
     Kubeconfig {
         /// The file.
         path: String,
-        /// What is wrong with it.
+        /// The underlying error.
         #[source]
         source: kube::config::KubeconfigError,
     },
-    /// The server's address is none.
+    /// The server's URL is invalid.
     #[error("{url:?} is no URL of an API server: that has the form https://HOST:PORT")]
     Url {
-        /// What was given.
+        /// The invalid URL.
         url: String,
     },
     /// The TLS or HTTP stack refused the configuration.
@@ -43,7 +42,7 @@ pub enum Error {
     Client {
         /// The server's address.
         server: String,
-        /// What is wrong.
+        /// The underlying error.
         #[source]
         source: Box<kube::Error>,
     },
@@ -81,7 +80,7 @@ where
 /// the first that sets a value wins.
 ///
 /// # Errors
-/// When one cannot be read, or none is there.
+/// If a file cannot be read, or none exists.
 pub fn read_kubeconfig(list: &Path) -> Result<Kubeconfig, Error> {
     let mut files: Vec<_> = std::env::split_paths(list).filter(|file| file.exists()).collect();
     if files.is_empty() || list.exists() {
@@ -109,7 +108,7 @@ pub async fn remote(kubeconfig: &Path, user_agent: &str) -> Result<kube::Client,
     let client_error =
         |source: kube::Error| Error::Client { server: server.clone(), source: Box::new(source) };
     if config.proxy_url.is_some() {
-        // It knows which kinds of proxy it was built for, and names the one that it was not.
+        // kube's own stack knows which proxy types it was built with, and reports unsupported ones.
         return kube::Client::try_from(config).map_err(client_error);
     }
     let name = config.tls_server_name.clone().map(ServerName::try_from).transpose();
@@ -120,13 +119,13 @@ pub async fn remote(kubeconfig: &Path, user_agent: &str) -> Result<kube::Client,
     build_client(config, failover, user_agent).map_err(client_error)
 }
 
-/// A client of these servers, over connections of these settings: their certificate may change while the client
-/// is in use. `token` is shown besides, if there is one. Clients that share `servers` change over together.
+/// A client for `servers` with this TLS config, whose certificate may rotate while in use. `token`, if given,
+/// is sent as a bearer token. Clients that share `servers` fail over together.
 ///
 /// Must be called inside a tokio runtime.
 ///
 /// # Errors
-/// When the token is no header's value. No server is contacted.
+/// If the token is not a valid header value. No server is contacted.
 pub fn remote_over(
     servers: &ApiServers,
     tls: rustls::ClientConfig,
@@ -137,8 +136,7 @@ pub fn remote_over(
     authenticated(servers, tls, auth, user_agent)
 }
 
-/// As [`remote_over`], in the name of `user`, whom the holder of the certificate must be allowed to
-/// impersonate.
+/// Like [`remote_over`], but impersonates `user`, which the certificate's subject must be authorized to do.
 ///
 /// # Errors
 /// As [`remote_over`].
@@ -180,7 +178,7 @@ fn build_client(
     Ok(kube::Client::new(service, config.default_namespace))
 }
 
-/// A user agent with characters that HTTP refuses becomes `coracle`.
+/// Falls back to `coracle` if the user agent is not a valid header value.
 fn agent_value(user_agent: &str) -> HeaderValue {
     HeaderValue::from_str(user_agent).unwrap_or_else(|_| HeaderValue::from_static("coracle"))
 }

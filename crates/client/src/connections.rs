@@ -1,22 +1,22 @@
-//! As many HTTP/2 connections as the requests under way need.
+//! A pool of HTTP/2 connections that grows with the number of in-flight requests.
 //!
-//! A server bounds the streams of a connection, and hyper lets further requests wait for one to end. Watches do not
-//! end, so a client with many of them could ask for nothing else. Like client-go, this opens another connection.
+//! A server limits the streams per connection, and hyper queues further requests. Watches never end, so many
+//! of them would block all other requests. Like client-go, this opens another connection instead.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Requests under way on one connection: what every server should allow (RFC 9113, section 6.5.2).
+/// In-flight requests per connection: the minimum that servers should allow (RFC 9113, section 6.5.2).
 const STREAMS_MAX: usize = 100;
-/// Connections of one client. A request that finds them all full fails.
+/// Maximum connections per client. A request fails if all are full.
 const CONNECTIONS_MAX: usize = 100;
 
-/// The connections of one client, of which each is a `C`.
+/// One client's pool of connections of type `C`.
 pub(crate) struct Connections<C> {
     connect: Box<dyn Fn() -> C + Send + Sync>,
-    /// With the streams that are left on each.
+    /// Each connection with its remaining stream permits.
     open: Mutex<Vec<(C, Arc<Semaphore>)>>,
 }
 
@@ -30,7 +30,7 @@ impl<C: Clone> Connections<C> {
         Self { connect: Box::new(connect), open: Mutex::default() }
     }
 
-    /// The first connection that has room, and a stream on it, which is free again when the permit is dropped.
+    /// Reserves a stream on the first connection with capacity. Dropping the permit releases it.
     pub(crate) fn acquire(&self) -> Result<(C, OwnedSemaphorePermit), Exhausted> {
         let mut open = self.open.lock();
         let is_full = open.iter().all(|(_, streams)| streams.available_permits() == 0);

@@ -1,12 +1,11 @@
-//! Kubernetes Events, recorded without ever making the caller wait.
+//! A non-blocking recorder of Kubernetes Events.
 //!
-//! A [`Recorder`] hands notes to one task over a bounded channel. The task counts repeats of the
-//! same note into one Event object (core/v1, with count, firstTimestamp and lastTimestamp) and
-//! holds back objects that produce too many. After a burst it writes at a steady rate, so that a
-//! hundred pods that start at once are not kept waiting by what there is to tell about them; and many at
-//! a time, which a store commits together. Warnings go first: they say why something does not go on. Events are
-//! best effort: what does not fit, or cannot be written after a few tries, is dropped and counted. A recorder with a
-//! spool keeps them instead while no API server answers, and writes them later, oldest first.
+//! A [`Recorder`] sends events to one writer task over bounded channels. The task aggregates repeats into one
+//! Event object (core/v1, with count, firstTimestamp and lastTimestamp) and rate-limits each object. After a
+//! burst it writes at a steady rate, so that events do not slow down a hundred pods starting at once, and in
+//! batches, which the store commits together. Warnings go first, as they explain why something is stuck.
+//! Delivery is best effort: events that overflow the queue or fail a few retries are dropped and counted.
+//! With a spool, they are instead kept during an API server outage and written later, oldest first.
 
 mod spool;
 
@@ -29,39 +28,39 @@ use tokio::time::Instant;
 
 use spool::Spool;
 
-/// Notes of each type that may wait for the writing task; more are dropped.
+/// Queue capacity per event type; further events are dropped.
 const QUEUED_EVENTS_MAX: usize = 4096;
-/// Events that one component writes at once, and the time for each of more (the kubelet's `eventBurst` of
-/// 100 and `eventRecordQPS` of 50).
+/// One component's write burst, and the interval between further writes (the kubelet's `eventBurst` of 100
+/// and `eventRecordQPS` of 50).
 const WRITE_BURST: u32 = 100;
 const WRITE_INTERVAL: Duration = Duration::from_millis(20);
-/// How many wait for each other once the burst is over.
+/// Batch size once the burst is used up.
 const WRITE_BATCH: u32 = 25;
-/// Distinct notes that are remembered to count repeats; the least recent is forgotten.
+/// Capacity of the LRU cache used to aggregate repeats.
 const CACHED_EVENTS_MAX: usize = 4096;
-/// Objects whose rate is remembered; the least recent is forgotten (and may burst again).
+/// Capacity of the LRU cache of per-object rate limits; an evicted object may burst again.
 const CACHED_OBJECTS_MAX: usize = 4096;
-/// Events that one object may produce at once (client-go's spam filter).
+/// Per-object burst (client-go's spam filter).
 const OBJECT_BURST: f64 = 25.0;
-/// Events per second that one object may produce for long (client-go's: one in five minutes).
+/// Sustained per-object rate (client-go's: one event in five minutes).
 const OBJECT_RATE_PER_S: f64 = 1.0 / 300.0;
-/// Tries to write one event.
+/// Maximum attempts to create one Event.
 const WRITE_TRIES_MAX: u32 = 3;
-/// The pause before a second try to write.
+/// Delay before retrying a write.
 const WRITE_RETRY: Duration = Duration::from_millis(200);
-/// How long a write may take before the API server counts as absent.
+/// Write timeout, after which the API server counts as unavailable.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest pause between two tries to empty the spool.
+/// Maximum back-off between attempts to drain the spool.
 const SPOOL_RETRY_MAX: Duration = Duration::from_secs(10);
-/// The longest message an Event may carry, in bytes; longer ones are cut (the API's limit).
+/// The API's limit on an Event's message; longer ones are truncated.
 const MESSAGE_BYTES_MAX: usize = 1024;
 
 /// The type of an Event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Type {
-    /// Something that is meant to happen.
+    /// Expected behaviour.
     Normal,
-    /// Something that a user may want to look at.
+    /// A problem that may need a user's attention.
     Warning,
 }
 
@@ -74,12 +73,12 @@ impl Type {
     }
 }
 
-/// What the recorder has done so far.
+/// The recorder's counters.
 #[derive(Debug, Default)]
 pub struct Counters {
     /// Events created or updated.
     pub written: AtomicU64,
-    /// Notes that were dropped: queue full, object too noisy, or the API refused.
+    /// Events dropped: queue full, object rate-limited, or write failed.
     pub dropped: AtomicU64,
 }
 
@@ -94,10 +93,10 @@ struct PendingEvent {
     instance: String,
 }
 
-/// Records events in the name of one component. Cheap to clone.
+/// Records events with one component as their source. Cheap to clone.
 #[derive(Clone)]
 pub struct Recorder {
-    /// Notes are boxed, since an empty channel has room for 32 items and a cluster has seventy channels.
+    /// Events are boxed, since even an empty channel allocates 32 slots and a cluster has seventy channels.
     warnings: mpsc::Sender<Box<PendingEvent>>,
     others: mpsc::Sender<Box<PendingEvent>>,
     counters: Arc<Counters>,
@@ -114,7 +113,7 @@ impl Recorder {
         Self::with_spool(client, component, instance, None)
     }
 
-    /// As [`Recorder::new`]. With a file, events outlast an outage of the API server, and a restart during it.
+    /// Like [`Recorder::new`]. With a spool file, events survive an API server outage, even across a restart.
     #[must_use]
     pub fn with_spool(client: kube::Client, component: &str, instance: &str, file: Option<PathBuf>) -> Self {
         let (warnings, first) = mpsc::channel(QUEUED_EVENTS_MAX);
@@ -132,13 +131,13 @@ impl Recorder {
         Recorder { warnings, others, counters, instance: instance.into(), clock: Clock::default() }
     }
 
-    /// The same recorder, with the times of this clock.
+    /// Sets the clock for event timestamps.
     #[must_use]
     pub fn with_clock(self, clock: Clock) -> Self {
         Self { clock, ..self }
     }
 
-    /// The clock of its events.
+    /// The clock used for event timestamps.
     #[must_use]
     pub fn clock(&self) -> &Clock {
         &self.clock
@@ -150,7 +149,7 @@ impl Recorder {
         Self { instance: instance.into(), ..self.clone() }
     }
 
-    /// Notes an event about `regarding`. Never blocks and never fails; see the module for what is
+    /// Records an event about `regarding`. Never blocks and never fails; see the module docs for what is
     /// dropped.
     pub fn event(&self, regarding: &ObjectReference, kind: Type, reason: &str, message: &str) {
         let pending = PendingEvent {
@@ -177,14 +176,14 @@ impl Recorder {
     }
 }
 
-/// What waits to be written.
+/// The receiving ends of the event channels.
 struct Queue {
     warnings: mpsc::Receiver<Box<PendingEvent>>,
     others: mpsc::Receiver<Box<PendingEvent>>,
 }
 
 impl Queue {
-    /// The next note; `None` once there is no recorder any more.
+    /// The next event, warnings first; `None` once all recorders are dropped.
     async fn next(&mut self) -> Option<PendingEvent> {
         tokio::select! {
             biased;
@@ -194,13 +193,13 @@ impl Queue {
         }
     }
 
-    /// The next note, if one is there.
+    /// The next event, without waiting.
     fn try_next(&mut self) -> Option<PendingEvent> {
         self.warnings.try_recv().or_else(|_| self.others.try_recv()).ok().map(|pending| *pending)
     }
 }
 
-/// At most [`MESSAGE_BYTES_MAX`] bytes of `message`, cut between characters.
+/// Truncates `message` to [`MESSAGE_BYTES_MAX`] at a character boundary.
 fn truncate(message: &str) -> &str {
     let mut end = message.len().min(MESSAGE_BYTES_MAX);
     while !message.is_char_boundary(end) {
@@ -209,7 +208,7 @@ fn truncate(message: &str) -> &str {
     &message[..end]
 }
 
-/// A map that forgets its least recently used entry beyond a size.
+/// A bounded map that evicts its least recently used entries.
 struct LruCache<K, V> {
     entries: HashMap<K, (u64, V)>,
     clock: u64,
@@ -242,7 +241,7 @@ impl<K: Clone + Eq + std::hash::Hash, V> LruCache<K, V> {
     }
 }
 
-/// A token bucket in seconds of the event clock.
+/// A per-object token bucket, driven by event timestamps.
 struct TokenBucket {
     tokens: f64,
     filled: Timestamp,
@@ -261,14 +260,14 @@ impl TokenBucket {
     }
 }
 
-/// Lets a burst of writes pass, and more at a steady rate.
+/// Limits all writes to a burst, then a steady rate.
 struct RateLimiter {
     /// When all writes so far would have happened at that rate.
     due: Instant,
 }
 
 impl RateLimiter {
-    /// How many writes may happen now, at least one; waits for a group of them where there is none.
+    /// Returns how many writes are allowed now, at least one. If none is, first waits for a full batch.
     async fn acquire(&mut self) -> usize {
         if self.available() == 0 {
             let ahead = self.due.saturating_duration_since(Instant::now());
@@ -289,7 +288,7 @@ impl RateLimiter {
     }
 }
 
-/// What makes two notes the same event.
+/// The key by which repeats are aggregated.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct EventKey {
     object: String,
@@ -309,7 +308,7 @@ impl EventKey {
     }
 }
 
-/// The Event object that stands for a note and its repeats.
+/// The Event object that aggregates an event and its repeats.
 #[derive(Clone)]
 struct StoredEvent {
     name: String,
@@ -325,7 +324,7 @@ struct Writer {
     spool: Option<Spool>,
 }
 
-/// No API server has answered.
+/// The API server is unavailable.
 struct Outage;
 
 impl Writer {
@@ -338,7 +337,7 @@ impl Writer {
             let mut batch: Vec<(EventKey, PendingEvent)> = Vec::new();
             while let Some(pending) = next.take() {
                 let key = EventKey::of(&pending);
-                // A repeat counts up what the first one makes.
+                // A repeat must wait for the next batch, as it patches the Event that this one creates.
                 if batch.iter().any(|(existing, _)| *existing == key) {
                     next = Some(pending);
                     break;
@@ -367,8 +366,8 @@ impl Writer {
         bucket.take(pending.at)
     }
 
-    /// Writes the spool one by one, for as long as that takes. New notes, `next` the first of them, go behind it
-    /// meanwhile. Gives `next` back if there is nothing to do.
+    /// Writes spooled events one by one, retrying until the spool is empty. New events, starting with `next`,
+    /// are spooled meanwhile. Returns `next` if the spool was empty.
     async fn drain_spool(
         &mut self,
         mut next: Option<PendingEvent>,
@@ -393,7 +392,7 @@ impl Writer {
             } else if queue.others.is_closed() {
                 break;
             } else {
-                // A new note is spooled at once, since the power may go next.
+                // Spool new events at once, in case of a power loss.
                 next = tokio::time::timeout(backoff, queue.next()).await.ok().flatten();
                 backoff = (backoff * 2).min(SPOOL_RETRY_MAX);
             }
@@ -402,7 +401,7 @@ impl Writer {
         next
     }
 
-    /// Writes different notes at the same time.
+    /// Writes distinct events concurrently.
     async fn write(&mut self, batch: Vec<(EventKey, PendingEvent)>) {
         let existing: Vec<_> =
             batch.iter().map(|(key, _)| self.seen.get_or_insert(key, || None).clone()).collect();
@@ -424,7 +423,7 @@ impl Writer {
         *self.seen.get_or_insert(key, || None) = written;
     }
 
-    /// The Event that stands for the note now; none if the API has refused it.
+    /// Creates the Event or increments its count. Returns `None` if the API rejected the creation.
     async fn write_one(
         &self,
         pending: &PendingEvent,
@@ -446,10 +445,9 @@ impl Writer {
         for attempt in 1..=WRITE_TRIES_MAX {
             match self.send(events(pending).create(&PostParams::default(), json.clone())).await {
                 Ok(()) => return Ok(Some(written)),
-                // An earlier try has arrived, and its answer has not.
+                // An earlier attempt succeeded, but its response was lost.
                 Err(kube::Error::Api(status)) if status.is_already_exists() => return Ok(Some(written)),
-                // The API has answered: saying it again would not change its mind. (A namespace
-                // that is being deleted refuses new events.)
+                // Retrying a rejection is pointless. (A terminating namespace rejects new events.)
                 Err(error) if is_permanent(&error) => {
                     tracing::debug!(reason = %pending.reason, %error, "event refused");
                     return Ok(None);
@@ -472,7 +470,7 @@ impl Writer {
         let patch = Patch::Merge(json!({ "count": count, "lastTimestamp": Time(pending.at) }));
         match self.send(events(pending).patch(&existing.name, &PatchParams::default(), &patch)).await {
             Ok(()) => Ok(Some(StoredEvent { name: existing.name, count })),
-            // It has expired, or its namespace was emptied: begin anew.
+            // The Event has expired or its namespace was emptied: create a new one.
             Err(kube::Error::Api(status)) if status.code == 404 => self.create(pending).await,
             Err(error) => {
                 tracing::debug!(reason = %pending.reason, %error, "event repeat not counted");
@@ -481,7 +479,7 @@ impl Writer {
         }
     }
 
-    /// Sends a write. The Event that it is answered with is not read.
+    /// Sends a write without decoding the response.
     async fn send(&self, request: Result<http::Request<Vec<u8>>, request::Error>) -> Result<(), kube::Error> {
         self.client.request_text(request.map_err(kube::Error::BuildRequest)?).await.map(drop)
     }
@@ -514,7 +512,7 @@ impl Writer {
     }
 }
 
-/// Whether the same write would fail again.
+/// Whether retrying the write would fail the same way.
 fn is_permanent(error: &kube::Error) -> bool {
     match error {
         kube::Error::Api(status) => status.code < 500 && status.code != 429,
@@ -523,7 +521,7 @@ fn is_permanent(error: &kube::Error) -> bool {
     }
 }
 
-/// Requests to the Events of a note's namespace.
+/// A request builder for the Events in the event's namespace.
 fn events(pending: &PendingEvent) -> Request {
     Request::new(format!("/api/v1/namespaces/{}/events", namespace(pending)))
 }

@@ -1,8 +1,7 @@
-//! Requests that go to whichever API server answers, over connections that notice when the other end is gone.
+//! An HTTP service that fails over between API servers and detects dead connections.
 //!
-//! HTTP/2 with pings, as client-go has it; servers that speak only HTTP/1.1 are watched by TCP's own keep-alive.
-//! A request that cannot have been carried out is sent to the next server: one that found no connection, one that
-//! only reads, and one that was answered with 503.
+//! HTTP/2 connections use pings, as in client-go; HTTP/1.1 relies on TCP keep-alive. A request is retried on
+//! the next server only if it cannot have had an effect: connecting failed, it is read-only, or it got a 503.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,11 +27,11 @@ use tower::{BoxError, Service};
 use crate::api_servers::ApiServers;
 use crate::connections::Connections;
 
-/// A connection on which nothing arrived for so long is asked for a sign of life...
+/// Idle time after which a connection is pinged.
 const PING_INTERVAL: Duration = Duration::from_secs(2);
-/// ...and given up after so long without one: another server is in use within five seconds.
+/// Time to wait for the ping's reply, so that failover takes under five seconds.
 const PING_TIMEOUT: Duration = Duration::from_millis(2500);
-/// How long a server may take to begin an answer. It ends requests itself after 60 s.
+/// Timeout for the response headers. The server itself times requests out after 60 s.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(75);
 
 type HttpClient = Client<TimeoutConnector<HttpsConnector<Dialer>>, Body>;
@@ -45,15 +44,14 @@ pub(crate) struct Failover {
 }
 
 impl Failover {
-    /// Connections by these settings. Certificates must be for `server_name`, if there is one, and else for the
-    /// host that is connected to.
+    /// Server certificates are verified against `server_name` if given, else against the host connected to.
     pub(crate) fn new(
         servers: ApiServers,
         mut tls: rustls::ClientConfig,
         server_name: Option<ServerName<'static>>,
     ) -> Self {
         let dialer = servers.dialer();
-        // An uplink has a heartbeat of its own, for all that it carries.
+        // An uplink has its own heartbeat, which covers all its streams.
         let ping_interval = matches!(dialer, Dialer::Tcp { .. }).then_some(PING_INTERVAL);
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let names: Arc<dyn ResolveServerName + Send + Sync> = match server_name {
@@ -74,7 +72,7 @@ impl Failover {
         Self { servers, connections: Arc::new(connections) }
     }
 
-    /// The answer of the first server that gives one.
+    /// Tries the servers in order and returns the first usable response.
     async fn send(self, request: Request<Body>) -> Result<Response<ResponseBody>, BoxError> {
         let (parts, body) = request.into_parts();
         let is_watch = parts.uri.query().is_some_and(|query| query.split('&').any(|one| one == "watch=true"));
@@ -124,7 +122,7 @@ async fn attempt(
     }
 }
 
-/// Why there is no answer, and whether the request was certainly never read.
+/// A transport error, and whether the request is known not to have been sent.
 struct Failure {
     is_unsent: bool,
     error: BoxError,
@@ -152,10 +150,10 @@ fn at_server(uri: &Uri, server: &Authority) -> Result<Uri, http::uri::InvalidUri
     Uri::from_parts(parts)
 }
 
-/// The body of an answer. That of a watch ends when another server is used.
+/// A response body. A watch's body ends with an error on failover.
 pub(crate) struct ResponseBody {
     body: Incoming,
-    /// Its place on its connection.
+    /// Holds the stream slot on its connection.
     _stream: OwnedSemaphorePermit,
     servers: ApiServers,
     server: Authority,
@@ -212,7 +210,7 @@ impl http_body::Body for ResponseBody {
     }
 }
 
-/// Connects within the time that the list of servers allows, TLS included.
+/// Applies the server list's connect timeout, including TLS, to a connector.
 #[derive(Clone)]
 struct TimeoutConnector<C> {
     inner: C,

@@ -17,9 +17,9 @@ use k8s_openapi::api::core::v1::{Namespace, Node, NodeAddress, Service};
 use crate::driver::{Controller, Driver};
 use crate::informer::{Change, Informer, Informers, Object};
 
-/// How long a kind's first list is waited for before the server is asked whether it has the kind at all.
+/// How long to wait for a kind to sync before checking by discovery whether it exists.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
-/// Informers whose changes are yielded as one: more than there are.
+/// Maximum notifications coalesced into one: more than there are informers.
 const COALESCED_MAX: usize = 32;
 
 /// Every object that a translation reads, certificates aside. Cheap to clone.
@@ -38,7 +38,7 @@ pub struct GatewayApi {
     nodes: Informer<Node>,
 }
 
-/// Whether there is a Gateway of one of our classes, once that is known.
+/// Whether a Gateway of one of our classes exists. Waits for the informers to sync.
 pub async fn is_used(client: &kube::Client, informers: &Informers) -> bool {
     let gateways = informers.get::<Gateway>();
     synced_or_absent(client, &gateways).await;
@@ -51,7 +51,7 @@ pub async fn is_used(client: &kube::Client, informers: &Informers) -> bool {
     objects.our_gateways().next().is_some()
 }
 
-/// Waits until [`is_used`]; for ever once the informers have been shut down.
+/// Waits until [`is_used`]; never returns if the informers have shut down.
 pub async fn wait_until_used(client: &kube::Client, informers: &Informers) {
     let mut gateways = changes(&informers.get::<Gateway>(), |_| true);
     if gateways.next().await.is_some() {
@@ -65,7 +65,7 @@ pub async fn wait_until_used(client: &kube::Client, informers: &Informers) {
     std::future::pending().await
 }
 
-/// Once [`used`], yields the informers at once, and again with their [`GatewayApi::changes`].
+/// After [`wait_until_used`], yields the informers once, and again on each of [`GatewayApi::changes`].
 #[must_use]
 pub fn follow(client: kube::Client, informers: Informers) -> BoxStream<'static, GatewayApi> {
     let started = async move {
@@ -76,7 +76,7 @@ pub fn follow(client: kube::Client, informers: Informers) -> BoxStream<'static, 
 }
 
 impl GatewayApi {
-    /// Starts the informers, and waits for their first lists.
+    /// Starts the informers and waits for them to sync.
     pub fn start<'a>(client: &'a kube::Client, informers: &Informers) -> BoxFuture<'a, Self> {
         let api = Self {
             classes: informers.get(),
@@ -107,7 +107,7 @@ impl GatewayApi {
         })
     }
 
-    /// The objects as they are now.
+    /// A snapshot of the cached objects.
     #[must_use]
     pub fn objects(&self) -> Objects {
         Objects {
@@ -122,7 +122,7 @@ impl GatewayApi {
         }
     }
 
-    /// Yields at once, and whenever a translation may come out differently; once for many changes that wait.
+    /// Yields at once, and whenever a translation's result may have changed. Pending changes are coalesced.
     #[must_use]
     pub fn changes(&self) -> BoxStream<'static, ()> {
         let all = select_all([
@@ -147,7 +147,7 @@ impl GatewayApi {
         all.ready_chunks(COALESCED_MAX).map(drop).boxed()
     }
 
-    /// Has the driver wait for its writes of statuses to show here.
+    /// Makes the driver wait until these informers have observed its status writes.
     #[must_use]
     pub fn track_writes<C: Controller>(&self, driver: Driver<C>) -> Driver<C> {
         fn reads<C: Controller, K: Object>(driver: Driver<C>, informer: &Informer<K>) -> Driver<C> {
@@ -179,7 +179,7 @@ fn addresses(node: &Node) -> &[NodeAddress] {
     node.status.as_ref().and_then(|status| status.addresses.as_deref()).unwrap_or_default()
 }
 
-/// Yields once for all changes of an informer that wait, if one of them is relevant.
+/// Yields after each relevant change of an informer, coalescing all pending ones.
 pub fn changes<K: Object>(
     informer: &Informer<K>,
     is_relevant: fn(&Change<K>) -> bool,
@@ -192,8 +192,9 @@ pub fn changes<K: Object>(
     futures::stream::unfold(informer.subscribe(), next).boxed()
 }
 
-/// A user's own definitions may lack a kind, whose informer then never syncs. Only the server's word counts for
-/// that: to take a slow list of policies for an empty one would send plain text where TLS is asked for.
+/// Waits until the informer syncs or discovery confirms that its kind is absent, as it may be from
+/// user-installed CRDs. A timeout is not enough: treating a slow policy list as empty would send plaintext
+/// where TLS is required.
 async fn synced_or_absent<K: Object>(client: &kube::Client, informer: &Informer<K>) {
     let resource = informer.resource();
     while tokio::time::timeout(SYNC_TIMEOUT, informer.synced()).await.is_err() {

@@ -19,11 +19,11 @@ use tokio_util::sync::CancellationToken;
 /// How long leadership lasts and how often it is renewed; the defaults are client-go's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Durations {
-    /// How long others wait, after the last change they saw, before they take the lease.
+    /// How long candidates wait after the last observed change before taking over the lease.
     pub lease: Duration,
     /// How long a leader tries to renew before it gives up. Must be shorter than `lease`.
     pub renew_deadline: Duration,
-    /// The pause between tries to take or renew. Must be shorter than `renew_deadline`.
+    /// Interval between attempts to acquire or renew. Must be shorter than `renew_deadline`.
     pub retry: Duration,
 }
 
@@ -37,17 +37,17 @@ impl Default for Durations {
     }
 }
 
-/// Why an elector stopped without being told to.
+/// Why an elector stopped before shutdown.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The lease could not be renewed in time, or somebody else holds it. The work was ended.
+    /// The lease could not be renewed in time, or another candidate holds it. The work was stopped.
     #[error("{identity} no longer leads {lease}: {reason}")]
     Lost {
         /// The lease as `namespace/name`.
         lease: String,
-        /// Who lost it.
+        /// The identity of the former leader.
         identity: String,
-        /// What happened to the last renewal.
+        /// Why the last renewal failed.
         reason: String,
     },
     /// The durations contradict one another.
@@ -65,13 +65,13 @@ pub struct Elector {
     observed: Option<Observed>,
 }
 
-/// The lease's record as last seen, and when it was first seen so.
+/// The last observed Lease record, and when it was first observed.
 struct Observed {
     lease: Lease,
     since: Instant,
 }
 
-/// What one try to take or renew found.
+/// The result of one attempt to acquire or renew.
 enum Attempt {
     Leading,
     HeldBy(String),
@@ -98,12 +98,12 @@ impl Elector {
         }
     }
 
-    /// Waits to lead, runs `work` while leading, and gives the lease up after `shutdown`. The
-    /// token given to `work` is cancelled when it must end; the lease is kept renewed until it
-    /// has ended or the deadline has passed.
+    /// Acquires the lease, runs `work` while leading, and releases the lease after `shutdown`. The token
+    /// passed to `work` is cancelled when it must stop; renewal continues until it returns or the renew
+    /// deadline passes.
     ///
     /// # Errors
-    /// [`Error::Lost`] if leadership was lost; the caller decides whether to stand again.
+    /// [`Error::Lost`] if leadership was lost; the caller decides whether to campaign again.
     pub async fn run<F, Fut>(&mut self, shutdown: CancellationToken, work: F) -> Result<(), Error>
     where
         F: FnOnce(CancellationToken) -> Fut,
@@ -139,12 +139,11 @@ impl Elector {
         }
     }
 
-    /// Runs `work` whenever it leads, until `shutdown`. Who loses the lease, such as when the
-    /// API did not answer for a while, ends the work and stands again: nothing else in the
-    /// process has to end for that.
+    /// Runs `work` during every term of leadership, until `shutdown`. After losing the lease, as in an API
+    /// outage, it stops the work and campaigns again, so the process need not exit.
     ///
     /// # Errors
-    /// That of the work, when it ends by itself; or [`Error::Durations`].
+    /// The error of `work`, or [`Error::Durations`].
     pub async fn run_always<F, Fut, E>(&mut self, shutdown: CancellationToken, mut work: F) -> Result<(), E>
     where
         F: FnMut(CancellationToken) -> Fut,
@@ -166,7 +165,7 @@ impl Elector {
         }
     }
 
-    /// Tries until it leads (true) or is told to stop (false).
+    /// Retries until the lease is acquired (`true`) or until shutdown (`false`).
     async fn acquire(&mut self, shutdown: &CancellationToken) -> bool {
         loop {
             let result = tokio::select! {
@@ -192,7 +191,7 @@ impl Elector {
         }
     }
 
-    /// Renews every retry period; returns why once the renew deadline has passed in vain.
+    /// Renews every retry period. Returns the reason once the lease is lost or the renew deadline passes.
     async fn renew_until_lost(&mut self) -> String {
         loop {
             tokio::time::sleep(self.durations.retry).await;
@@ -239,7 +238,7 @@ impl Elector {
         }
     }
 
-    /// Remembers when the record was first seen as it is now.
+    /// Records the Lease, restarting the expiry timer if its spec changed.
     fn observe(&mut self, current: &Lease) {
         let same = self.observed.as_ref().is_some_and(|seen| seen.lease.spec == current.spec);
         if !same {
@@ -259,7 +258,7 @@ impl Elector {
         (seen.since + lasts).saturating_duration_since(Instant::now())
     }
 
-    /// The record with which this candidate holds the lease.
+    /// Builds the Lease with this candidate as holder.
     fn record(&self, current: Option<&Lease>) -> Lease {
         let now = MicroTime(Timestamp::now());
         let old = current.and_then(|lease| lease.spec.clone()).unwrap_or_default();
@@ -289,7 +288,7 @@ impl Elector {
         Lease { metadata, spec: Some(spec) }
     }
 
-    /// Gives the lease up; failing to is harmless, it then expires.
+    /// Releases the lease. A failure is harmless, as it then expires.
     async fn release(&mut self) {
         let Some(seen) = self.observed.take() else { return };
         if holder(&seen.lease) != self.identity {
@@ -327,7 +326,7 @@ fn seconds(duration: Duration) -> i32 {
     i32::try_from(duration.as_secs()).unwrap_or(i32::MAX)
 }
 
-/// `wait` and up to a fifth more, so that candidates do not try in step.
+/// Adds up to 20% jitter, so that candidates do not retry in lockstep.
 fn jittered(wait: Duration) -> Duration {
     wait.mul_f64(1.0 + 0.2 * rand::random::<f64>())
 }

@@ -1,4 +1,4 @@
-//! The way of every component to the API server.
+//! The API client library that all components use; Coracle's counterpart of client-go.
 //!
 //! - [`connect`]: a `kube::Client` over the API router of the same process or over TLS;
 //! - [`ApiServers`]: which API servers there are, and which is in use;
@@ -39,12 +39,12 @@ fn with_sources(error: &dyn Error) -> impl Iterator<Item = &dyn Error> {
     std::iter::successors(Some(error), |&error| error.source().map(|source| source as &dyn Error))
 }
 
-/// What the API server has answered, or what kept it from answering.
+/// The API server's status message, or a description of the transport error.
 #[must_use]
 pub fn api_message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
-        // It calls itself a "ServiceError: client error (Connect)".
+        // Its own message is only "ServiceError: client error (Connect)".
         kube::Error::Service(_) => {
             format!("no answer from the API server: {}", with_sources(error).last().unwrap_or(error))
         }

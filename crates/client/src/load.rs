@@ -1,4 +1,4 @@
-//! Load reports: how a node tells the scale-to-zero controller the concurrency of Services.
+//! Load reports, which carry the concurrency of Services from a node to the scale-to-zero controller.
 //!
 //! A [`Reporter`] writes the peak concurrency of its active [`Gauge`]s to a Lease: at once when one becomes active or
 //! its load doubles, otherwise at most once a second. While none is active it has no timer and writes nothing.
@@ -30,15 +30,15 @@ use crate::ObjectKey;
 const WINDOW: Duration = Duration::from_secs(1);
 /// An unchanged report is renewed after this long, a third of its time to live.
 const RENEW_PERIOD: Duration = Duration::from_secs(REPORT_TTL.as_secs() / 3);
-/// The pause between two reports is this, plus [`PAUSE_PER_SERVICE`] for each Service in the last one. It bounds the
-/// bytes that a node writes per second.
+/// The interval between reports is at least this plus [`INTERVAL_PER_SERVICE`] for each Service in the last
+/// one. That bounds the bytes a node writes per second.
 const INTERVAL_MIN: Duration = Duration::from_millis(2);
 const INTERVAL_PER_SERVICE: Duration = Duration::from_micros(50);
-/// The pause after a failed write.
+/// Delay after a failed write.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// A write that takes longer is given up and retried.
+/// A write that times out is retried.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of a node's name in the name of a Lease, which may have 253 in all. A longer one loses its end.
+/// The node's name is truncated to this length in Lease names, whose limit is 253 bytes.
 const NODE_NAME_BYTES_MAX: usize = 200;
 
 /// Reports the load that one component of one node sees, for as long as a clone of it lives.
@@ -60,9 +60,9 @@ pub struct InFlight(Gauge);
 #[derive(Debug, Default)]
 struct Shared {
     active: Mutex<Vec<Gauge>>,
-    /// Asks for a report before the window ends.
+    /// Requests a report before the window ends.
     urgent: Notify,
-    /// Whether the last report was not written.
+    /// Whether writing the last report failed.
     is_failing: AtomicBool,
 }
 
@@ -70,9 +70,9 @@ struct Counter {
     service: ObjectKey,
     reporter: Weak<Shared>,
     current: AtomicU32,
-    /// The most since the window began.
+    /// Peak concurrency in the current window.
     peak: AtomicU32,
-    /// That of the window before.
+    /// Peak concurrency in the previous window.
     last_peak: AtomicU32,
     /// A concurrency above it is reported at once.
     threshold: AtomicU32,
@@ -96,7 +96,7 @@ impl Reporter {
         Self { shared, _task: Arc::new(AbortOnDropHandle::new(task)) }
     }
 
-    /// Whether the last report was not written. Nothing wakes for this node meanwhile.
+    /// Whether writing the last report failed. Meanwhile this node's traffic wakes no workload.
     #[must_use]
     pub fn is_failing(&self) -> bool {
         self.shared.is_failing.load(SeqCst)
@@ -150,7 +150,8 @@ impl Gauge {
         shared.urgent.notify_one();
     }
 
-    /// The peak of the last full window and since then. `None` takes the gauge off the list.
+    /// The peak over the last full window and the current one. `None` means idle: remove it from the active
+    /// list.
     fn sample(&self, ends_window: bool) -> Option<u32> {
         let counter = &*self.0;
         let peak = if ends_window { counter.peak.swap(0, SeqCst) } else { counter.peak.load(SeqCst) };
@@ -201,9 +202,9 @@ impl Shared {
 struct Writer {
     leases: Api<Lease>,
     component: String,
-    /// What the names of its Leases begin with.
+    /// Name prefix of its Leases.
     name: String,
-    /// What each Lease says, and since when.
+    /// Each Lease's last written content, and when it was written.
     written: Vec<(String, Instant)>,
 }
 
@@ -240,7 +241,7 @@ impl Writer {
                 return;
             }
             sleep(INTERVAL_MIN + INTERVAL_PER_SERVICE * u32::try_from(load.len()).unwrap_or(u32::MAX)).await;
-            // Either ends the wait.
+            // Continue on either the timeout or the notification.
             let _ = timeout_at(window_end, shared.urgent.notified()).await;
         }
     }

@@ -1,8 +1,7 @@
-//! The time of a cluster: that of the machine, plus what a test has skipped.
+//! A cluster's clock: system time plus an offset that tests can advance.
 //!
-//! A [`Clock`] is handed to each component, since several clusters may share a process. It only moves forward.
-//! Whatever is checked by somebody outside the cluster (TLS, tokens) must not use it, nor must time limits of
-//! requests and elections.
+//! Each component is given a [`Clock`], since several clusters may share a process. It only moves forward. Do
+//! not use it for anything verified outside the cluster (TLS, tokens), or for request and election timeouts.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -12,27 +11,27 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use tokio::sync::watch;
 
-/// How far a clock can be ahead of the machine: five years, well within the life of a cluster's authority.
+/// Maximum offset from system time: five years, well within the validity of the cluster CA.
 const OFFSET_MAX: Duration = Duration::from_secs(5 * 365 * 24 * 3600);
-/// How often a clock can be advanced. Every jump is remembered, to convert earlier times.
+/// Maximum number of jumps. Each is recorded, to convert earlier timestamps.
 const JUMPS_MAX: usize = 100_000;
 
-/// A cluster's clock; by default the machine's, which cannot be advanced. Clones show the same time.
+/// A cluster's clock. The default is the system clock, which cannot be advanced. Clones share the same time.
 #[derive(Debug, Clone, Default)]
 pub struct Clock(Option<Arc<watch::Sender<Vec<Jump>>>>);
 
 #[derive(Debug, Clone, Copy)]
 struct Jump {
-    /// When it happened, by the machine's clock.
+    /// The system time of the jump.
     at: Timestamp,
-    /// The sum of it and all before.
+    /// The total offset after the jump.
     offset: Duration,
 }
 
 /// Why a clock was not advanced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AdvanceError {
-    /// It is the machine's.
+    /// The system clock cannot be advanced.
     #[error("only the clock of an ephemeral cluster can be advanced")]
     Fixed,
     /// It would be too far ahead.
@@ -43,12 +42,12 @@ pub enum AdvanceError {
     TooOften,
 }
 
-/// Tells when a clock was advanced.
+/// A subscription to a clock's jumps.
 #[derive(Debug)]
 pub struct Jumps(Option<watch::Receiver<Vec<Jump>>>);
 
 impl Clock {
-    /// A clock that shows the machine's time until it is advanced.
+    /// Creates a clock that can be advanced, starting at system time.
     #[must_use]
     pub fn movable() -> Self {
         Self(Some(Arc::default()))
@@ -60,13 +59,13 @@ impl Clock {
         Timestamp::now() + self.offset()
     }
 
-    /// How far it is ahead of the machine.
+    /// The offset from system time.
     #[must_use]
     pub fn offset(&self) -> Duration {
         self.last().map_or(Duration::ZERO, |jump| jump.offset)
     }
 
-    /// What it showed when the machine's clock showed `time`.
+    /// Converts a system time to this clock's time at that moment.
     #[must_use]
     pub fn at(&self, time: Timestamp) -> Timestamp {
         let Some(jumps) = self.0.as_ref().map(|jumps| jumps.borrow()) else { return time };
@@ -74,7 +73,7 @@ impl Clock {
         before.last().and_then(|jump| time.checked_add(jump.offset).ok()).unwrap_or(time)
     }
 
-    /// What it showed right after it was last advanced.
+    /// This clock's time immediately after its last jump.
     #[must_use]
     pub fn last_jump(&self) -> Option<Timestamp> {
         self.last().map(|jump| jump.at + jump.offset)
@@ -86,7 +85,7 @@ impl Clock {
         time.duration_since(self.now()).max(SignedDuration::ZERO).unsigned_abs()
     }
 
-    /// Skips time, and wakes everybody who waits.
+    /// Advances the clock and wakes all sleepers.
     ///
     /// # Errors
     /// See [`AdvanceError`]; the clock is unchanged then.
@@ -106,13 +105,13 @@ impl Clock {
         outcome
     }
 
-    /// The jumps from now on.
+    /// Subscribes to future jumps.
     #[must_use]
     pub fn jumps(&self) -> Jumps {
         Jumps(self.0.as_ref().map(|jumps| jumps.subscribe()))
     }
 
-    /// Waits until it shows `time`, by running or by a jump.
+    /// Sleeps until the clock reaches `time`, whether by elapsed time or by a jump.
     pub async fn sleep_until(&self, time: Timestamp) {
         let mut jumps = self.jumps();
         while self.now() < time {
@@ -129,7 +128,7 @@ impl Clock {
 }
 
 impl Jumps {
-    /// Waits for a jump that was not told yet; several may be told as one. Cancel safe.
+    /// Waits for an unseen jump. Several jumps may be coalesced into one. Cancel safe.
     pub async fn next(&mut self) {
         if let Some(jumps) = &mut self.0
             && jumps.changed().await.is_ok()

@@ -1,4 +1,4 @@
-//! What the console needs of the API server in which it is served.
+//! The console's interface to the API server that hosts it.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -11,18 +11,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::wire;
 
-/// Bytes of an answer of the API or of a node that are read; a longer one is an error.
+/// Maximum size of a response from the API or a node.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
-/// A list is asked for without the objects' contents.
+/// The `Accept` header for a metadata-only list.
 const METADATA_ONLY: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
 /// The API server.
 pub trait ApiServer: Send + Sync {
-    /// Who makes a request. 401 without credentials.
+    /// Authenticates a request; 401 without credentials.
     fn authenticate<'a>(&'a self, parts: &'a Parts) -> BoxFuture<'a, Result<Caller, Status>>;
 
-    /// Whether the user may make such a request of the API; 403 if not.
+    /// Checks that the user may make this API request; 403 if not.
     fn authorize<'a>(
         &'a self,
         user: &'a UserInfo,
@@ -30,11 +30,11 @@ pub trait ApiServer: Send + Sync {
         path: &'a str,
     ) -> BoxFuture<'a, Result<(), Status>>;
 
-    /// Answers a request as the user's; it is authorized and audited as any other.
+    /// Serves an API request as `user`, with normal authorization and auditing.
     fn call(&self, user: UserInfo, request: Request<Body>) -> BoxFuture<'_, Response<Body>>;
 
-    /// As [`ApiServer::call`], for a `proxy` subresource whose root the browser sees at `prefix`. An empty one says
-    /// that the page has an origin of its own; otherwise it is sandboxed.
+    /// Like [`ApiServer::call`], for a `proxy` subresource that the browser sees at `prefix`. An empty prefix
+    /// means that the page has its own origin; otherwise it is sandboxed.
     fn proxy(&self, user: UserInfo, prefix: String, request: Request<Body>) -> BoxFuture<'_, Response<Body>>;
 
     /// Cancelled when the server stops.
@@ -44,9 +44,9 @@ pub trait ApiServer: Send + Sync {
 /// An authenticated client.
 #[derive(Debug, Clone)]
 pub struct Caller {
-    /// Who it is, after impersonation.
+    /// The effective user, after impersonation.
     pub user: UserInfo,
-    /// How it proved that.
+    /// How the client authenticated.
     pub credential: Credential,
 }
 
@@ -57,10 +57,10 @@ pub enum Credential {
     Token(String),
     /// By a client certificate.
     Certificate {
-        /// When that ends, in Unix seconds.
+        /// The certificate's expiry, in Unix seconds.
         not_after_s: i64,
     },
-    /// As somebody else, who impersonates the user.
+    /// As another user, who impersonates this one.
     Impersonation,
 }
 
@@ -70,7 +70,7 @@ impl std::fmt::Debug for Credential {
     }
 }
 
-/// Who asks nodes on behalf of users that were authorized for the answer, but may not ask nodes themselves.
+/// The identity that queries nodes for users who may see the result but may not access nodes directly.
 pub(crate) fn console_user() -> UserInfo {
     UserInfo::new("system:console", [UserInfo::MASTERS])
 }
@@ -80,7 +80,7 @@ pub(crate) async fn get(api: &dyn ApiServer, user: UserInfo, path: &str) -> Resu
     read(api, user, Request::get(path)).await
 }
 
-/// Lists objects with nothing but their metadata.
+/// Lists object metadata as the console's own user.
 pub(crate) async fn list_metadata(api: &dyn ApiServer, path: &str) -> Result<Bytes, Status> {
     read(api, console_user(), Request::get(path).header(header::ACCEPT, METADATA_ONLY)).await
 }
@@ -89,7 +89,7 @@ async fn read(api: &dyn ApiServer, user: UserInfo, request: http::request::Build
     send(api, user, request.body(Body::empty()).map_err(Status::internal)?).await
 }
 
-/// The body of a successful answer, or the `Status` of another.
+/// Sends a request and returns the body, or a `Status` for a non-2xx response.
 pub(crate) async fn send(
     api: &dyn ApiServer,
     user: UserInfo,
@@ -100,7 +100,7 @@ pub(crate) async fn send(
     if parts.status.is_success() {
         return Ok(body);
     }
-    // Nodes answer with a line of text, the registry with the errors of the OCI distribution API.
+    // Nodes return errors as plain text, the registry in the OCI distribution format.
     let value: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
     let message = value["message"].as_str().or(value["errors"][0]["message"].as_str());
     let message = message.map_or_else(|| String::from_utf8_lossy(&body).trim().to_owned(), str::to_owned);

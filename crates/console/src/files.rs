@@ -1,4 +1,4 @@
-//! The console's files: from the program or from a folder, compressed as the browser takes them.
+//! Serves the console's static files, embedded or from a directory, in an encoding that the browser accepts.
 
 use std::io::Read as _;
 use std::path::PathBuf;
@@ -13,13 +13,13 @@ use http::{Response, StatusCode};
 use crate::wire::{self, HandlerResult, set_header};
 
 const INDEX: &str = "index.html";
-/// The folder whose files have their hash in their names.
+/// The directory of files with content-hashed names.
 const ASSETS: &str = "assets/";
-/// What stands for the nonce in [`INDEX`].
+/// The placeholder for the CSP nonce in [`INDEX`].
 const NONCE: &str = "__CSP_NONCE__";
-/// Content codings, best first, and the endings of files that have them.
+/// Content codings in order of preference, with their file extensions.
 const CODINGS: [(&str, &str); 2] = [("br", "br"), ("gzip", "gz")];
-/// All of the policy but `style-src`.
+/// The Content-Security-Policy, except `style-src`.
 const POLICY: &str = "default-src 'none'; script-src 'self'; img-src 'self' data:; font-src 'self'; \
     connect-src 'self'; worker-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'";
@@ -27,17 +27,17 @@ const NOT_BUILT_MESSAGE: &str = "This coracle was built without its console.\n\n
     Every release has it. In a checkout, `cargo xtask ui` builds it (with Node.js and npm), and the next\n\
     `cargo build` embeds it; or serve a built one with `coracle up --console-dir ui/dist`.\n";
 
-/// Where the built console is.
+/// The source of the console's files.
 #[derive(Debug, Clone)]
 pub enum Files {
-    /// In the program, by path; none where it was built without. `NAME.gz` may stand for `NAME`.
+    /// Embedded in the binary, by path; empty if built without the console. `NAME.gz` may replace `NAME`.
     Embedded(&'static [(&'static str, &'static [u8])]),
     /// In a folder, which is read at each request.
     Dir(PathBuf),
 }
 
 impl Files {
-    /// Answers a request for `path` below `/ui/`.
+    /// Serves `path` below `/ui/`.
     pub(crate) async fn serve(&self, parts: &Parts, path: &str) -> HandlerResult {
         if path != INDEX
             && is_safe_path(path)
@@ -48,11 +48,11 @@ impl Files {
             set_header(&mut response, header::CACHE_CONTROL, cache_control);
             set_header(&mut response, header::CONTENT_TYPE, media_type(path));
             set_header(&mut response, header::VARY, "accept-encoding");
-            // Workers, and pictures that are opened by themselves, go by the policy of their own file.
+            // Workers and directly opened images use the policy of their own response.
             set_header(&mut response, header::CONTENT_SECURITY_POLICY, POLICY);
             return Ok(response);
         }
-        // A page of an older version must see that its script is gone, not get HTML in its place.
+        // A stale page must get 404 for its old script, not the index page.
         if path.starts_with(ASSETS) { Err(Status::no_such_path()) } else { self.index().await }
     }
 
@@ -114,7 +114,7 @@ fn is_safe_path(path: &str) -> bool {
     path.split('/').all(|segment| !segment.is_empty() && !segment.starts_with('.'))
 }
 
-/// Whether `Accept-Encoding` names a coding without refusing it.
+/// Whether `Accept-Encoding` lists `coding` with a non-zero weight.
 fn accepts(header: &str, coding: &str) -> bool {
     header.split(',').any(|item| {
         let (name, weight) = item.split_once(";q=").unwrap_or((item, "1"));

@@ -1,13 +1,14 @@
-//! The server's side of the web console, whose sources are in `ui/`. `docs/console.md` has the wire forms.
+//! The backend of the web console, whose frontend is in `ui/`. `docs/console.md` describes the wire formats.
 //!
-//! - [`Service`] answers requests below `/ui/`, and those for the host names of pods' pages.
+//! - [`Service`] handles requests below `/ui/` and for the host names of proxied pod pages.
 //! - `files` serves the bundle under its Content-Security-Policy.
-//! - `sessions` exchanges one-time codes for tokens, `oidc` does so with an issuer; `vault` keeps what they hand out.
-//! - `modules` takes a `.wasm` file, and says what a pod's modules import.
-//! - `history` samples what nodes, pods and routes use.
-//! - `pages` shows a pod's web port on an origin that is not the console's.
+//! - `sessions` exchanges one-time codes for tokens, `oidc` does so with an issuer; `vault` stores what they
+//!   issue.
+//! - `modules` accepts `.wasm` uploads and lists the imports of a pod's modules.
+//! - `history` samples metrics of nodes, pods and routes.
+//! - `pages` proxies a pod's web port on a separate origin.
 //!
-//! Who asks, and what they may, is decided by the [`ApiServer`]. Nothing here runs, reads or writes before the
+//! Authentication and authorization are delegated to the [`ApiServer`]. This crate does no work before the
 //! first request.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]

@@ -1,4 +1,4 @@
-//! Modules: a file becomes an image of the cluster's registry, and a node says what a pod's modules are and do.
+//! Uploads a module to the cluster's registry, and fetches a pod's module details from its node.
 
 use axum::body::Body;
 use coracle_api::status::Status;
@@ -11,18 +11,18 @@ use tokio::sync::Semaphore;
 use crate::api::{self, ApiServer};
 use crate::wire;
 
-/// Bytes of a module; beyond it: 413. It is held in memory while it is read and pushed.
+/// Maximum module size; larger ones get 413. The module is held in memory while it is read and pushed.
 const MODULE_BYTES_MAX: usize = 256 << 20;
-/// Uploads at a time; more wait.
+/// Maximum number of concurrent uploads; further ones wait.
 const UPLOADS_MAX: usize = 2;
-/// How long one may take to arrive, since it keeps others waiting; beyond it: 504.
+/// Timeout for receiving an upload, which blocks others; 504 on expiry.
 const UPLOAD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
-/// Where roles see the repositories of the registry.
+/// The API path used to authorize access to registry repositories.
 const REPOSITORIES: &str = "/apis/registry.coracle.dev/v1/namespaces";
-/// Digits of a module's digest that are its tag, as with `coracle run`.
+/// Number of digest digits in a module's tag, as in `coracle run`.
 const TAG_DIGITS: usize = 16;
 
-/// Takes modules.
+/// Handles module uploads.
 pub(crate) struct Uploads(Semaphore);
 
 impl Uploads {
@@ -43,7 +43,7 @@ impl Uploads {
             api::send(api, user.clone(), request.body(body).map_err(Status::internal)?).await
         };
         let repository = format!("{namespace}/{name}");
-        // The registry would refuse too, but only after the module was read.
+        // Authorize early: the registry would reject the push only after the module was read.
         api.authorize(&user, Method::PUT, &format!("{REPOSITORIES}/{namespace}/repositories/{name}")).await?;
         let uploads = format!("/v2/{repository}/blobs/uploads/");
         let _permit = self.0.acquire().await.map_err(Status::internal)?;
@@ -69,7 +69,7 @@ impl Uploads {
     }
 }
 
-/// The modules of a pod that the user may get.
+/// Returns a pod's modules. The user must be allowed to get the pod.
 pub(crate) async fn pod_modules(
     api: &dyn ApiServer,
     user: UserInfo,

@@ -1,7 +1,7 @@
 //! Signing in by OpenID Connect: the authorization code flow with PKCE (RFC 7636).
 //!
-//! The page keeps `state` and the verifier, so nothing is kept here and any master can take the second step. The ID
-//! token goes to the page unread: the API server checks it at each request, as it does kubectl's.
+//! The page holds `state` and the code verifier, so the server is stateless and any master can exchange the
+//! code. The ID token is returned unverified: the API server validates it on each request, as for kubectl.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -17,7 +17,7 @@ use tokio::sync::OnceCell;
 use crate::outbound::Outbound;
 use crate::wire;
 
-/// Where the issuer sends the browser back to.
+/// The path of the redirect URI.
 const CALLBACK: &str = "/ui/oidc/callback";
 
 /// The issuer that users sign in with.
@@ -25,19 +25,19 @@ const CALLBACK: &str = "/ui/oidc/callback";
 pub struct Oidc {
     /// The `iss` of its tokens.
     pub issuer: String,
-    /// Its discovery document.
+    /// The URL of its discovery document.
     pub discovery_url: String,
-    /// Its authorities, PEM; empty for those of this machine.
+    /// Its CAs as PEM; empty to use the system's.
     pub ca_pem: String,
-    /// How it knows the console; an audience that the API server accepts.
+    /// The console's client ID, which must be an audience that the API server accepts.
     pub client_id: String,
     /// For issuers that have no public clients.
     pub client_secret: Option<String>,
-    /// What is asked for besides `openid`.
+    /// Scopes to request besides `openid`.
     pub scopes: Vec<String>,
 }
 
-/// The first step.
+/// The page's request for an authorization URL.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct AuthorizationRequest {
@@ -46,7 +46,7 @@ pub(crate) struct AuthorizationRequest {
     code_challenge: String,
 }
 
-/// The second.
+/// The page's request to exchange an authorization code.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct TokenRequest {
@@ -55,7 +55,7 @@ pub(crate) struct TokenRequest {
     code_verifier: String,
 }
 
-/// What is read of the discovery document.
+/// The fields used from the discovery document.
 #[derive(Deserialize)]
 struct Provider {
     issuer: String,
@@ -77,7 +77,7 @@ impl RelyingParty {
         Self { config, outbound, provider: OnceCell::new() }
     }
 
-    /// Where the browser goes to sign in.
+    /// Builds the issuer URL at which the browser signs in.
     pub(crate) async fn authorization_url(
         &self,
         parts: &Parts,
@@ -85,7 +85,7 @@ impl RelyingParty {
     ) -> Result<String, Status> {
         check_redirect(parts, &request.redirect_uri)?;
         let provider = self.provider().await?;
-        // Some issuers refuse a request with a scope that they do not have.
+        // Some issuers reject requests with unsupported scopes.
         let is_known =
             |scope: &&String| provider.scopes_supported.as_ref().is_none_or(|all| all.contains(scope));
         let scopes = self.config.scopes.iter().filter(is_known);
@@ -103,7 +103,7 @@ impl RelyingParty {
         Ok(format!("{endpoint}{}{query}", if endpoint.contains('?') { '&' } else { '?' }))
     }
 
-    /// The ID token for a code; 401 with the issuer's reason where that refuses.
+    /// Exchanges a code for an ID token; 401 with the issuer's reason on failure.
     pub(crate) async fn exchange_code(
         &self,
         parts: &Parts,
@@ -118,7 +118,7 @@ impl RelyingParty {
             ("code_verifier", &request.code_verifier),
         ];
         match &self.config.client_secret {
-            // RFC 6749, section 2.3.1: the one method that every issuer has.
+            // RFC 6749, section 2.3.1: every issuer must support HTTP Basic.
             Some(secret) => {
                 let encoded =
                     |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
@@ -144,7 +144,8 @@ impl RelyingParty {
             if provider.issuer != self.config.issuer {
                 return Err(self.outbound.bad_gateway(format_args!("it calls itself {:?}", provider.issuer)));
             }
-            // The page navigates to one, so it must be no `javascript:`; the other gets secrets.
+            // The page navigates to the first, so it must not be a `javascript:` URL; the second receives
+            // secrets.
             let endpoints = [&provider.authorization_endpoint, &provider.token_endpoint];
             if !endpoints.iter().all(|url| url.starts_with("https://")) {
                 return Err(self.outbound.bad_gateway("its endpoints are not https"));
@@ -159,8 +160,9 @@ fn form(fields: &[(&str, &str)]) -> String {
     Serializer::new(String::new()).extend_pairs(fields).finish()
 }
 
-/// The client's secret is lent to consoles alone, not to other applications of the same client. The caller chooses the
-/// `Host`, so what protects them is the path: the issuer takes only registered addresses, and theirs have another.
+/// Ensures that the client secret is used only for consoles, not for other applications of the same client.
+/// The caller controls `Host`, so the protection comes from the path: the issuer accepts only registered
+/// redirect URIs, and theirs have a different path.
 fn check_redirect(parts: &Parts, uri: &str) -> Result<(), Status> {
     let authority = wire::authority(parts);
     let own = |scheme| format!("{scheme}://{authority}{CALLBACK}");

@@ -19,19 +19,19 @@ use tokio::sync::{OnceCell, Semaphore};
 
 use crate::wire;
 
-/// How long a call may take; beyond it: 502.
+/// Timeout for a call; 502 on expiry.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes of an answer; beyond it: 502.
+/// Maximum response size; larger ones yield 502.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
-/// Calls at a time; more wait, within their time.
+/// Maximum number of concurrent calls. Waiting counts towards the timeout.
 const CALLS_MAX: usize = 16;
 
-/// A client, which is made when it is first used.
+/// A lazily initialised HTTP client.
 #[derive(Debug)]
 pub(crate) struct Outbound {
-    /// Who is called, for errors.
+    /// The server's name, for error messages.
     name: &'static str,
-    /// Its authorities; without any, those of this machine.
+    /// Its CAs; empty to use the system's.
     ca_pem: String,
     permits: Semaphore,
     client: OnceCell<Client<HttpsConnector<HttpConnector>, Full<Bytes>>>,
@@ -42,7 +42,7 @@ impl Outbound {
         Self { name, ca_pem, permits: Semaphore::new(CALLS_MAX), client: OnceCell::new() }
     }
 
-    /// Sends a request, with a form as its body unless that is empty; answers the status and the JSON that came.
+    /// Sends a request, with `form` as its body unless empty. Returns the status and the parsed JSON.
     pub(crate) async fn send<T: DeserializeOwned>(
         &self,
         mut request: http::request::Builder,
@@ -59,7 +59,7 @@ impl Outbound {
         Ok((status, value.map_err(|error| self.bad_gateway(format_args!("it answers {status}: {error}")))?))
     }
 
-    /// 502 in the name of the server.
+    /// Builds a 502 that names the upstream server.
     pub(crate) fn bad_gateway(&self, reason: impl std::fmt::Display) -> Status {
         Status::failure(502, "BadGateway", format!("{}: {reason}", self.name))
     }
@@ -68,7 +68,7 @@ impl Outbound {
         let _permit = self.permits.acquire().await;
         let client = self.client.get_or_try_init(async || {
             let mut tls = match self.ca_pem.as_str() {
-                // Not an error where the machine has none: plain HTTP needs none.
+                // An empty system trust store is not an error, since plain HTTP does not need one.
                 "" => {
                     ClientConfig::builder().with_root_certificates(tls::system_roots()).with_no_client_auth()
                 }

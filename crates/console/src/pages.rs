@@ -1,9 +1,9 @@
-//! A pod's web port in the browser, through the API's proxy, on an origin that is not the console's.
+//! Serves a pod's web port to the browser through the API proxy, on a different origin from the console.
 //!
-//! A navigation carries no token, so the address holds a ticket: a secret that is good for one port of one pod or
-//! Service, as the user who asked for it and as long as that user's credential is. Where the browser reaches this
-//! server on loopback the ticket is a host name, `<ticket>.localhost`, and the page works as at any host. Elsewhere
-//! there is no name to be had: the page is below `/ui/pages/<ticket>/`, and a sandbox gives it an opaque origin.
+//! A navigation carries no bearer token, so the URL contains a ticket: a secret that grants access to one
+//! port of one pod or Service, as the requesting user and only while that user's credential is valid. On
+//! loopback the ticket is a host name, `<ticket>.localhost`, and the page works normally. Elsewhere no such
+//! name is available, so the page is served below `/ui/pages/<ticket>/` and sandboxed into an opaque origin.
 
 use axum::body::Body;
 use coracle_api::status::Status;
@@ -19,12 +19,11 @@ use crate::sessions::Grant;
 use crate::vault::{self, Purpose, Vault};
 use crate::wire::{self, HandlerResult, now_s};
 
-/// Where sandboxed pages are.
+/// The path prefix of sandboxed pages.
 const PREFIX: &str = "/ui/pages/";
-/// Seconds for which a ticket is good.
 const TICKET_TTL_S: i64 = 3600;
 
-/// Which port is to be shown.
+/// The pod or Service port to open.
 #[derive(Deserialize)]
 pub(crate) struct PageRequest {
     namespace: String,
@@ -44,7 +43,7 @@ struct Ticket {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TicketedRequest<'a> {
     ticket: &'a str,
-    /// What is before the page's own path; empty on a host of its own.
+    /// The path prefix before the page's own path; empty on a dedicated host.
     prefix: &'a str,
 }
 
@@ -60,7 +59,7 @@ impl<'a> TicketedRequest<'a> {
     }
 }
 
-/// The address of a page for a caller who may use its proxy.
+/// Issues a ticket if the caller may use the `proxy` subresource. Returns the page's URL and expiry.
 pub(crate) async fn issue_ticket(
     api: &dyn ApiServer,
     vault: &Vault,
@@ -87,8 +86,8 @@ pub(crate) async fn issue_ticket(
 
 fn url(parts: &Parts, ticket: &str) -> String {
     let authority = wire::authority(parts);
-    // Only the browser knows whether it speaks TLS: `coracle ui` may be in between. With TLS a new name would be a
-    // new warning.
+    // Only `Origin` shows whether the browser uses TLS, since `coracle ui` may be relaying. With TLS, a new
+    // host name would trigger another certificate warning.
     let is_plain = wire::header(parts, "origin") == Some(&format!("http://{authority}"));
     match authority.parse::<Authority>() {
         Ok(own) if is_plain && matches!(own.host(), "127.0.0.1" | "localhost") => {
@@ -98,7 +97,7 @@ fn url(parts: &Parts, ticket: &str) -> String {
     }
 }
 
-/// Passes a request on to the port that its ticket is for.
+/// Proxies a request to the port that its ticket grants.
 pub(crate) async fn serve(api: &dyn ApiServer, vault: &Vault, request: Request<Body>) -> HandlerResult {
     let (mut parts, body) = request.into_parts();
     let TicketedRequest { ticket, prefix } =
@@ -125,7 +124,7 @@ pub(crate) async fn serve(api: &dyn ApiServer, vault: &Vault, request: Request<B
     let host = wire::authority(&parts).parse().map_err(Status::internal)?;
     parts.uri = uri.parse().map_err(Status::internal)?;
     parts.headers.insert(header::HOST, host);
-    // The page's script chooses these, and the user may be one who can impersonate.
+    // Strip these: the page's script controls them, and the user may be allowed to impersonate.
     let impersonation = parts.headers.keys().filter(|name| name.as_str().starts_with("impersonate-"));
     for name in impersonation.cloned().collect::<Vec<HeaderName>>() {
         parts.headers.remove(name);
@@ -134,13 +133,14 @@ pub(crate) async fn serve(api: &dyn ApiServer, vault: &Vault, request: Request<B
     let mut response = api.proxy(user, prefix, Request::from_parts(parts, body)).await;
     wire::set_header(&mut response, header::REFERRER_POLICY, "same-origin");
     if is_sandboxed {
-        // To an opaque origin even its own server is another. Who knows the ticket can read all of it anyway.
+        // From an opaque origin even the page's own server is cross-origin. Anyone with the ticket can read
+        // it anyway.
         wire::set_header(&mut response, header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
     }
     Ok(response)
 }
 
-/// Whether a path has a segment `..`, however it is written.
+/// Whether a path has a `..` segment, even percent-encoded.
 fn has_parent_segment(path: &str) -> bool {
     percent_encoding::percent_decode_str(path).decode_utf8_lossy().split('/').any(|segment| segment == "..")
 }

@@ -1,4 +1,4 @@
-//! The component: what it is configured with, and which request goes where.
+//! The console service: configuration and request routing.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::sessions::Sessions;
 use crate::vault::Vault;
 use crate::wire::{self, HandlerResult, read_json, valid_name};
 
-/// What a console is configured with.
+/// Configuration of the console.
 pub struct Config {
     /// The built front end.
     pub files: Files,
@@ -31,7 +31,7 @@ pub struct Config {
     pub kv: Arc<dyn Kv>,
     /// The issuer that users may sign in with.
     pub oidc: Option<Oidc>,
-    /// Who knows more than the last hour.
+    /// The source of history beyond the last hour.
     pub prometheus: Option<Prometheus>,
 }
 
@@ -51,7 +51,7 @@ impl std::fmt::Debug for Service {
 }
 
 impl Service {
-    /// Starts nothing, and touches neither disk nor store.
+    /// Creates the service without spawning tasks or accessing the disk or the store.
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self {
@@ -63,7 +63,7 @@ impl Service {
         }
     }
 
-    /// Whether a request is the console's. So is that of a browser for the server's root.
+    /// Whether the console handles this request. That includes browser navigations to `/`.
     #[must_use]
     pub fn serves(parts: &Parts) -> bool {
         let path = parts.uri.path();
@@ -73,21 +73,21 @@ impl Service {
             || TicketedRequest::parse(parts).is_some()
     }
 
-    /// A one-time code for `user` that this master alone takes, for the address that is printed at its start.
+    /// Creates the one-time code for the URL printed at startup. Only this master accepts it.
     #[must_use]
     pub fn startup_code(&self, user: UserInfo) -> String {
         self.sessions.startup_code(user)
     }
 
-    /// The user of a token that the console has made; `None` for tokens of other kinds.
+    /// Authenticates a console session token; `None` for other kinds of token.
     #[must_use]
     pub fn authenticate<'a>(&'a self, token: &'a str) -> Option<BoxFuture<'a, Result<UserInfo, Status>>> {
         self.sessions.authenticate(token).map(|user| user.boxed())
     }
 
-    /// Answers a request that it [`Service::serves`].
+    /// Handles a request for which [`Service::serves`] is true.
     pub fn handle(&self, api: Arc<dyn ApiServer>, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
-        // Compiled here, not in the crate that awaits it.
+        // Boxed, so that the future is compiled here and not in the crate that awaits it.
         Box::pin(async move {
             let (parts, body) = request.into_parts();
             if TicketedRequest::parse(&parts).is_some() {
@@ -114,7 +114,7 @@ impl Service {
                 _ => Err(Status::method_unknown()),
             };
         };
-        // Browsers add a client certificate by themselves, whichever site makes the request.
+        // CSRF protection: browsers attach client certificates regardless of the requesting site.
         if matches!(wire::header(&parts, "sec-fetch-site"), Some("cross-site" | "same-site")) {
             return Err(Status::failure(403, "Forbidden", "pages of other sites may not use the console"));
         }

@@ -1,8 +1,8 @@
 //! Signing in: a client that has credentials gets a one-time code, and a browser exchanges that for a bearer token.
 //!
-//! A code never gives more than its maker had. For a token it gives that very token, which ends and is revoked as
-//! before. A certificate cannot be handed to a page, so it gives a session: a token of the same user and groups that
-//! ends with the certificate at the latest.
+//! A code never grants more than its creator had. If created with a token, it yields that same token, with
+//! the same expiry and revocation. A certificate cannot be handed to a page, so it yields a session token for
+//! the same user and groups that expires no later than the certificate.
 
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
@@ -14,16 +14,16 @@ use crate::api::{Caller, Credential};
 use crate::vault::{self, Purpose, Vault};
 use crate::wire::now_s;
 
-/// How the token of a session begins.
+/// The prefix of session tokens.
 const TOKEN_PREFIX: &str = "coracle-console-";
-/// Seconds in which a browser has to start and use a code.
+/// Lifetime of a one-time code, within which a browser must start and redeem it.
 const CODE_TTL_S: i64 = 120;
-/// Seconds in which somebody has to click on the address that was printed at the start.
+/// Lifetime of the code in the URL printed at startup.
 const STARTUP_CODE_TTL_S: i64 = 15 * 60;
-/// Seconds that a session lasts at most.
+/// Maximum lifetime of a session.
 const SESSION_TTL_S: i64 = 12 * 3600;
 
-/// A client's right to act as itself, in a form that can be kept.
+/// A caller's credential in a storable form.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Grant {
@@ -32,7 +32,7 @@ pub(crate) enum Grant {
 }
 
 impl Grant {
-    /// 403 for those whose rights could be taken away without that a session would notice.
+    /// Returns 403 for impersonated users and nodes, whose revocation a session would not notice.
     pub(crate) fn for_caller(caller: &Caller) -> Result<Self, Status> {
         let forbidden = |message: &str| Err(Status::failure(403, "Forbidden", message));
         match &caller.credential {
@@ -64,7 +64,7 @@ impl Sessions {
         Self { vault, startup: Mutex::default() }
     }
 
-    /// A code for the caller, and when it ends.
+    /// Issues a one-time code for the caller. Returns it with its expiry in Unix seconds.
     pub(crate) async fn issue_code(&self, caller: &Caller) -> Result<(String, i64), Status> {
         let expires = now_s() + CODE_TTL_S;
         Ok((
@@ -73,7 +73,7 @@ impl Sessions {
         ))
     }
 
-    /// A code that only this master knows.
+    /// Issues the startup code, which only this master knows.
     pub(crate) fn startup_code(&self, user: UserInfo) -> String {
         let code = vault::new_secret(&user.name);
         let (digest, expires) = (Sha256::digest(&code).into(), now_s() + STARTUP_CODE_TTL_S);
@@ -81,7 +81,7 @@ impl Sessions {
         code
     }
 
-    /// The token for a code, once; 401 otherwise.
+    /// Exchanges a code for a token; 401 if it is unknown, used or expired.
     pub(crate) async fn redeem(&self, code: &str) -> Result<String, Status> {
         let digest: [u8; 32] = Sha256::digest(code).into();
         let startup =
@@ -104,13 +104,13 @@ impl Sessions {
         }
     }
 
-    /// The user of a session's token; `None` for tokens of other kinds.
+    /// Authenticates a session token; `None` for other kinds of token.
     pub(crate) fn authenticate(&self, token: &str) -> Option<impl Future<Output = Result<UserInfo, Status>>> {
         let secret = token.strip_prefix(TOKEN_PREFIX)?;
         Some(async move { self.vault.get(Purpose::Session, secret).await?.ok_or_else(Status::unauthorized) })
     }
 
-    /// Ends the caller's session, if its token is of one.
+    /// Revokes the caller's session, if it authenticated with one.
     pub(crate) async fn revoke(&self, caller: &Caller) -> Result<(), Status> {
         if let Credential::Token(token) = &caller.credential
             && let Some(secret) = token.strip_prefix(TOKEN_PREFIX)

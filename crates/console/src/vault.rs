@@ -1,5 +1,5 @@
-//! Secrets that the console hands out, and what each stands for. They are in the cluster's store, so every master
-//! knows them, under a lease, so they go by themselves.
+//! Secrets issued by the console, and their values. They are kept in the cluster's store, so that all masters
+//! see them, and expire through leases.
 //!
 //! | | |
 //! |---|---|
@@ -7,7 +7,7 @@
 //! | key | `/coracle/console/<purpose>/<owner>/<SHA-256 of the secret>` |
 //! | value | [`Entry`] as JSON, sealed by AES-256-GCM with a key that is derived from the secret |
 //!
-//! So a snapshot of the store gives away neither a secret nor the token that it stands for.
+//! A store snapshot therefore reveals neither a secret nor the token behind it.
 
 use std::sync::Arc;
 
@@ -22,10 +22,10 @@ use crate::wire::now_s;
 
 const OWNER_DIGITS: usize = 16;
 const RANDOM_BYTES: usize = 20;
-/// Secrets of one purpose that a user has at a time; beyond it the oldest ends.
+/// Maximum number of secrets per user and purpose; beyond it the oldest is revoked.
 const PER_OWNER_MAX: usize = 64;
 
-/// What a secret is good for; it is good for nothing else.
+/// The single purpose that a secret is valid for.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Purpose {
     Code,
@@ -35,7 +35,7 @@ pub(crate) enum Purpose {
 
 #[derive(Serialize, Deserialize)]
 struct Entry<T> {
-    /// Unix seconds. A lease may outlive it, since a new leader starts its time anew.
+    /// Unix seconds. The lease may last longer, since a new leader resets its TTL.
     expires: i64,
     value: T,
 }
@@ -48,14 +48,14 @@ pub(crate) fn is_secret(text: &str) -> bool {
     text.len() == OWNER_DIGITS + 2 * RANDOM_BYTES && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// A secret of `user` that stands for nothing yet.
+/// Generates a secret for `user` without storing it.
 pub(crate) fn new_secret(user: &str) -> String {
     let owner = hex::encode(Sha256::digest(user));
     format!("{}{}", &owner[..OWNER_DIGITS], hex::encode(rand::random::<[u8; RANDOM_BYTES]>()))
 }
 
 impl Vault {
-    /// A new secret that stands for `value` until `expires`.
+    /// Stores `value` until `expires` (Unix seconds) and returns its new secret.
     pub(crate) async fn issue(
         &self,
         purpose: Purpose,
@@ -81,7 +81,7 @@ impl Vault {
         Ok(secret)
     }
 
-    /// What a secret stands for, if it is known and has not ended.
+    /// Returns a secret's value; `None` if it is unknown or expired.
     pub(crate) async fn get<T: DeserializeOwned>(
         &self,
         purpose: Purpose,
@@ -95,13 +95,13 @@ impl Vault {
         Ok(found.kvs.first().and_then(|kv| unseal(secret, &kv.value)))
     }
 
-    /// As [`Vault::get`], and ends the secret. Of several who take it at once, one gets it.
+    /// Like [`Vault::get`], and deletes the secret. Only one concurrent caller gets the value.
     pub(crate) async fn take<T: DeserializeOwned>(
         &self,
         purpose: Purpose,
         secret: &str,
     ) -> Result<Option<T>, Status> {
-        // Read first, so that guessing writes nothing to the log.
+        // Read first, so that wrong guesses cause no writes to the store.
         let Some(value) = self.get(purpose, secret).await? else { return Ok(None) };
         let range = KeyRange::Key(key(purpose, secret).into());
         let success = vec![Op::Delete(DeleteRequest { range, prev_kv: true })];
@@ -112,7 +112,7 @@ impl Vault {
         Ok(Some(value))
     }
 
-    /// Ends a lease with its key, so that a user's leases are as few as the secrets. One that stays ends by itself.
+    /// Revokes a lease and its key, so that leases do not outnumber secrets. On failure it expires by itself.
     async fn revoke(&self, lease: i64) {
         if let Err(error) = self.0.lease_revoke(lease).await {
             tracing::debug!(%error, "the lease of a secret was not revoked");
@@ -179,7 +179,7 @@ mod tests {
         let takers = (0..8).map(|_| vault.take::<String>(Purpose::Code, &bob));
         let taken = futures::future::try_join_all(takers).await.unwrap();
         assert_eq!(taken.iter().flatten().count(), 1);
-        // The lease of the one that had ended may be there still.
+        // The expired secret's lease may still exist.
         assert!(vault.0.lease_list().await.unwrap().len() <= PER_OWNER_MAX + 1);
     }
 }

@@ -1,4 +1,4 @@
-//! Reading requests and writing answers: bounded bodies, JSON, names that go into paths.
+//! HTTP helpers: size-limited bodies, JSON, and validation of names used in paths.
 
 use std::borrow::Cow;
 
@@ -12,17 +12,17 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Bytes of a request in JSON; beyond it: 413.
+/// Maximum size of a JSON request body; larger ones get 413.
 const JSON_BYTES_MAX: usize = 16 << 10;
-/// How long it may take to arrive; beyond it: 504. Some come from clients that nobody knows yet.
+/// Timeout for reading a JSON body, which may come from an unauthenticated client; 504 on expiry.
 const JSON_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
-/// Bytes of an object's name (RFC 1123).
+/// Maximum length of an object name (RFC 1123).
 const NAME_BYTES_MAX: usize = 253;
 
 /// The outcome of a request.
 pub(crate) type HandlerResult = Result<Response<Body>, Status>;
 
-/// A whole body; 413 beyond `bytes_max`.
+/// Reads a whole body; 413 if it exceeds `bytes_max`.
 pub(crate) async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Status> {
     match Limited::new(body, bytes_max).collect().await {
         Ok(body) => Ok(body.to_bytes()),
@@ -33,14 +33,14 @@ pub(crate) async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Sta
     }
 }
 
-/// A body of JSON.
+/// Reads and parses a JSON body.
 pub(crate) async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Status> {
     let body = tokio::time::timeout(JSON_TIMEOUT, read_body(body, JSON_BYTES_MAX)).await;
     let body = body.map_err(|_| Status::timeout("the body did not arrive in time", 0))??;
     serde_json::from_slice(&body).map_err(|error| Status::bad_request(format!("the body: {error}")))
 }
 
-/// An answer that no cache keeps: some hold credentials.
+/// Builds a JSON response with `no-store`, since some contain credentials.
 pub(crate) fn json(value: &Value) -> Response<Body> {
     let mut response = Response::new(Body::from(value.to_string()));
     set_header(&mut response, header::CONTENT_TYPE, "application/json");
@@ -69,18 +69,18 @@ pub(crate) fn header<'a>(parts: &'a Parts, name: &str) -> Option<&'a str> {
     parts.headers.get(name)?.to_str().ok()
 }
 
-/// Host and port that the client asked for.
+/// The request's authority, from the URI or the `Host` header.
 pub(crate) fn authority(parts: &Parts) -> &str {
     parts.uri.authority().map(|it| it.as_str()).or_else(|| header(parts, "host")).unwrap_or_default()
 }
 
-/// A parameter of the query, unless it is empty.
+/// Returns a query parameter; `None` if it is missing or empty.
 pub(crate) fn parameter<'a>(parts: &'a Parts, name: &str) -> Option<Cow<'a, str>> {
     let mut pairs = form_urlencoded::parse(parts.uri.query()?.as_bytes());
     pairs.find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value)
 }
 
-/// The name of an object, which needs no escaping in a path or in PromQL; 400 for other text.
+/// Validates an object name, so that it needs no escaping in a path or in PromQL; 400 if invalid.
 pub(crate) fn valid_name(text: &str) -> Result<&str, Status> {
     let is_letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let is_name = text.len() <= NAME_BYTES_MAX
@@ -89,7 +89,7 @@ pub(crate) fn valid_name(text: &str) -> Result<&str, Status> {
     if is_name { Ok(text) } else { Err(Status::bad_request(format!("{text:?} is no valid name"))) }
 }
 
-/// Unix seconds. Credentials end by the real clock, whatever tests do to the cluster's.
+/// The current Unix time. Credentials expire by the real clock, not the cluster's test clock.
 pub(crate) fn now_s() -> i64 {
     jiff::Timestamp::now().as_second()
 }

@@ -1,4 +1,4 @@
-//! Copies of certificates for gateways: watches the objects that name some, the originals, and the copies.
+//! Copies certificates for gateways: watches the objects that reference them, the originals and the copies.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
 use crate::ingress::{self, BY_SECRET};
 
-/// The certificates that the objects of the Gateway API name; `None` while that is not known.
+/// The certificates that Gateway API objects reference; `None` until that is known.
 pub(crate) type DesiredCertificates = tokio::sync::watch::Receiver<Option<BTreeSet<Reference>>>;
 
 pub(crate) struct Copies {
@@ -68,7 +68,7 @@ pub(crate) fn driver(
         })
 }
 
-/// Queues what the Gateway API wants, and what it may no longer want, whenever that changes.
+/// Enqueues all desired certificates and all existing copies whenever the desired set changes.
 pub(crate) async fn watch_desired(
     mut desired: DesiredCertificates,
     secrets: Informer<Secret>,
@@ -92,7 +92,8 @@ fn reference(kind: ReferenceKind, ObjectKey { namespace, name }: ObjectKey) -> R
 }
 
 impl Copies {
-    /// A copy stays until it is known what the Gateway API wants: a new leader must not take certificates away.
+    /// Keeps existing copies until the Gateway API's desired set is known, so that a new leader does not
+    /// delete them.
     fn is_desired(&self, reference: &Reference, has_copy: bool) -> bool {
         if self.desired.borrow().as_ref().map_or(has_copy, |desired| desired.contains(reference)) {
             return true;

@@ -1,4 +1,4 @@
-//! Requests for certificates: each on its own, with what the API says of its author's rights.
+//! CertificateSigningRequests: reconciles each one, using a SubjectAccessReview of its requester.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::PostParams;
 
-/// Signs a request (PEM) with the cluster's authority; answers the certificate or why there is none.
+/// Signs a PEM request with the cluster CA. Returns the certificate or an error message.
 pub type Signer = Arc<dyn Fn(&[u8], &SigningParams) -> Result<String, String> + Send + Sync>;
 
 pub(crate) struct Certificates {
@@ -23,7 +23,7 @@ pub(crate) struct Certificates {
     signer: Option<Signer>,
 }
 
-/// A signer whose certificates last their lifetime from now on by the cluster's clock. They begin by the machine's,
+/// Extends certificate lifetimes by the cluster clock's offset. Validity still starts by the system clock,
 /// which is what TLS checks.
 pub(crate) fn with_cluster_clock(signer: Signer, clock: coracle_clock::Clock) -> Signer {
     Arc::new(move |request, signing| {
@@ -53,7 +53,7 @@ pub(crate) fn driver(
 }
 
 impl Certificates {
-    /// Whether the author of a request may create this part of requests.
+    /// Whether the requester is authorized to create this CSR subresource.
     async fn is_authorized(
         &self,
         request: &CertificateSigningRequest,

@@ -1,4 +1,4 @@
-//! CronJob: watches CronJobs and the Jobs that they make.
+//! CronJob: watches CronJobs and their Jobs.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Informer, Informers, ObjectKey};

@@ -1,4 +1,4 @@
-//! DaemonSet: watches DaemonSets, their pods and revisions, and what nodes offer.
+//! DaemonSet: watches DaemonSets, their pods and revisions, and nodes.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
@@ -46,7 +46,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dae
         })
 }
 
-/// Whether a change of a node may change who fits there: its heartbeats do not.
+/// Whether a node change can affect pod placement; heartbeats cannot.
 fn affects_placement(change: &Change<Node>) -> bool {
     let Change::Updated { old, new } = change else { return true };
     let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());

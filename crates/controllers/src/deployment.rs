@@ -1,4 +1,4 @@
-//! Deployment: watches Deployments, ReplicaSets, and (for `Recreate`) the end of pods.
+//! Deployment: watches Deployments, ReplicaSets and, for `Recreate`, pod terminations.
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
@@ -47,7 +47,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dep
         })
 }
 
-/// Adds the Deployment that waits for this pod's end, if there is one.
+/// Enqueues the pod's Deployment if it uses the `Recreate` strategy.
 fn enqueue_recreating(
     sets: &Informer<ReplicaSet>,
     deployments: &Informer<Deployment>,

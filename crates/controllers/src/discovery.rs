@@ -1,4 +1,4 @@
-//! What kinds the API server serves, custom ones included, and which groups nobody knows about.
+//! API discovery: the served kinds, including custom ones, and the group versions that failed discovery.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -23,13 +23,13 @@ pub(crate) struct ServedResource {
 }
 
 impl ServedResource {
-    /// The kind, as actions name it.
+    /// The kind, in the form that plan actions use.
     pub(crate) fn kind(&self) -> Kind {
         kind_of(&self.resource)
     }
 }
 
-/// A discovered kind, as actions name it.
+/// Converts a discovered resource to the form that plan actions use.
 pub(crate) fn kind_of(resource: &ApiResource) -> Kind {
     Kind {
         group: Cow::Owned(resource.group.clone()),
@@ -44,7 +44,7 @@ pub(crate) fn kind_of(resource: &ApiResource) -> Kind {
 pub(crate) struct Discovered {
     /// The kinds whose objects can be listed and deleted, by group and kind.
     pub(crate) served: BTreeMap<(String, String), ServedResource>,
-    /// Why the resources of a group version are unknown: its extension server is not available.
+    /// Discovery errors by group version, as when its extension server is unavailable.
     pub(crate) failures: BTreeMap<String, String>,
 }
 
@@ -66,7 +66,8 @@ impl Discovered {
         known.versions.push(version);
     }
 
-    /// Records a group of an aggregated document. What a stale version had may be long gone.
+    /// Records a group from aggregated discovery. Stale versions count as failures: their resources may be
+    /// long gone.
     fn add_group(&mut self, group: APIGroupDiscovery) {
         let name = group.metadata.and_then(|meta| meta.name).unwrap_or_default();
         for version in group.versions {
@@ -85,7 +86,7 @@ impl Discovered {
         }
     }
 
-    /// Records the answer of a server that was asked for one group version.
+    /// Records the discovery response of one group version.
     fn add_list(&mut self, group: &str, version: &str, response: Result<APIResourceList, kube::Error>) {
         let list = match response {
             Ok(list) => list,
@@ -101,7 +102,7 @@ impl Discovered {
         }
     }
 
-    /// Keeps what was served before in versions that are unknown now.
+    /// Retains previously discovered resources of the group versions that failed this time.
     pub(crate) fn retain_failed(&mut self, before: &HashMap<(String, String), ServedResource>) {
         for (key, served) in before {
             if self.failures.contains_key(&served.resource.api_version) {
@@ -131,10 +132,11 @@ fn aggregated(group: &str, version: &str, found: APIResourceDiscovery) -> ApiRes
     resource(group, version, kind, found.resource.unwrap_or_default())
 }
 
-/// Every kind whose objects can be listed and deleted, as far as it is known.
+/// Discovers every kind that can be listed and deleted. The result may be partial.
 ///
 /// # Errors
-/// That of the API server; servers without aggregated discovery are asked group by group.
+/// The API error, if the groups cannot be listed. Without aggregated discovery, each group is queried in
+/// turn.
 pub(crate) async fn deletable(client: &kube::Client) -> Result<Discovered, kube::Error> {
     let core = client.list_core_api_versions_aggregated().await;
     let Some(core) = core.ok().filter(|core| !core.items.is_empty()) else {

@@ -1,4 +1,4 @@
-//! Disruption: watches PodDisruptionBudgets, pods, and what scales the pods' controllers.
+//! Disruption: watches PodDisruptionBudgets, pods, and the scale of the pods' controllers.
 
 use std::collections::HashMap;
 
@@ -71,7 +71,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dis
         })
 }
 
-/// Adds those budgets of the object's namespace that `concerns` names.
+/// Enqueues the budgets in the object's namespace that match `is_affected`.
 fn enqueue_budgets<K: Object>(
     budgets: &Informer<PodDisruptionBudget>,
     object: &K,
@@ -93,7 +93,7 @@ fn resized<K>(change: &Change<K>, size: impl Fn(&K) -> Option<i32>) -> bool {
 }
 
 impl Disruption {
-    /// The size of the workload that a pod belongs to, if it has one.
+    /// The UID of a pod's controller and the scale of its workload, if it has one.
     fn scale_of(&self, pod: &Pod) -> Option<(String, Scale)> {
         let owner = object::controller_of(&pod.metadata)?;
         let namespace = pod.metadata.namespace.as_deref();

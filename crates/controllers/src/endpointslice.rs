@@ -64,7 +64,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<End
         })
 }
 
-/// The Service that a slice is of, if it is this manager's.
+/// The slice's Service, if the slice is managed by `manager`.
 pub(crate) fn service_of(slice: &EndpointSlice, manager: &str) -> Option<ObjectKey> {
     let labels = slice.metadata.labels.as_ref()?;
     if labels.get(MANAGED_BY).map(String::as_str) != Some(manager) {
@@ -74,7 +74,7 @@ pub(crate) fn service_of(slice: &EndpointSlice, manager: &str) -> Option<ObjectK
     Some(ObjectKey::new(namespace, labels.get(SERVICE_NAME)?.clone()))
 }
 
-/// Adds the Services that a changed pod answers or answered for, if the change concerns them.
+/// Enqueues the Services that select the old or new pod, if the change affects endpoints.
 fn enqueue_services(services: &Informer<Service>, change: &Change<Pod>, queue: &Queue<ObjectKey>) {
     if let Change::Updated { old, new } = change
         && is_same_endpoint(old, new)
@@ -90,7 +90,7 @@ fn enqueue_services(services: &Informer<Service>, change: &Change<Pod>, queue: &
     }
 }
 
-/// Whether nothing that endpoints show has changed.
+/// Whether all pod fields that endpoints depend on are unchanged.
 fn is_same_endpoint(old: &Pod, new: &Pod) -> bool {
     let addresses = |pod: &Pod| {
         let status = pod.status.as_ref();

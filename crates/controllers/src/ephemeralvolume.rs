@@ -1,4 +1,4 @@
-//! Ephemeral volumes: watches pods that have some, and claims.
+//! Generic ephemeral volumes: watches the pods that use them, and claims.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
@@ -24,7 +24,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Eph
             }
         })
         .watch(&claims, |change, queue| {
-            // One that is deleted while its pod waits is made again.
+            // A claim deleted while its pod still needs it is recreated.
             if let Change::Deleted(claim) = change {
                 for owner in claim.metadata.owner_references.iter().flatten().filter(|o| o.kind == "Pod") {
                     let namespace = claim.metadata.namespace.clone().unwrap_or_default();

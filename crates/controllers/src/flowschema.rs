@@ -1,4 +1,4 @@
-//! FlowSchemas: a priority level that comes or goes concerns those that name it.
+//! FlowSchemas: adding or deleting a priority level enqueues the schemas that reference it.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};

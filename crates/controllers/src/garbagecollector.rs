@@ -1,6 +1,5 @@
-//! Garbage collector: one watch per served kind feeds the graph of ownership, and for pods the informer
-//! that other controllers have of them; workers carry out what the graph calls for. Kinds come and go with
-//! their definitions.
+//! Garbage collector: one watch per served kind (the shared informer for pods) feeds the ownership graph, and
+//! workers execute the resulting plans. Watches start and stop as kinds are added and removed.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -27,25 +26,25 @@ use tokio_util::sync::CancellationToken;
 
 use crate::discovery::{self, ServedResource};
 
-/// Objects that are looked at, at once.
+/// Objects processed concurrently.
 const WORKERS: usize = 8;
-/// The pause before the first watch: nothing of a cluster's start waits for this controller.
+/// Delay before the first watch, since cluster start-up does not depend on this controller.
 const START_DELAY: Duration = Duration::from_millis(500);
-/// How long definitions have to be quiet before kinds are discovered anew.
+/// Delay between a change of CRDs or APIServices and rediscovery, to batch changes.
 const DISCOVERY_DELAY: Duration = Duration::from_secs(1);
-/// How soon groups that are unknown are asked for again, unless their APIServices change before
-/// (kube-controller-manager's period of discovery).
+/// Retry interval for groups that failed discovery, unless an APIService changes first
+/// (kube-controller-manager's discovery period).
 const REDISCOVERY_PERIOD: Duration = Duration::from_secs(30);
-/// The pause after a failed discovery, and after a failed watch.
+/// Delay after a failed discovery or watch.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long the workers wait for every kind's first list; owners unknown then are asked for.
+/// How long workers wait for every kind's initial list; owners still unknown are then looked up live.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
-/// Absent owners that are remembered; beyond it all are forgotten and asked for again.
+/// Capacity of the absent owner cache, which is cleared when full.
 const ABSENT_MAX: usize = 10_000;
 
 struct Shared {
     client: kube::Client,
-    /// Nothing changes as often as pods do: a watch of the collector's own would read all of it once more.
+    /// Shared, because pods change most often and a second watch would decode every change again.
     pods: Informer<Pod>,
     executor: Executor,
     recorder: Recorder,
@@ -57,7 +56,7 @@ struct Shared {
 #[derive(Default)]
 struct CollectorState {
     graph: Graph,
-    /// Owners that are gone; a uid never comes back.
+    /// Owners known to be deleted; UIDs are never reused.
     absent: HashSet<AbsentOwner>,
     /// Served kinds by group and kind.
     served: HashMap<(String, String), ServedResource>,
@@ -94,7 +93,7 @@ pub(crate) async fn run(client: kube::Client, pods: Informer<Pod>, shutdown: Can
     tasks.shutdown().await;
 }
 
-/// Keeps one watch per served kind; tells `first` when the first ones have listed everything.
+/// Maintains one watch per served kind. Signals `first` once the initial watches have synced.
 async fn sync_watches(shared: Arc<Shared>, first: oneshot::Sender<()>) {
     let mut first = Some(first);
     let mut watches: HashMap<(String, String), tokio::task::JoinHandle<()>> = HashMap::new();
@@ -135,21 +134,21 @@ async fn sync_watches(shared: Arc<Shared>, first: oneshot::Sender<()>) {
         shared.state.lock().served = served;
         if let Some(first) = first.take() {
             join_all(lists).await;
-            // Nobody may be listening any more.
+            // The receiver may have been dropped.
             let _ = first.send(());
         }
         if discovered.failures.is_empty() {
             shared.rediscover.notified().await;
         } else {
             tracing::debug!(failures = ?discovered.failures, "some groups are unknown");
-            // Either way it is time to look.
+            // Rediscover on either a notification or the timeout.
             let _ = tokio::time::timeout(REDISCOVERY_PERIOD, shared.rediscover.notified()).await;
         }
         tokio::time::sleep(DISCOVERY_DELAY).await;
     }
 }
 
-/// Ends the watches when the task that keeps them is ended.
+/// Aborts the watch tasks on drop.
 struct Watches(Vec<tokio::task::AbortHandle>);
 
 impl Drop for Watches {
@@ -198,7 +197,7 @@ async fn watch_kind(shared: Arc<Shared>, served: ServedResource, listed: oneshot
                     shared.forget(&uid, None);
                 }
                 if let Some(listed) = listed.take() {
-                    // Nobody may be listening any more.
+                    // The receiver may have been dropped.
                     let _ = listed.send(());
                 }
             }
@@ -222,7 +221,7 @@ async fn watch_pods(shared: Arc<Shared>, listed: oneshot::Sender<()>) {
     while let Some(change) = changes.try_next() {
         shared.apply_change(&kind, &change);
     }
-    // Nobody may be listening any more.
+    // The receiver may have been dropped.
     let _ = listed.send(());
     while let Some(change) = changes.next().await {
         shared.apply_change(&kind, &change);
@@ -255,7 +254,7 @@ impl Shared {
         }
     }
 
-    /// Records an object as it is now.
+    /// Adds or updates an object in the graph.
     fn observe(&self, kind: &Arc<Kind>, meta: &ObjectMeta) {
         let Observed { enqueue: affected, cross_namespace } = self.state.lock().graph.observe(kind, meta);
         for (dependent, owner) in cross_namespace {
@@ -265,7 +264,8 @@ impl Shared {
         self.enqueue(affected);
     }
 
-    /// Records that an object is gone. Its dependents ask for it, unless it is known who it was.
+    /// Removes a deleted object from the graph. Without `last_state`, its dependents must confirm its absence
+    /// with a live lookup.
     fn forget(&self, uid: &str, last_state: Option<(&Kind, &ObjectMeta)>) {
         let mut state = self.state.lock();
         if let Some((kind, meta)) = last_state.filter(|_| state.graph.has_dependents(uid)) {
@@ -282,7 +282,7 @@ impl Shared {
         self.enqueue(affected);
     }
 
-    /// Looks at one object; false if it has to be tried again.
+    /// Processes one object. Returns `false` if it must be retried.
     async fn process(&self, uid: &str) -> bool {
         let (unknown, namespace) = {
             let state = self.state.lock();
@@ -296,7 +296,7 @@ impl Shared {
                 Ok(OwnerLookup::Present) => {
                     present.insert(owner.uid);
                 }
-                // No look will ever find it.
+                // The reference can never resolve, so do not retry.
                 Ok(OwnerLookup::InvalidScope) => return true,
                 Ok(OwnerLookup::Unserved) => return false,
                 Err(error) => {
@@ -305,7 +305,7 @@ impl Shared {
                 }
             }
         }
-        // One that the graph has not seen may go before it does, and the graph would not notice: look again.
+        // An owner not yet in the graph could be deleted without the graph noticing, so retry.
         let knows_owners = present.is_empty();
         let Decision { plan, enqueue } = {
             let state = self.state.lock();
@@ -328,8 +328,8 @@ impl Shared {
         }
     }
 
-    /// Asks the API server for an owner, in the version that the reference names: an object of another is not
-    /// known to be the same.
+    /// Looks an owner up in the API server. The reference's version must be served: an object of another
+    /// version is not known to be the same.
     async fn look_up_owner(
         &self,
         owner: &OwnerReference,
@@ -361,11 +361,11 @@ impl Shared {
     }
 }
 
-/// What became of the question for an owner.
+/// The result of a live owner lookup.
 enum OwnerLookup {
-    /// It is there.
+    /// The owner exists.
     Present,
-    /// It is not.
+    /// The owner does not exist.
     Absent(AbsentOwner),
     /// Its kind is namespaced, and the dependent is not.
     InvalidScope,
@@ -373,14 +373,14 @@ enum OwnerLookup {
     Unserved,
 }
 
-/// Whether the API server says that there is no such object. It also answers 404 where the whole kind has
-/// just gone, and then nothing is known about the object.
+/// Whether this is a 404 for the object itself. A 404 for a kind that was just removed says nothing about the
+/// object.
 fn is_object_not_found(error: &kube::Error, name: &str) -> bool {
     let kube::Error::Api(status) = error else { return false };
     status.code == 404 && status.details.as_ref().is_some_and(|details| details.name == name)
 }
 
-/// Whether what was to be changed is no longer there.
+/// Whether the write failed with 404.
 fn is_not_found(failure: &coracle_client::driver::Failure) -> bool {
     matches!(&*failure.source, kube::Error::Api(status) if status.code == 404)
 }

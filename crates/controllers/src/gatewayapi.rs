@@ -1,7 +1,7 @@
-//! The Gateway API, in three stages, each of which costs nothing before its time: its definitions and our class are
-//! installed when a node runs a gateway; then classes get their status; all else is watched once a Gateway is ours.
+//! The Gateway API controllers, started lazily in three stages. The CRDs and our class are installed once a
+//! node runs a gateway; then classes get their status; everything else is watched once a Gateway is ours.
 //!
-//! Installing happens once in a term of leadership, so a user can delete our definitions to put others in their place.
+//! Installation runs once per leadership term, so a user can delete our CRDs and replace them.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::ingress::has_gateway;
 
-/// The pause after a first failure to install; it doubles up to [`BACKOFF_MAX`].
+/// Initial back-off after a failed installation; doubles up to [`BACKOFF_MAX`].
 const INSTALL_RETRY_MIN: Duration = Duration::from_millis(100);
 
 /// What the stages share.
@@ -39,7 +39,8 @@ pub(crate) struct Stages {
     pub(crate) informers: Informers,
     /// The certificates that the objects need; `None` while that is not known.
     pub(crate) desired: watch::Sender<Option<BTreeSet<Reference>>>,
-    /// Cancelled once there is a gateway, and installing has been tried. Watching the kinds earlier would only fail.
+    /// Cancelled once a gateway exists and installation has been attempted. Watching the kinds earlier would
+    /// fail.
     pub(crate) installed: CancellationToken,
     pub(crate) handle: crate::Handle,
     pub(crate) stop: CancellationToken,
@@ -68,7 +69,7 @@ impl Stages {
             let outcome = self.install().await;
             self.installed.cancel();
             let Err(error) = outcome else { return };
-            // The first tries may come before a new definition is served.
+            // Early attempts may fail because a new CRD is not served yet.
             if backoff > Duration::from_secs(1) {
                 tracing::warn!(%error, "the Gateway API is not installed, trying again");
             }
@@ -161,12 +162,12 @@ struct Statuses {
     api: GatewayApi,
     nodes: Informer<Node>,
     copies: Informer<Secret>,
-    /// Those of the last translation: checking a key takes longer than all the rest of one.
+    /// Results from the last translation: validating a key takes longer than all the rest of it.
     validity: Mutex<ValidityCache>,
     desired: watch::Sender<Option<BTreeSet<Reference>>>,
 }
 
-/// Whether copies are valid, by their resourceVersions.
+/// Validity of certificate copies, by resourceVersion and purpose.
 type ValidityCache = HashMap<(Option<String>, Purpose), bool>;
 
 impl Statuses {
@@ -187,7 +188,7 @@ impl Statuses {
     }
 }
 
-/// Reads a copy as gateways do.
+/// Whether a copy parses the way gateways parse it.
 fn is_valid(copy: &Secret, purpose: Purpose) -> bool {
     let material = copies::secret_material(copy);
     let pem =
@@ -201,7 +202,7 @@ fn is_valid(copy: &Secret, purpose: Purpose) -> bool {
 }
 
 impl Controller for Statuses {
-    /// There is only one: any object may bear on any other.
+    /// A single key, since any object may affect any other.
     type Key = ObjectKey;
     type Snapshot = Vec<StatusPatch>;
 

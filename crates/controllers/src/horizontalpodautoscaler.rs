@@ -1,4 +1,4 @@
-//! Horizontal pod autoscaling: watches autoscalers, and asks the metrics APIs about their pods.
+//! Horizontal pod autoscaling: watches autoscalers and queries the metrics APIs for their pods.
 
 use std::collections::HashMap;
 
@@ -43,7 +43,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Aut
     };
     Driver::new(client.clone(), controller)
         .watch(&autoscalers, |change, queue| match change {
-            // Its own statuses are no news: it looks again in due time.
+            // Ignore status updates: the plan requeues itself periodically.
             Change::Updated { old, new } if old.spec == new.spec => {}
             _ => queue.add(ObjectKey::of(&**change.object())),
         })
@@ -51,7 +51,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Aut
 }
 
 impl Autoscaling {
-    /// Asks the API server; an error is told in its words.
+    /// Sends a GET request. The error is the API server's message.
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, String> {
         let request = http::Request::get(path).body(Vec::new()).map_err(|error| error.to_string())?;
         self.client.request(request).await.map_err(|error| api_message(&error))
@@ -76,7 +76,7 @@ impl Autoscaling {
         Ok(Workload { kind, scale })
     }
 
-    /// What the metrics APIs say of one metric.
+    /// Fetches one metric from the matching metrics API.
     async fn fetch_metric(
         &self,
         metric: &MetricSpec,
@@ -110,7 +110,7 @@ fn encoded(text: &str) -> impl std::fmt::Display + '_ {
     utf8_percent_encode(text, NON_ALPHANUMERIC)
 }
 
-/// The selector of a metric as a parameter of this name.
+/// Formats a metric's selector as the query parameter `parameter`.
 fn selector_param(metric: &MetricIdentifier, parameter: &str) -> String {
     let selector = metric.selector.as_ref().and_then(|selector| serde_json::to_value(selector).ok());
     let selector = selector.and_then(|selector| LabelSelector::from_json(&selector).ok());

@@ -1,5 +1,6 @@
-//! Ingresses: watches them, their classes, Services and Secrets, and the nodes that run a gateway. Its controllers
-//! start with the first Ingress, since they keep all Secrets in memory; only the one that makes the class always runs.
+//! Ingresses: watches them, their classes, Services and Secrets, and the nodes that run a gateway. These
+//! controllers start with the first Ingress, since they cache all Secrets; only the one that creates the
+//! class always runs.
 
 use std::sync::Arc;
 
@@ -31,7 +32,7 @@ pub(crate) struct Ingresses {
     secrets: Informer<Secret>,
 }
 
-/// Makes the IngressClass.
+/// Creates the IngressClass.
 pub(crate) struct DefaultClass {
     classes: Informer<IngressClass>,
     nodes: Informer<Node>,
@@ -94,7 +95,7 @@ pub(crate) fn class_driver(client: &kube::Client, informers: &Informers) -> Driv
         })
 }
 
-/// Whether a change of a Node changes where gateways answer. Most do not: every heartbeat changes its status.
+/// Whether a Node change affects the gateways' addresses. Most changes, such as heartbeats, do not.
 pub(crate) fn changes_gateways(change: &Change<Node>) -> bool {
     match change {
         Change::Updated { old, new } => GatewayNode::of(old) != GatewayNode::of(new),
@@ -102,7 +103,7 @@ pub(crate) fn changes_gateways(change: &Change<Node>) -> bool {
     }
 }
 
-/// Why a Secret gives no certificate, if it gives none.
+/// Why a Secret cannot be used as a TLS certificate; `None` if it can.
 pub(crate) fn unusable_reason(secret: Option<&Secret>) -> Option<String> {
     let Some(secret) = secret else { return Some("does not exist".to_owned()) };
     let text = |key| String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok();

@@ -13,9 +13,9 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::owners;
 
-/// The longest pause after failures (as kube-controller-manager): quota may have been freed meanwhile.
+/// Maximum back-off (as kube-controller-manager): quota may have been freed meanwhile.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// The index of pods by the key of the Job that is to count them.
+/// Index of uncounted pods by the key of the Job that tracks them.
 const BY_TRACKING_JOB: &str = "counted-by-job";
 
 pub(crate) struct Jobs {
@@ -41,7 +41,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Job
         })
 }
 
-/// The Job that is to count a pod, if any is.
+/// The key of the Job that has yet to count this pod, if any.
 fn tracking_job(pod: &Pod) -> Option<ObjectKey> {
     let name = job::counted_by(pod)?;
     Some(ObjectKey::new(pod.metadata.namespace.clone().unwrap_or_default(), name))

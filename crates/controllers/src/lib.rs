@@ -73,23 +73,23 @@ pub use serviceaccounttoken::TokenSigner;
 /// What the controllers need to know about the cluster.
 #[derive(Clone)]
 pub struct Config {
-    /// The range of all pods' addresses.
+    /// The cluster's pod CIDR.
     pub cluster_cidr: Ipv4Net,
-    /// The prefix length of one node's share of it.
+    /// Prefix length of each node's pod CIDR.
     pub node_mask: u8,
-    /// Where the addresses of LoadBalancer Services come from; `None` gives them those of the nodes.
+    /// Address pool for LoadBalancer Services; `None` uses the nodes' addresses.
     pub load_balancer_range: Option<Ipv4Net>,
-    /// The certificate that pods know the API server by, in PEM; empty to publish none.
+    /// The CA certificate (PEM) with which pods verify the API server; empty to publish none.
     pub root_ca_pem: String,
-    /// Signs requests for certificates; `None` leaves them to others.
+    /// Signs CertificateSigningRequests; `None` leaves them to an external signer.
     pub signer: Option<Signer>,
-    /// Signs the tokens of Secrets; `None` leaves those to others.
+    /// Signs tokens for ServiceAccount Secrets; `None` disables that controller.
     pub token_signer: Option<TokenSigner>,
-    /// Where certificates for Ingresses and Gateways are ordered; `None` orders none.
+    /// The ACME server for Ingress and Gateway certificates; `None` disables ACME.
     pub acme: Option<AcmeConfig>,
-    /// The time that they plan by.
+    /// The clock used for planning.
     pub clock: Clock,
-    /// Where the clock can jump: knows which nodes were running in the time that was skipped.
+    /// For a clock that can jump: adjusts the heartbeats of nodes that were running during the skipped time.
     pub last_heartbeat: Option<LastHeartbeat>,
 }
 
@@ -102,12 +102,12 @@ impl fmt::Debug for Config {
 /// Why the controllers could not run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The node mask does not divide the cluster's range.
+    /// The node mask does not fit the cluster CIDR.
     #[error("nodes cannot have /{mask} ranges of {cluster}: the mask must be between the range's own and 32")]
     NodeMask {
-        /// The cluster's range.
+        /// The cluster CIDR.
         cluster: Ipv4Net,
-        /// The mask asked for.
+        /// The configured mask.
         mask: u8,
     },
     /// A controller panicked; the others were stopped.
@@ -118,7 +118,7 @@ pub enum Error {
 /// Counters by controller name.
 type Registry = Mutex<Vec<(&'static str, Arc<Metrics>)>>;
 
-/// A view of running controllers. Cheap to clone.
+/// A handle to the running controllers. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Handle {
     metrics: Arc<Registry>,
@@ -126,8 +126,8 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Appends every controller's counters, and what kube-controller-manager tells of zones, in the OpenMetrics
-    /// text format; nothing while none run here.
+    /// Appends every controller's counters and kube-controller-manager's zone metrics in the OpenMetrics text
+    /// format; nothing while no controller runs here.
     pub fn render_metrics(&self, into: &mut String) {
         let controllers = self.metrics.lock();
         if !controllers.is_empty() {
@@ -137,7 +137,7 @@ impl Handle {
     }
 }
 
-/// All controllers. Cheap to clone: one that leads again starts from a fresh copy.
+/// The controller manager. Cheap to clone: each leadership term runs a fresh copy.
 #[derive(Clone)]
 pub struct Service {
     config: Config,
@@ -148,13 +148,13 @@ pub struct Service {
 }
 
 impl Service {
-    /// Nothing is watched before [`Self::run`], which waits for leadership elsewhere.
+    /// Nothing is watched before [`Self::run`]; the caller handles leader election.
     #[must_use]
     pub fn new(config: Config, client: kube::Client, informers: Informers) -> Self {
         Service { config, client, informers, handle: Handle::default(), selection: Selection::all() }
     }
 
-    /// Shows what the controllers do in `handle`.
+    /// Exposes the controllers' metrics through `handle`.
     #[must_use]
     pub fn with_handle(self, handle: Handle) -> Self {
         Service { handle, ..self }
@@ -169,7 +169,7 @@ impl Service {
     /// Runs the controllers until shutdown.
     ///
     /// # Errors
-    /// If the configuration contradicts itself, or a controller panicked.
+    /// If the configuration is inconsistent or a controller panicked.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
         // Compiled here, not in each crate that awaits it.
         Box::pin(self.serve(shutdown))
@@ -182,7 +182,7 @@ impl Service {
             return Err(Error::NodeMask { cluster: cluster_cidr, mask: node_mask });
         }
         let range = Range { cluster: cluster_cidr, node_mask };
-        // Ends all of them when one has died.
+        // Stops all controllers if one panics.
         let stop = shutdown.child_token();
         self.handle.metrics.lock().clear();
         *self.handle.zones.lock() = Zones::default();
@@ -285,7 +285,7 @@ impl ControllerGroup {
         receiver
     }
 
-    /// Starts the controllers of routes when there is one, or when copies of certificates may be left of one.
+    /// Starts the route controllers once a route exists, or certificate copies may remain from one.
     fn start_with_first_route(
         &mut self,
         client: kube::Client,
@@ -319,7 +319,7 @@ impl ControllerGroup {
         });
     }
 
-    /// Runs a controller that is no [`Driver`], and drops it wherever it is when all stop.
+    /// Spawns a controller that is not a [`Driver`]. On shutdown it is cancelled by dropping it.
     fn spawn(&mut self, controller: impl Future<Output = ()> + Send + 'static) {
         let stopped = self.stop.clone().run_until_cancelled_owned(controller);
         self.tasks.spawn(async { _ = stopped.await });

@@ -51,7 +51,7 @@ pub(crate) fn driver(
         })
 }
 
-/// Whether it matters where a Service's endpoints are.
+/// Whether the Service has `externalTrafficPolicy: Local`.
 fn is_local(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
 }

@@ -1,4 +1,4 @@
-//! The class of local volumes: watches for nodes that keep some.
+//! The `local-path` StorageClass: watches for nodes that offer local volumes.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};

@@ -1,4 +1,5 @@
-//! The API of what nodes and pods use: watches for nodes that can be asked, and for the deletion of its objects.
+//! Registers the resource metrics API: watches for scrapable nodes, and for the deletion of its APIService or
+//! ClusterRole.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};

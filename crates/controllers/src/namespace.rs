@@ -1,6 +1,5 @@
-//! Namespace: watches namespaces, and the end of pods, which is what most wait for. The contents
-//! of a namespace that is being deleted are read live: what an informer has not seen yet must
-//! not be left behind.
+//! Namespace: watches namespaces, and pod deletions, which most terminating namespaces wait for. Their
+//! contents are listed live, so that objects not yet in an informer's cache are not left behind.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -21,11 +20,11 @@ use parking_lot::Mutex;
 
 use crate::discovery::{self, ServedResource};
 
-/// The longest pause after failures (as kube-controller-manager): whatever held it up may be back.
+/// Maximum back-off (as kube-controller-manager): whatever was unavailable may have recovered.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// Namespaces emptied at once.
+/// Namespaces emptied concurrently.
 const WORKERS: usize = 4;
-/// Kinds of one namespace listed at once.
+/// Concurrent list requests per namespace.
 const LISTS_IN_FLIGHT: usize = 8;
 /// Objects listed per kind at a time; those beyond are deleted in the next round.
 const PAGE_OBJECTS_MAX: u32 = 1000;
@@ -33,7 +32,7 @@ const PAGE_OBJECTS_MAX: u32 = 1000;
 pub(crate) struct Namespaces {
     namespaces: Informer<Namespace>,
     client: kube::Client,
-    /// Why objects could not be deleted, by namespace and kind.
+    /// Deletion errors by namespace and kind.
     delete_failures: Mutex<HashMap<ObjectKey, BTreeMap<String, String>>>,
 }
 
@@ -111,7 +110,7 @@ impl Controller for Namespaces {
             match result {
                 Ok(objects) if objects.is_empty() => {}
                 Ok(objects) => contents.push((served.kind(), objects)),
-                // Its definition was deleted in this moment.
+                // Its CRD has just been deleted.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 Err(error) => list_failures.push(format!("{}: {error}", served.resource.plural)),
             }

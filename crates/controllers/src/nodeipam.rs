@@ -1,5 +1,4 @@
-//! Node IPAM: watches nodes. All of them are one key and one worker, so that no range is given
-//! twice.
+//! Node IPAM: watches nodes. One key and one worker cover all of them, so that no CIDR is allocated twice.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
@@ -17,7 +16,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, range: Range)
     let nodes = informers.get::<Node>();
     let controller = NodeIpam { nodes: nodes.clone(), range };
     Driver::new(client.clone(), controller).workers(1).watch(&nodes, |change, queue| {
-        // A deleted node's range may be what another waits for.
+        // A deletion frees a CIDR that another node may be waiting for.
         let deleted = matches!(change, Change::Deleted(_));
         if deleted || nodeipam::pod_cidrs(change.object()).is_empty() {
             queue.add(ObjectKey::new("", "all nodes"));

@@ -1,8 +1,8 @@
 //! Node lifecycle: watches nodes, their Leases and their pods.
 //!
-//! A renewed Lease is only noted, with the time by this process' clock; the plan looks at the
-//! note when a node's grace would end. So a healthy node costs one plan per grace period. Soon after nodes become
-//! ready or cease to be, one key of its own has all zones reviewed.
+//! A Lease renewal only records a timestamp from this process's clock, which the plan checks when the node's
+//! grace period would end. So a healthy node costs one plan per grace period. Shortly after readiness
+//! changes, a special key triggers a review of all zones.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
@@ -21,20 +21,20 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 
-/// Where kubelets keep their Leases, one per node and of its name.
+/// Namespace of the node Leases, each named after its node.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The index of pods by node.
 pub(crate) const BY_NODE: &str = "node";
 
-/// What is remembered of a node.
+/// The controller's state for one node.
 struct NodeRecord {
-    /// Whether a plan was made for it already.
+    /// Whether the node has been reconciled before.
     is_reconciled: bool,
     heartbeat_at: Timestamp,
     /// The `NoExecute` taints it has, and since when.
     taints: Vec<(String, Option<String>)>,
     tainted_at: Timestamp,
-    /// The node as it was last, if it is no more.
+    /// The node's last state, once it is deleted.
     deleted: Option<Arc<Node>>,
 }
 
@@ -50,11 +50,11 @@ impl NodeRecord {
     }
 }
 
-/// From the name of a node and when it was last heard of, when it would have been had the clock not jumped.
+/// Maps a node's name and last heartbeat to what that heartbeat would be had the clock not jumped.
 pub type LastHeartbeat = Arc<dyn Fn(&str, Timestamp) -> Timestamp + Send + Sync>;
 
 type NodeRecords = Arc<Mutex<HashMap<String, NodeRecord>>>;
-/// The zones of the nodes; metrics show them.
+/// Zone state, shared with the metrics endpoint.
 pub(crate) type SharedZones = Arc<Mutex<Zones>>;
 
 pub(crate) struct NodeLifecycle {
@@ -64,11 +64,11 @@ pub(crate) struct NodeLifecycle {
     zones: SharedZones,
     clock: Clock,
     last_heartbeat: Option<LastHeartbeat>,
-    /// The driver's queue, for nodes that a review concerns.
+    /// The driver's queue, to enqueue nodes after a zone review.
     queue: Arc<OnceLock<Queue<ObjectKey>>>,
 }
 
-/// The key of the review of zones: no node has this name.
+/// The key that triggers a zone review; no node has an empty name.
 fn zone_review_key() -> ObjectKey {
     ObjectKey::new("", "")
 }
@@ -141,20 +141,20 @@ pub(crate) fn driver(
         })
 }
 
-/// Remembers that a node was heard of just now.
+/// Records a heartbeat of the node at `now`.
 fn record_heartbeat(records: &NodeRecords, name: &str, now: Timestamp) {
     let mut records = records.lock();
     records.entry(name.to_owned()).or_insert_with(|| NodeRecord::new(now)).heartbeat_at = now;
 }
 
-/// When the kubelet last vouched for the node; this controller's own writes leave it alone.
+/// The Ready condition's `lastHeartbeatTime`, which this controller's own writes do not change.
 fn heartbeat(node: &Node) -> Option<&Time> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
     let ready = conditions.iter().find(|condition| condition.type_ == "Ready")?;
     ready.last_heartbeat_time.as_ref()
 }
 
-/// What a review sees of a node: its readiness, and the labels that say where it is.
+/// The node fields that a zone review depends on: readiness and labels.
 fn zone_inputs(node: &Node) -> (Option<&str>, Option<&BTreeMap<String, String>>) {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
     let ready = conditions.into_iter().flatten().find(|condition| condition.type_ == "Ready");
@@ -167,7 +167,7 @@ fn no_execute(node: &Node) -> Vec<&Taint> {
 }
 
 impl NodeLifecycle {
-    /// The last facts about a node that is no more, once.
+    /// The final snapshot of a deleted node; removes its record.
     fn take_deleted(&self, name: &str) -> Option<Snapshot> {
         let mut records = self.records.lock();
         let node = records.get(name)?.deleted.clone()?;
@@ -184,7 +184,7 @@ impl NodeLifecycle {
         })
     }
 
-    /// Reviews all zones, and has the nodes looked at that wait for it.
+    /// Reviews all zones and enqueues the nodes waiting for the result.
     fn review_zones(&self) {
         let now = self.clock.now();
         let mut zones = self.zones.lock();

@@ -1,4 +1,4 @@
-//! From an object to the one that manages it, and back.
+//! Maps objects to their controller owner references, and back.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use coracle_client::{Change, Informer, Object, ObjectKey};
 use coracle_plan::object::{self, Labels};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-/// The index of objects by who manages them.
+/// Index of objects by their controller's UID.
 const BY_CONTROLLER: &str = "controller";
 
-/// Makes [`managed_by`] and [`candidates`] fast for an informer.
+/// Adds the index that [`controlled_by`] and [`candidates`] need.
 pub(crate) fn index_by_controller<K: Object>(informer: &Informer<K>) {
     informer.add_index(BY_CONTROLLER, |object: &K| {
         let meta = object.meta();
@@ -22,24 +22,24 @@ pub(crate) fn index_by_controller<K: Object>(informer: &Informer<K>) {
     });
 }
 
-/// The bucket of a namespace's objects that nobody manages. No uid has a slash.
+/// The index key of a namespace's orphans. No UID contains a slash.
 fn orphan_key(namespace: &str) -> String {
     format!("orphan/{namespace}")
 }
 
-/// What the object with this uid manages.
+/// The objects whose controller has this UID.
 pub(crate) fn controlled_by<K: Object>(informer: &Informer<K>, uid: &str) -> Vec<Arc<K>> {
     informer.by_index(BY_CONTROLLER, uid)
 }
 
-/// What the object with this uid manages, and what nobody in its namespace does.
+/// The objects whose controller has this UID, plus the namespace's orphans.
 pub(crate) fn candidates<K: Object>(informer: &Informer<K>, uid: &str, namespace: &str) -> Vec<Arc<K>> {
     let mut all = controlled_by(informer, uid);
     all.extend(informer.by_index(BY_CONTROLLER, &orphan_key(namespace)));
     all
 }
 
-/// Adds the keys of the managers, of one kind, that a changed object has and had.
+/// Enqueues the old and new controller of a changed object, if they are of `kind`.
 pub(crate) fn enqueue_controllers<K: Object>(change: &Change<K>, kind: &str, queue: &Queue<ObjectKey>) {
     for object in change.old().into_iter().chain([change.object()]) {
         let meta = object.meta();
@@ -50,8 +50,8 @@ pub(crate) fn enqueue_controllers<K: Object>(change: &Change<K>, kind: &str, que
     }
 }
 
-/// Adds the keys of those in the object's namespace whose selector matches it, if nobody manages
-/// it (any more): one of them may adopt it.
+/// If the object is an orphan, enqueues the owners in its namespace whose selector matches, as they may adopt
+/// it.
 pub(crate) fn enqueue_adopters<K: Object, O: Object>(
     change: &Change<K>,
     owners: &Informer<O>,
@@ -63,7 +63,7 @@ pub(crate) fn enqueue_adopters<K: Object, O: Object>(
     });
 }
 
-/// As [`add_adopters`], of owners that have no such selector.
+/// Like [`enqueue_adopters`], with a predicate instead of a `LabelSelector`.
 pub(crate) fn enqueue_adopters_by<K: Object, O: Object>(
     change: &Change<K>,
     owners: &Informer<O>,

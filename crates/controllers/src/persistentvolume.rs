@@ -26,8 +26,8 @@ pub(crate) struct PersistentVolumes {
     pods: Informer<Pod>,
 }
 
-/// Claims and volumes are told apart by their keys: volumes have no namespace. There is one worker,
-/// so that no disk is promised twice.
+/// Keys without a namespace are volumes, the others claims. There is one worker, so that no storage is
+/// assigned twice.
 pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<PersistentVolumes> {
     let claims = informers.get::<PersistentVolumeClaim>();
     let volumes = informers.get::<PersistentVolume>();
@@ -68,7 +68,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Per
         })
 }
 
-/// Adds the claims without a volume that are of a class, or may still become it.
+/// Enqueues unbound claims that have this class or may still default to it.
 fn enqueue_unbound(claims: &Informer<PersistentVolumeClaim>, class: &str, queue: &Queue<ObjectKey>) {
     let waits = |claim: &Arc<PersistentVolumeClaim>| {
         phase(claim) != "Bound" && (class_of(claim) == class || !has_explicit_class(claim))
@@ -86,7 +86,7 @@ impl PersistentVolumes {
         };
         let mut defaults = self.classes.list();
         defaults.retain(|class| is_default(class));
-        // As for claims that come later: the newest one counts.
+        // As for claims created later, the newest default class wins.
         defaults.sort_by_key(|class| class.metadata.creation_timestamp.as_ref().map(|time| time.0));
         let waits = !is_bound(&claim) && class.as_ref().is_some_and(|class| waits_for_consumer(class));
         let name = object::name(&claim.metadata);
@@ -103,8 +103,8 @@ impl PersistentVolumes {
         }
     }
 
-    /// The claim that a volume refers to. Only the API server's word lets go of a volume: the claim
-    /// may be newer than what this informer has.
+    /// The claim that a volume refers to. A cache miss is confirmed with a live read before the volume is
+    /// released, since the informer may lag.
     async fn referenced_claim(
         &self,
         volume: &PersistentVolume,

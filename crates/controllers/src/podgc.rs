@@ -1,4 +1,4 @@
-//! Pod garbage: watches nodes that go, and pods of nodes that are not there.
+//! Pod garbage collection: watches for deleted or out-of-service nodes, and the pods bound to them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(crate) struct PodGc {
     pods: Informer<Pod>,
     client: kube::Client,
     clock: Clock,
-    /// Since when nodes with pods have been missing.
+    /// When each node that still has pods was first found missing.
     missing: Mutex<HashMap<String, Timestamp>>,
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock)
         })
         .watch(&pods, move |change, queue| {
             let Some(name) = node_name(change.object()) else { return };
-            // Also for one that has gone: after the last of them nothing is remembered of the node.
+            // Deleted pods too: after the last one, the node's entry is dropped.
             if known.get(None, name).is_none_or(|node| podgc::is_out_of_service(&node)) {
                 queue.add(ObjectKey::new("", name));
             }
@@ -64,7 +64,7 @@ impl Controller for PodGc {
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let node = match self.nodes.get_key(key) {
             Some(node) => Some(node),
-            // An informer may lag behind, and no pod comes back.
+            // Confirm with a live read: the informer may lag, and deleting pods is irreversible.
             None => {
                 let found = Api::<Node>::all(self.client.clone()).get_opt(&key.name).await;
                 let found = found.map_err(|error| SnapshotError::read(format!("node {key}"), error))?;

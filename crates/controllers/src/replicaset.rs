@@ -21,7 +21,7 @@ pub(crate) struct ReplicaSets {
     failures: Failures,
 }
 
-/// The last failure of each owner of pods that has one; cleared by its next success or its end.
+/// The last pod creation or deletion failure per owner; cleared on its next success or its deletion.
 #[derive(Default)]
 pub(crate) struct Failures(Mutex<HashMap<ObjectKey, ManageFailure>>);
 
@@ -80,7 +80,7 @@ impl Failures {
         self.0.lock().remove(key);
     }
 
-    /// Learns how a plan ended.
+    /// Records the outcome of a plan.
     pub(crate) fn record(&self, key: &ObjectKey, outcome: &Outcome) {
         let mut failures = self.0.lock();
         match &outcome.failure {

@@ -42,7 +42,7 @@ pub(crate) struct ScaleToZero {
     autoscalers: Informer<HorizontalPodAutoscaler>,
     reports: Informer<Lease>,
     histories: Mutex<HashMap<Target, History>>,
-    /// The resourceVersion of each report, and since when it has had it.
+    /// Each report's resourceVersion and when it was first seen.
     renewals: Mutex<HashMap<String, (Option<String>, Timestamp)>>,
 }
 
@@ -94,7 +94,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sca
         .watch(&definitions, move |change, queue| custom.on_definition(change, queue))
 }
 
-/// Adds a built-in kind of workload.
+/// Watches a built-in workload kind.
 fn watch_kind<K: Object<DynamicType = ()> + k8s_openapi::Resource>(
     driver: Driver<ScaleToZero>,
     informers: &Informers,
@@ -126,7 +126,7 @@ fn on_service(workloads: &Workloads, change: &Change<Service>, queue: &Queue<Key
     }
 }
 
-/// A pod matters for the reason in its Services' activations.
+/// A pod's state affects the reason in its Services' activation annotations.
 fn on_pod(workloads: &Workloads, change: &Change<Pod>, queue: &Queue<Key>) {
     let state = |pod: &Pod| (object::is_active(pod), object::is_ready(pod), blocker(pod));
     if matches!(change, Change::Updated { old, new } if state(old) == state(new)) {
@@ -234,7 +234,7 @@ impl ScaleToZero {
         report
     }
 
-    /// When a report was first seen as it is now.
+    /// When the report's current resourceVersion was first seen.
     fn renewed_at(&self, report: &Lease, now: Timestamp) -> Timestamp {
         let version = &report.metadata.resource_version;
         let mut renewals = self.renewals.lock();

@@ -1,13 +1,13 @@
 //! Which controllers run, in the syntax of kube-controller-manager's `--controllers`: `*` is all, `name` adds one,
 //! `-name` takes one away.
 //!
-//! Dashes and the word `controller` do not count in a name, so that Kubernetes' old and new names both fit:
+//! Dashes and the suffix `controller` are ignored, so that Kubernetes' old and new names both match:
 //! `garbagecollector` is `garbage-collector-controller`.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-/// The garbage collector, which has no driver to tell its name.
+/// The name of the garbage collector, which has no driver to supply one.
 pub(crate) const GARBAGE_COLLECTOR: &str = "garbage-collector";
 /// Stands for the controllers of Ingresses, the Gateway API and their certificates, which start each other.
 pub(crate) const GATEWAY: &str = "gateway";
@@ -75,7 +75,7 @@ impl Selection {
         self.0.contains(&key(name))
     }
 
-    /// Whether a controller is left out. One that [`NAMES`] lacks cannot be, and the test below notices it.
+    /// Whether a controller is disabled. One missing from [`NAMES`] never is; the test below catches that.
     pub(crate) fn excludes(&self, name: &str) -> bool {
         !self.has(name) && NAMES.into_iter().any(|known| key(known) == key(name))
     }

@@ -1,4 +1,4 @@
-//! From the labels of a pod to the Services that select it, without a look at the namespace's other Services.
+//! Finds the Services that select a pod's labels without scanning the namespace.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Service;
 /// The index of Services by one label of their selector.
 const BY_SELECTOR: &str = "selector";
 
-/// Makes [`services_selecting`] work for an informer.
+/// Adds the index that [`services_selecting`] needs.
 pub(crate) fn index_by_selector(services: &Informer<Service>) {
     services.add_index(BY_SELECTOR, |service| selector_bucket(service).into_iter().collect());
 }
@@ -35,8 +35,8 @@ pub(crate) fn label_buckets(namespace: &str, labels: &Labels) -> impl Iterator<I
     labels.iter().map(move |label| bucket(namespace, label))
 }
 
-/// The one of [`label_buckets`] that has all that a Service selects. Any label of the selector would be right. The one
-/// whose value is most of the Service's name is the least likely to be shared with other Services.
+/// The Service's index key, one of the [`label_buckets`] of every pod it selects. Any selector label would
+/// work; the one whose value best matches the Service's name is least likely to be shared.
 pub(crate) fn selector_bucket(service: &Service) -> Option<String> {
     let name = object::name(&service.metadata);
     let label =

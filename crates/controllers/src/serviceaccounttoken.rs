@@ -12,10 +12,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use kube::Api;
 
-/// Signs the token of a Secret for an account of its namespace; answers it or why there is none.
+/// Signs a Secret's token for a ServiceAccount in its namespace. Returns the token or an error message.
 pub type TokenSigner = Arc<dyn Fn(&Secret, &ServiceAccount) -> Result<String, String> + Send + Sync>;
 
-/// A Secret and the account that it names: known also when the Secret is gone.
+/// A Secret and its ServiceAccount; the key keeps the account's name after the Secret is deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Key {
     namespace: String,
@@ -75,7 +75,7 @@ pub(crate) fn driver(
 }
 
 impl ServiceAccountTokens {
-    /// The account of a Secret. Its absence is doubted: an informer may lag behind.
+    /// The Secret's ServiceAccount. A cache miss is confirmed with a live read, since the informer may lag.
     async fn account(
         &self,
         key: &Key,

@@ -41,7 +41,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sta
             owners::enqueue_adopters(change, &known, queue, |set| Some(&set.spec.as_ref()?.selector));
         })
         .watch(&claims, |change, queue| {
-            // A new pod may wait for the claim of its predecessor to be gone.
+            // A new pod may be waiting for its predecessor's claim to be deleted.
             let claim = change.object();
             if let Change::Deleted(_) = change {
                 for owner in claim.metadata.owner_references.iter().flatten() {

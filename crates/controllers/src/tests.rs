@@ -1,4 +1,4 @@
-//! Which keys a change gives each controller to work on. What it then decides is tested in `coracle_plan`.
+//! Tests which keys each controller enqueues for a change. Its decisions are tested in `coracle_plan`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// What happens to an object of a kind, which is given by its plural.
+/// A change to an object, whose resource is given by its plural.
 enum Step {
     Put(&'static str, Value),
     Delete(&'static str, Value),
@@ -16,7 +16,7 @@ enum Step {
 
 use Step::{Delete, Put};
 
-/// Has a controller follow a cluster that has some objects, and compares the keys that it queues after each step.
+/// Runs a controller's event handlers over the initial objects, and checks the keys enqueued after each step.
 async fn assert_enqueues<C: Controller>(
     driver: impl FnOnce(&kube::Client, &Informers) -> Driver<C>,
     objects: &[(&str, Value)],
@@ -46,7 +46,7 @@ async fn assert_enqueues<C: Controller>(
     }
 }
 
-/// An object with this name, and with whatever else there is.
+/// An object with this name and the fields of `rest`.
 fn object(name: &str, mut rest: Value) -> Value {
     rest["metadata"]["name"] = name.into();
     rest
@@ -60,14 +60,14 @@ fn labelled(name: &str, key: &str, value: &str) -> Value {
     object(name, json!({ "metadata": { "labels": { key: value } } }))
 }
 
-/// An object that another one manages.
+/// An object with a controller owner reference.
 fn owned(name: &str, kind: &str, owner: &str) -> Value {
     let owner =
         json!({ "apiVersion": "v1", "kind": kind, "name": owner, "uid": "of-owner", "controller": true });
     object(name, json!({ "metadata": { "ownerReferences": [owner] } }))
 }
 
-/// A workload whose selector wants `app: web`.
+/// A workload that selects `app: web`.
 fn workload(name: &str) -> Value {
     object(name, json!({ "spec": { "selector": { "matchLabels": { "app": "web" } } } }))
 }
@@ -76,7 +76,7 @@ fn tainted(name: &str, key: &str, effect: &str) -> Value {
     object(name, json!({ "spec": { "taints": [{ "key": key, "effect": effect }] } }))
 }
 
-/// The steps that everything is tested with which manages pods by a selector.
+/// Steps shared by all controllers that manage pods by selector.
 fn pods_of(kind: &'static str) -> [(Step, &'static [&'static str]); 7] {
     let elsewhere = object("b", json!({ "metadata": { "namespace": "other", "labels": { "app": "web" } } }));
     [
@@ -138,7 +138,7 @@ async fn daemonsets() {
 async fn jobs() {
     let job = object("web", json!({ "spec": { "selector": { "matchLabels": { "app": "web" } } } }));
     assert_enqueues(job::driver, &[("jobs", job)], pods_of("Job")).await;
-    // A pod that nobody manages any more and that was not counted yet.
+    // An orphaned pod that has not been counted yet.
     let orphan = json!({ "metadata": {
         "labels": { "batch.kubernetes.io/job-name": "past" }, "finalizers": ["batch.kubernetes.io/job-tracking"],
     } });
@@ -176,7 +176,7 @@ async fn deployments() {
     let steps: [(Step, &[&str]); 8] = [
         (Put("replicasets", owned("web-1", "Deployment", "web")), &["default/web"]),
         (Put("replicasets", labelled("orphan", "app", "web")), &["default/web"]),
-        // Only who waits for the end of old pods hears of it.
+        // Only a `Recreate` Deployment is enqueued when old pods terminate.
         (Put("pods", owned("a", "ReplicaSet", "web-1")), &[]),
         (Put("pods", finished("web-1")), &["default/web"]),
         (Delete("pods", named("a")), &["default/web"]),

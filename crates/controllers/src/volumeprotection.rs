@@ -14,7 +14,7 @@ pub(crate) struct VolumeProtection {
     pods: Informer<Pod>,
 }
 
-/// Claims and volumes are told apart by their keys: volumes have no namespace.
+/// Keys without a namespace are volumes, the others claims.
 pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<VolumeProtection> {
     let claims = informers.get::<PersistentVolumeClaim>();
     let volumes = informers.get::<PersistentVolume>();

@@ -1,9 +1,8 @@
-//! What a request to the API costs: the server's CPU time, and how long the client waits.
+//! Benchmarks API requests: server CPU time and client latency.
 //!
-//! `cargo bench -p coracle --bench api` starts the real program without nodes, five times
-//! (`CORACLE_BENCH_RUNS`), and puts the load on the same cores. `CORACLE_BENCH_OBJECTS=100000`
-//! first creates so many ConfigMaps of 1 KiB, to see what they cost in memory, and whether
-//! requests get dearer by them.
+//! `cargo bench -p coracle --bench api` starts the real binary without nodes, five times
+//! (`CORACLE_BENCH_RUNS`), and generates load on the same cores. `CORACLE_BENCH_OBJECTS=100000` first creates
+//! that many 1 KiB ConfigMaps, to measure their memory use and their effect on request cost.
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
 
 mod up;
@@ -22,7 +21,7 @@ use tokio::task::JoinSet;
 
 use up::{Figures, Up, medians};
 
-/// Requests under way at a time.
+/// Number of concurrent requests.
 const IN_FLIGHT: usize = 32;
 const CREATES: usize = 4_000;
 const GETS: usize = 20_000;
@@ -95,7 +94,7 @@ impl Bench {
         self.figures
     }
 
-    /// CPU time of the server and latency per request.
+    /// Measures server CPU time and latency per request.
     async fn measure(
         &mut self,
         name: &str,
@@ -123,7 +122,7 @@ impl Bench {
         self.figures.push(("list: server CPU per MB (us)".into(), (self.up.cpu_s() - cpu) * 1e6 / megabytes));
     }
 
-    /// One object changes, and everybody watches it.
+    /// Measures watch fan-out: updates one object that has many watchers.
     async fn watches(&mut self) {
         let client = self.client().await;
         client.request_text(post(CONFIG_MAPS, &config_map("watched", 600))).await.unwrap();
@@ -170,7 +169,7 @@ impl Bench {
     }
 }
 
-/// Sends `count` requests, [`IN_FLIGHT`] at a time; milliseconds that each took, sorted.
+/// Sends `count` requests, [`IN_FLIGHT`] at a time. Returns the sorted latencies in milliseconds.
 async fn send_concurrently(
     client: &Client,
     count: usize,
@@ -214,7 +213,7 @@ fn config_map(name: &str, bytes: usize) -> Value {
     json!({"metadata": {"name": name, "labels": {"app": "bench"}}, "data": {"a": "x".repeat(bytes)}})
 }
 
-/// A pod that no scheduler takes.
+/// A pod that is never scheduled.
 fn pod(n: usize) -> Value {
     json!({
         "metadata": {"name": format!("p-{n}"), "labels": {"app": "bench"}},

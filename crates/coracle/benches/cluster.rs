@@ -1,13 +1,11 @@
-//! What a cluster costs: time to ready, idle memory and CPU, and pods from create to Ready.
+//! Benchmarks a cluster: time to ready, idle memory and CPU, and pod latency from create to Ready.
 //!
-//! `cargo bench -p coracle` runs every measure five times (`CORACLE_BENCH_RUNS` changes that)
-//! against the real program on a fresh data directory, and prints each run and the median.
-//! The time of one fsync on the same disk stands beside them, since three of them are the
-//! floor of a pod's way to Ready.
+//! `cargo bench -p coracle` runs every measurement five times (`CORACLE_BENCH_RUNS`) against the real binary
+//! on a fresh data directory, and prints each run and the median. It also prints the disk's fsync latency,
+//! since a pod needs at least three fsyncs to become Ready.
 //!
-//! `CORACLE_BENCH_PODS=5000` makes another number of pods than 200, and `CORACLE_BENCH_IN_FLIGHT=1` has
-//! another number of them on their way to Ready at a time than 16. A tenth of them are probed every ten
-//! seconds.
+//! `CORACLE_BENCH_PODS` (200) sets the number of pods, and `CORACLE_BENCH_IN_FLIGHT` (16) how many start
+//! concurrently. A tenth of them are probed every ten seconds.
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
 
 mod up;
@@ -25,7 +23,7 @@ use tokio::sync::Semaphore;
 
 use up::{Figures, Up, fsync_ms, medians, number};
 
-/// How long an idle cluster is watched.
+/// How long the idle cluster is measured.
 const IDLE: Duration = Duration::from_secs(10);
 
 fn main() {
@@ -72,8 +70,8 @@ fn one_run() -> Figures {
     figures
 }
 
-/// Milliseconds from create to Ready of every pod; the first pod, whose code has to be
-/// compiled, is not counted.
+/// Returns each pod's create-to-Ready latency in milliseconds. Excludes the first pod, whose module has to be
+/// compiled.
 async fn create_pods(kubeconfig: &Path) -> Vec<f64> {
     coracle_pki::tls::install();
     let client = coracle_client::remote(kubeconfig, "bench").await.unwrap();
@@ -82,7 +80,7 @@ async fn create_pods(kubeconfig: &Path) -> Vec<f64> {
     watch_ready(&pods, 1, "0", || {}).await;
 
     let version = pods.list(&ListParams::default()).await.unwrap().metadata.resource_version.unwrap();
-    // A permit is held from create to Ready, so that many pods are under way, not requests.
+    // A permit is held from create to Ready, so it limits starting pods, not requests.
     let permits = Semaphore::new(number("CORACLE_BENCH_IN_FLIGHT", 16));
     let count = number("CORACLE_BENCH_PODS", 200);
     let creating = async {
@@ -123,7 +121,7 @@ async fn create(client: &Client, name: &str) -> (String, Instant) {
     (name.to_owned(), at)
 }
 
-/// When each of `wanted` pods was first seen Ready; `on_ready` is told each time.
+/// Returns when each of `count` pods was first seen Ready, calling `on_ready` for each.
 async fn watch_ready(
     pods: &Api<Pod>,
     count: usize,

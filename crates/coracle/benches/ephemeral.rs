@@ -1,5 +1,5 @@
-//! What a test suite waits for: an ephemeral cluster, one from a snapshot, the reset of a namespace, and many
-//! clusters at once.
+//! Benchmarks test setup: starting an ephemeral cluster, restoring a snapshot, resetting a namespace, and
+//! starting many clusters at once.
 //!
 //! The snapshot has `CORACLE_BENCH_DEFINITIONS` (50) CustomResourceDefinitions with ten objects each. The namespace
 //! has a Service and thirty other objects. `CORACLE_BENCH_CLUSTERS` (100) clusters start together.
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use up::{Figures, Up, median, medians, number};
 
-/// Starts and resets of which a run takes the median.
+/// Starts and resets per run; the median is reported.
 const REPEATS: usize = 9;
 
 fn main() {

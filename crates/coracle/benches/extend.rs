@@ -1,9 +1,9 @@
-//! What access rules and extensions cost: deciding about requests beside 1,000 roles and bindings, and
-//! starting with 100 CustomResourceDefinitions.
+//! Benchmarks authorization and admission with 1,000 roles and bindings, and startup with 100
+//! CustomResourceDefinitions.
 //!
-//! `cargo bench -p coracle --bench extend` runs it five times (`CORACLE_BENCH_RUNS`) with the real
-//! program without nodes. `CORACLE_BENCH_DEFINITIONS=5000` takes another number of definitions.
-//! Decisions are timed by the server itself, as its metrics tell.
+//! `cargo bench -p coracle --bench extend` runs five times (`CORACLE_BENCH_RUNS`) against the real binary
+//! without nodes. `CORACLE_BENCH_DEFINITIONS=5000` changes the number of CRDs. Authorization and admission
+//! times come from the server's metrics.
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
 
 mod up;
@@ -34,7 +34,7 @@ fn main() {
     });
 }
 
-/// Requests of a user who may do what one of the roles says.
+/// Measures requests from a user bound to one of the roles.
 fn decisions(data: &Path, figures: &mut Figures) {
     let (_, up) = Up::start(data, &["--agents", "0"]);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
@@ -57,7 +57,7 @@ fn decisions(data: &Path, figures: &mut Figures) {
         let as_user = data.join("as-user");
         std::fs::write(&as_user, with_token(&kubeconfig, token["status"]["token"].as_str().unwrap())).unwrap();
         let user = client(&as_user).await;
-        // The roles are followed; the first request may come before the last of them.
+        // The RBAC cache is updated asynchronously, so the first requests may be denied.
         while user.request_text(get("/api/v1/namespaces/default/configmaps")).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -78,7 +78,7 @@ fn decisions(data: &Path, figures: &mut Figures) {
     up.stop();
 }
 
-/// Seconds that decisions have taken since the server started.
+/// Seconds spent in authorization and admission since the server started.
 struct DecisionTimes {
     authorization: f64,
     admission: f64,
@@ -98,7 +98,7 @@ impl DecisionTimes {
     }
 }
 
-/// Starts on the same data before and after there are definitions.
+/// Measures startup on the same data directory before and after creating the CRDs.
 fn definitions(data: &Path, figures: &mut Figures) {
     let count = std::env::var("CORACLE_BENCH_DEFINITIONS").map_or(100, |n| n.parse().unwrap());
     let (_, up) = Up::start(data, &["--agents", "0"]);
@@ -121,7 +121,7 @@ fn definitions(data: &Path, figures: &mut Figures) {
     figures.push((format!("{count} definitions: more memory (MB)"), after_mb - before_mb));
 }
 
-/// Time to ready, memory a while later, and the program.
+/// Returns the time to ready in milliseconds, memory shortly afterwards in MB, and the process.
 fn measure_startup(data: &Path) -> (f64, f64, Up) {
     let mut times: Vec<f64> = (0..4)
         .map(|_| {
@@ -172,14 +172,14 @@ fn config_map(n: usize) -> Value {
     json!({"metadata": {"name": format!("c-{n}"), "labels": {"app": "bench"}}, "data": {"a": "x".repeat(600)}})
 }
 
-/// A pod that no scheduler takes.
+/// A pod that is never scheduled.
 fn pod(n: usize) -> Value {
     let container = json!({"name": "c", "image": "coracle.local/samples/hello:latest",
         "resources": {"requests": {"cpu": "10m", "memory": "16Mi"}}});
     json!({"metadata": {"name": format!("p-{n}")}, "spec": {"schedulerName": "nobody", "containers": [container]}})
 }
 
-/// One with a schema of some 200 fields and a rule, as operators have them.
+/// A typical operator CRD: a schema of about 200 fields with one validation rule.
 fn definition(n: usize) -> Value {
     let part = |of: usize| {
         let fields = (0..18).map(|field| {

@@ -1,7 +1,8 @@
-//! A fleet loses one of its three masters: how long until all are back, and how the API answers meanwhile.
+//! Benchmarks the loss of one of three masters: time until all agents reconnect, and API latency meanwhile.
 //!
-//! `CORACLE_BENCH_AGENTS` (5,000) agents are in this process. Each has what a real one has towards the masters: its own
-//! certificate and uplink, the directory, two clients and five watches. None has a kubelet.
+//! `CORACLE_BENCH_AGENTS` (5,000) simulated agents run in this process. Each loads the masters like a real
+//! one, with its own certificate and uplink, the node directory, two clients and five watches. None has a
+//! kubelet.
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
 
 mod up;
@@ -23,14 +24,14 @@ use kube::Api;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-/// That of the program.
+/// The same allocator as the binary.
 #[global_allocator]
 static ALLOCATOR: coracle::heap::Allocator = coracle::heap::Allocator;
 
-/// Agents that start at a time.
+/// Maximum number of agents starting concurrently.
 const STARTS_MAX: usize = 32;
 
-/// A master, which ends with this.
+/// A master process, killed on drop.
 struct Master(Child);
 
 impl Drop for Master {
@@ -142,7 +143,7 @@ async fn agent(pki: &Pki, name: String, masters: Vec<String>) -> (Uplink, kube::
     (uplink, node)
 }
 
-/// Notes the milliseconds of each write, with its retries.
+/// Writes continuously and records each latency in milliseconds, including retries.
 async fn write_steadily(client: kube::Client, times: &mut Vec<f64>) {
     let maps: Api<ConfigMap> = Api::default_namespaced(client);
     let map = serde_json::from_value(json!({"metadata": {"generateName": "load-"}})).unwrap();

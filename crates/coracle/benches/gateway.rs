@@ -1,8 +1,9 @@
-//! What the gateway costs beside nginx as a reverse proxy, and how fast applications wake from zero.
+//! Benchmarks the gateway against nginx as a reverse proxy, and scale-from-zero latency.
 //!
-//! `cargo bench -p coracle --bench gateway` needs `nginx`, `wrk`, `ip`, `openssl` and `unshare`: it runs in a network of
-//! its own, where a second nginx is the backend of both. Each run puts the same load on one proxy and then on the other.
-//! `CORACLE_BENCH_APPLICATIONS=10000` has so many applications at zero beside the one that is woken.
+//! `cargo bench -p coracle --bench gateway` needs `nginx`, `wrk`, `ip`, `openssl` and `unshare`. It runs in
+//! its own network namespace, with a second nginx as the backend of both proxies. Each run loads one proxy
+//! and then the other. `CORACLE_BENCH_APPLICATIONS=10000` keeps that many applications scaled to zero while
+//! one is woken.
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
 
 mod up;
@@ -19,12 +20,12 @@ use serde_json::{Value, json};
 
 use up::{Figures, Up, cpu_s, medians};
 
-/// Set in the network of its own.
+/// Set when running inside the network namespace.
 const INSIDE: &str = "CORACLE_BENCH_INSIDE";
 /// Endpoints cannot be at loopback addresses.
 const BACKEND: &str = "192.0.2.1";
 const IDLE_CONNECTIONS: usize = 10_000;
-/// Applications that are woken one after the other in a run.
+/// Number of applications woken sequentially per run.
 const WAKES: usize = 50;
 
 fn main() {
@@ -33,7 +34,7 @@ fn main() {
             .arg("-Urn")
             .arg(std::env::current_exe().unwrap())
             .env(INSIDE, "1")
-            // Where the machine's settings prefer a slow key exchange, the p99 is the time of wrk's own handshakes.
+            // If the system's OpenSSL config prefers a slow key exchange, wrk's handshakes dominate the p99.
             .env("OPENSSL_CONF", "/dev/null")
             .status();
         return assert!(inside.unwrap().success());
@@ -57,7 +58,7 @@ fn main() {
     medians(|| [proxying(&nginx), waking()].concat());
 }
 
-/// With the headers that the gateway sets.
+/// An nginx proxy configuration that sets the same headers as the gateway.
 fn proxy_config() -> String {
     let set = [
         ("Host", "$http_host"),
@@ -115,14 +116,14 @@ fn proxying(nginx: &Nginx) -> Figures {
         figures.push((format!("{scheme}: CPU per request, gateway / nginx"), ours[0] / theirs[0]));
     }
     let before = cluster.up.rss_mb();
-    // The gateway takes no more than half of the files that it may have open.
+    // The gateway uses at most half of its open-file limit.
     let count = IDLE_CONNECTIONS
         .min(getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize / 2 - 10));
     let idle: Vec<TcpStream> = (0..count).map(|_| send_request("a").unwrap().1).collect();
     std::thread::sleep(Duration::from_secs(4));
     figures.push((format!("{} idle connections (MB)", idle.len()), cluster.up.rss_mb() - before));
     drop(idle);
-    // A program that is killed writes no counts for `cargo xtask dist`.
+    // A killed process writes no PGO profile for `cargo xtask dist`.
     cluster.up.stop();
     figures
 }
@@ -130,10 +131,10 @@ fn proxying(nginx: &Nginx) -> Figures {
 /// Microseconds of CPU per request, and the 99th percentile in milliseconds.
 fn load(url: &str, cpu_s: impl Fn() -> f64) -> [f64; 2] {
     let wrk = |duration| Command::new("wrk").args(["-t1", "-c64", "-d", duration, "--latency", url]).output();
-    // Both proxies begin with open connections to the backend.
+    // Warm up, so that both proxies start with open backend connections.
     wrk("1s").unwrap();
     let before = cpu_s();
-    // Long enough that the handshakes at its start are no hundredth of the time.
+    // Long enough for the initial handshakes to take less than 1% of the time.
     let output = wrk("6s").unwrap();
     let (cpu_s, text) = (cpu_s() - before, String::from_utf8(output.stdout).unwrap());
     assert!(!text.contains("Non-2xx") && !text.contains("errors"), "{text}");
@@ -149,7 +150,7 @@ fn waking() -> Figures {
     let count =
         WAKES + 2 + std::env::var("CORACLE_BENCH_APPLICATIONS").map_or(0, |count| count.parse().unwrap());
     let applications = || (0..count).flat_map(|number| application(&format!("app-{number}")));
-    // The same objects where nothing serves or wakes them.
+    // Baseline: the same objects without a gateway or scale-to-zero.
     let inert = applications().map(|mut object| {
         object["metadata"]["annotations"].take();
         object
@@ -158,12 +159,12 @@ fn waking() -> Figures {
     let cluster = Cluster::start(&[]);
     let all_kb = cluster.cost_kb(applications().collect()) / count as f64;
     let mut figures = vec![("at zero: CPU (% of a core)".to_owned(), cluster.cpu_percent())];
-    // With fewer, what the start gives back outweighs them.
+    // With fewer applications, the memory freed after startup outweighs their cost.
     if count >= 1000 {
         figures.push(("at zero: RSS per application, with its objects (KB)".into(), all_kb));
         figures.push(("at zero: RSS per application, beyond them (KB)".into(), all_kb - objects_kb));
     }
-    // The first pod's code is compiled.
+    // Warm up: the first pod compiles the module.
     until(|| get(&format!("app-{}", count - 1)) == Some(200));
     until(|| cluster.cpu_percent() < 10.0);
     let wake = |number| {
@@ -182,7 +183,7 @@ fn waking() -> Figures {
     figures
 }
 
-/// One that is at zero.
+/// The objects of an application that is scaled to zero.
 fn application(name: &str) -> [Value; 3] {
     let labels = json!({"app": name});
     let container = json!({"name": "app", "image": "coracle.local/samples/hello", "readinessProbe": {"tcpSocket": {"port": 8080}}});
@@ -243,7 +244,7 @@ fn until(is_so: impl Fn() -> bool) {
     }
 }
 
-/// With fsync, on a fresh data directory.
+/// A cluster on a fresh data directory, with fsync enabled.
 struct Cluster {
     up: Up,
     data: tempfile::TempDir,
@@ -255,7 +256,7 @@ impl Cluster {
         Self { up: Up::start(data.path(), arguments).1, data }
     }
 
-    /// By how much memory has grown when the controllers have come to rest with these objects.
+    /// Creates `objects` and returns the RSS growth once the controllers are idle.
     fn cost_kb(&self, objects: Vec<Value>) -> f64 {
         let before = self.up.rss_mb();
         self.create(objects);
@@ -263,7 +264,7 @@ impl Cluster {
         (self.up.rss_mb() - before) * 1e3
     }
 
-    /// Of a core, over three seconds.
+    /// CPU usage as a percentage of one core, sampled over three seconds.
     fn cpu_percent(&self) -> f64 {
         let before = self.up.cpu_s();
         std::thread::sleep(Duration::from_secs(3));
@@ -294,7 +295,7 @@ impl Cluster {
     }
 }
 
-/// Ends with this.
+/// An nginx process, stopped on drop.
 struct Nginx(Child);
 
 impl Nginx {
@@ -310,7 +311,7 @@ impl Nginx {
         Self(Command::new("nginx").args(["-e", "/dev/null", "-c", name, "-p"]).arg(dir).spawn().unwrap())
     }
 
-    /// Of its workers.
+    /// Total CPU seconds of the worker processes.
     fn cpu_s(&self) -> f64 {
         let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.0.id())).unwrap();
         children.split_whitespace().map(|pid| cpu_s(pid.parse().unwrap())).sum()

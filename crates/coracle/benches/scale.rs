@@ -1,9 +1,10 @@
-//! A large cluster of fake nodes: what an idle node costs, and how fast pods are bound.
+//! Benchmarks a large cluster of fake nodes: cost per idle node, and scheduling throughput.
 //!
-//! `CORACLE_BENCH_NODES` (5,000) and `CORACLE_BENCH_PODS` (10,000) are the sizes. Each sort of pod has a cluster of
-//! its own: plain ones, ones that spread over zones, and ones that keep away from each other's hosts, in groups of
-//! `CORACLE_BENCH_GROUP` (1,000). The rate counts from the first create to the last binding, while the same
-//! process starts the pods and this one makes them. An idle cluster is watched for `CORACLE_BENCH_IDLE_S` (30).
+//! `CORACLE_BENCH_NODES` (5,000) and `CORACLE_BENCH_PODS` (10,000) set the sizes. Each workload gets its own
+//! cluster: plain pods, pods spread over zones, and pods with host anti-affinity, in groups of
+//! `CORACLE_BENCH_GROUP` (1,000). Throughput is measured from the first create to the last binding, while the
+//! server also starts the pods and this process creates them. The idle cluster is measured for
+//! `CORACLE_BENCH_IDLE_S` (30).
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
 
 mod up;
@@ -18,9 +19,9 @@ use serde_json::{Value, json};
 
 use up::{Figures, Up, medians, number};
 
-/// Creates that are under way at a time.
+/// Number of concurrent creates.
 const IN_FLIGHT: usize = 64;
-/// How long a new cluster is left to write its events.
+/// Time allowed for a new cluster to finish writing its events.
 const SETTLE: Duration = Duration::from_secs(10);
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
@@ -80,7 +81,7 @@ async fn schedule_pods(kubeconfig: &Path, workload: &str, pods: usize, nodes: us
     (bound_s, started_at.elapsed().as_secs_f64())
 }
 
-/// Waits until no pod has these fields. A watch would take more of the machine than the question.
+/// Polls until no pod matches the field selector. A watch would cost more than polling.
 async fn until_none(client: &Client, fields: &str) {
     loop {
         let request = Request::get(format!("{PODS}?limit=1&fieldSelector={fields}")).body(Vec::new());

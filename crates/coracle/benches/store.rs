@@ -1,11 +1,10 @@
-//! The store beside etcd: both serve gRPC on loopback, on the same disk, with the same promise
-//! of an fsync before an answer, and take the same load in turns.
+//! Benchmarks the store against etcd. Both serve gRPC on loopback, use the same disk, fsync before
+//! responding, and take the same load in turn.
 //!
-//! `cargo bench -p coracle --bench store` runs every workload five times
-//! (`CORACLE_BENCH_RUNS`), each time ours and then etcd's, and prints the medians: operations
-//! per second, 50th and 99th percentile of the latency, and the server's CPU time per
-//! operation. The load runs on the same cores. `CORACLE_BENCH_ONLY=put` runs those workloads
-//! whose names begin so. Needs Debian's `etcd` on PATH.
+//! `cargo bench -p coracle --bench store` runs every workload five times (`CORACLE_BENCH_RUNS`), alternating
+//! between the two, and prints the medians: operations per second, p50 and p99 latency, and server CPU time
+//! per operation. The load generator runs on the same cores. `CORACLE_BENCH_ONLY=put` selects workloads by
+//! name prefix. Needs Debian's `etcd` on PATH.
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
 
 mod up;
@@ -29,7 +28,7 @@ use prost::Message;
 use tonic::transport::{Channel, Endpoint};
 use up::fsync_ms;
 
-/// The load shall not cost more than it must: both servers share its cores.
+/// Keeps the load generator cheap, since it shares cores with both servers.
 #[global_allocator]
 static ALLOCATOR: coracle::heap::Allocator = coracle::heap::Allocator;
 
@@ -116,7 +115,7 @@ struct Figures {
     per_second: f64,
     p50_ms: f64,
     p99_ms: f64,
-    /// Of the server, per operation.
+    /// Server CPU time per operation.
     cpu_us: f64,
 }
 
@@ -216,8 +215,8 @@ async fn measure(server: &Server, workload: Workload, clients: usize) -> Figures
     }
 }
 
-/// A connection of the load: gRPC on bare HTTP/2. A client that does more takes most of the cores
-/// for itself, and then both servers look alike.
+/// A minimal gRPC client on raw HTTP/2. A full client would use most of the CPU and hide the difference
+/// between the servers.
 #[derive(Clone)]
 struct GrpcClient {
     url: Arc<str>,
@@ -233,7 +232,7 @@ impl GrpcClient {
         Self { url: url.into(), requests }
     }
 
-    /// Calls a method, and reads the answer to its end, which must be a good one.
+    /// Calls a method, drains the response and asserts success.
     async fn call(&self, method: &str, message: &impl Message) {
         let mut frame = BytesMut::new();
         frame.put_u8(0);
@@ -256,7 +255,7 @@ impl GrpcClient {
     }
 }
 
-/// Milliseconds that each operation took.
+/// Runs one client and returns each operation's latency in milliseconds.
 async fn run_client(
     caller: GrpcClient,
     workload: Workload,
@@ -307,7 +306,7 @@ fn txn(key: Vec<u8>) -> pb::TxnRequest {
     }
 }
 
-/// Watchers of everything that is written; they read and forget.
+/// Spawns watchers on all written keys; they discard the events.
 async fn watch(url: &str) -> Vec<tokio::task::JoinHandle<()>> {
     let endpoint = Endpoint::from_shared(url.to_owned()).unwrap();
     let connecting = (0..WATCHERS / CLIENTS_PER_CONNECTION).map(|_| endpoint.connect());

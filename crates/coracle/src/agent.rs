@@ -26,47 +26,48 @@ use crate::tasks::Tasks;
 /// DNS suffix of the cluster.
 pub(crate) const CLUSTER_DOMAIN: &str = "cluster.local";
 
-/// What a worker is told.
+/// Configuration of a worker.
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
     /// Name of the Node.
     pub node_name: String,
     /// The node's address: node ports listen there.
     pub node_ip: IpAddr,
-    /// Whether the node API and tunnels listen there. Without that the node is reached only through `uplink`.
+    /// Whether the node API and tunnels listen on `node_ip`. If not, the node is reachable only through
+    /// `uplink`.
     pub listens: bool,
-    /// Its way to the masters, and through them to other nodes; none for a kubelet of any Kubernetes.
+    /// The connection to the masters, which also relay to other nodes. `None` for a standalone kubelet.
     pub uplink: Option<Uplink>,
-    /// The node's own directory; made where it is not there.
+    /// The node's state directory, created if missing.
     pub dir: PathBuf,
-    /// Drive this CRI socket instead of the built-in runtime.
+    /// A CRI socket to use instead of the built-in runtime.
     pub runtime_endpoint: Option<PathBuf>,
-    /// How the node proves itself: the certificates of `system:node:<name>`.
+    /// The certificates of `system:node:<name>`.
     pub identity: NodeIdentity,
-    /// The cluster's authority, PEM.
+    /// The cluster CA, as PEM.
     pub ca_pem: String,
-    /// The masters, which have the cluster's images.
+    /// The masters, which host the cluster's registry.
     pub servers: ApiServers,
-    /// With which secrets the images of this process were pulled.
+    /// Records which pull secrets this process used for each image.
     pub image_pulls: ImagePulls,
-    /// What pods may do here.
+    /// Kubelet settings.
     pub settings: Settings,
-    /// How its gateway serves.
+    /// Gateway settings.
     pub gateway: coracle_gateway::Settings,
 }
 
-/// What a worker acts through, and what it follows.
+/// A worker's API clients and informers.
 #[derive(Clone)]
 pub struct AgentClients {
-    /// As `system:node:<name>`.
+    /// Authenticates as `system:node:<name>`.
     pub node: kube::Client,
-    /// As `system:kube-proxy`.
+    /// Authenticates as `system:kube-proxy`.
     pub proxy: kube::Client,
-    /// What the proxy watches.
+    /// Informers for the proxy and the gateway.
     pub proxy_informers: Informers,
-    /// The other nodes, where those informers have only this one.
+    /// The source of other nodes, if `proxy_informers` cache only this one.
     pub directory: Option<coracle_proxy::NodeDirectory>,
-    /// What the kubelet follows, unless it is to watch by itself.
+    /// Shared informers for the kubelet. With `None` it opens its own watches.
     pub kubelet_informers: Option<NodeInformers>,
 }
 
@@ -75,7 +76,7 @@ pub struct AgentClients {
 pub struct Agent {
     node_name: String,
     kubelet: coracle_kubelet::Handle,
-    /// Of the built-in runtime's network.
+    /// The built-in runtime's network; `None` with an external runtime.
     fabric: Option<Fabric>,
     tasks: Tasks,
     runtime_tasks: Tasks,
@@ -87,12 +88,12 @@ impl Agent {
     /// Starts a worker; it registers its Node by itself.
     ///
     /// # Errors
-    /// Names the part that did not start, and why.
+    /// If a component fails to start; the error names it.
     pub async fn start(config: AgentConfig, clients: AgentClients, images: Puller) -> Result<Self> {
         Self::start_with_clock(config, clients, images, Clock::default()).await
     }
 
-    /// As [`Agent::start`], for a node whose cluster has a clock of its own.
+    /// Like [`Agent::start`], with a custom clock.
     pub(crate) async fn start_with_clock(
         config: AgentConfig,
         clients: AgentClients,
@@ -132,14 +133,14 @@ impl Agent {
             }
         };
         let (fabric, runtime) = own.unzip();
-        // Also where it is empty: the Node may have one from an earlier run.
+        // Set even when empty, to clear an address left on the Node by an earlier run.
         let tunnel_address =
             fabric.as_ref().map(|own| own.tunnel_address().map(|at| at.to_string()).unwrap_or_default());
         let network = fabric.clone().map_or_else(|| Network::at_socket(&socket), Network::in_process);
         let gateway = gateway(&config, &clients, network)?;
         let metrics = gateway.handle();
         tasks.spawn("gateway", gateway.run(stop.clone()));
-        // A node that shares the informers of a master ends with it.
+        // A node that shares a master's informers stops with that master.
         let outlives_masters = clients.kubelet_informers.is_none();
         let kubelet = coracle_kubelet::Config {
             outlives_masters,
@@ -176,13 +177,13 @@ impl Agent {
         self.kubelet.clone().ready()
     }
 
-    /// Which node ports are open here; none where another runtime than ours is driven.
+    /// Subscribes to the state of this node's node ports. `None` with an external runtime.
     #[must_use]
     pub fn node_port_states(&self) -> Option<watch::Receiver<NodePortStates>> {
         self.fabric.as_ref().map(Fabric::node_port_states)
     }
 
-    /// Waits until a part ends although nobody told it to.
+    /// Waits until a component exits unexpectedly.
     pub async fn failed(&mut self) -> anyhow::Error {
         let error = tokio::select! {
             error = self.tasks.first_exit() => error,
@@ -191,7 +192,7 @@ impl Agent {
         error.context(format!("node {}", self.node_name))
     }
 
-    /// Ends as a machine that loses power: the kubelet first, so that it reports nothing of it.
+    /// Simulates a power loss. Aborts the kubelet first, so that it does not report the shutdown.
     pub(crate) async fn kill(self) {
         self.tasks.abort().await;
         self.stop.cancel();
@@ -199,7 +200,7 @@ impl Agent {
         self.runtime_tasks.finish(crate::tasks::stop_deadline()).await;
     }
 
-    /// Stops kubelet, proxy and gateway, then the guests; what still runs at `deadline` is dropped.
+    /// Stops kubelet, proxy and gateway, then the guests. Tasks still running at `deadline` are aborted.
     pub async fn stop(self, deadline: Instant) {
         self.stop.cancel();
         self.tasks.finish(deadline).await;
@@ -208,10 +209,10 @@ impl Agent {
     }
 }
 
-/// The certificate of a node: it proves the node to masters and serves its API and tunnels.
+/// Issues a node's certificate, used both as a client and to serve its API and tunnels.
 ///
 /// # Errors
-/// When the name is no host name.
+/// If `node_name` is not a valid host name.
 pub fn node_credential(pki: &Pki, node_name: &str, node_ip: IpAddr) -> Result<Credential> {
     let request = CertRequest {
         cn: format!("system:node:{node_name}"),
@@ -222,19 +223,19 @@ pub fn node_credential(pki: &Pki, node_name: &str, node_ip: IpAddr) -> Result<Cr
     Ok(pki.issue(&request)?)
 }
 
-/// The network and the runtime of a node.
+/// Configuration of a node's network and runtime.
 pub(crate) struct RuntimeConfig<'a> {
     pub(crate) node_name: &'a str,
     pub(crate) node_ip: IpAddr,
-    /// The node's directory; made private already.
+    /// The node's directory, already restricted to its owner.
     pub(crate) dir: &'a Path,
-    /// Whether pods may listen and connect as this machine does.
+    /// Whether `hostNetwork` pods are allowed.
     pub(crate) allow_host_network: bool,
     /// Ports of this machine's loopback that pods may reach.
     pub(crate) exposed_host_ports: &'a [u16],
-    /// Whether containers may be privileged, as those often say which mount directories of the host.
+    /// Whether to accept privileged containers. Pods with `hostPath` volumes often request this.
     pub(crate) allow_privileged: bool,
-    /// Without it pods do not reach those of other nodes, and there are no images of the cluster's registry.
+    /// `None` disables cross-node pod traffic and pulls from the cluster's registry.
     pub(crate) joined: Option<JoinedCluster<'a>>,
 }
 
@@ -251,15 +252,15 @@ pub(crate) struct JoinedCluster<'a> {
 }
 
 impl RuntimeConfig<'_> {
-    /// Where CRI is served.
+    /// The path of the CRI socket.
     pub(crate) fn socket(&self) -> PathBuf {
         self.dir.join("runtime.sock")
     }
 
-    /// Starts both.
+    /// Starts the network and the runtime.
     ///
     /// # Errors
-    /// Names the part that did not start, and why.
+    /// If a component fails to start; the error names it.
     pub(crate) fn start(
         &self,
         images: Puller,
@@ -332,7 +333,7 @@ fn kubelet_config(
         log_dir: config.dir.join("logs"),
         tunnel_address,
         node_api_port: config.listens.then_some(0),
-        // A device gets a small range of addresses, so that a cluster has room for thousands.
+        // Dial-out nodes get a small pod CIDR, so that a cluster can hold thousands of them.
         pods_max: if config.listens { defaults.pods_max } else { SMALL_NODE_PODS },
         uplink: config.uplink.clone().filter(|uplink| !uplink.is_local()),
         tls: Arc::new(tls::server_as(&config.identity.serving, Some(&config.ca_pem), &TlsPolicy::default())?),

@@ -1,5 +1,5 @@
-//! The API servers that a worker knows: kept in its directory, and brought up to date by the cluster, which lists
-//! its masters in the EndpointSlice of `default/kubernetes`.
+//! A worker's list of API servers, persisted in its directory and updated from the `default/kubernetes`
+//! EndpointSlice.
 
 use std::path::{Path, PathBuf};
 
@@ -11,15 +11,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::datadir::{create_private_dir, write_private};
 
-/// URLs, one a line, the one that was used last first.
+/// One URL per line, most recently used first.
 const FILE: &str = "servers";
-/// What the slices of the API's own Service are found by.
+/// Selects the EndpointSlices of the `kubernetes` Service.
 const SELECTOR: &str = "kubernetes.io/service-name=kubernetes";
 
-/// The API servers at `urls`, and those that were kept in `dir`.
+/// Returns the API servers at `urls` plus those saved in `dir`.
 ///
 /// # Errors
-/// When one of `urls` is no URL of an API server. A file that cannot be read is not needed.
+/// If one of `urls` is not a valid API server URL. An unreadable file is ignored.
 pub fn load<T: AsRef<str>>(dir: &Path, urls: &[T]) -> Result<ApiServers> {
     let servers = ApiServers::new(urls)?;
     let saved = std::fs::read_to_string(dir.join(FILE)).unwrap_or_default();
@@ -27,10 +27,10 @@ pub fn load<T: AsRef<str>>(dir: &Path, urls: &[T]) -> Result<ApiServers> {
     Ok(servers)
 }
 
-/// Adds the masters that the cluster lists to `servers` and keeps them in `dir`, until `stop`.
+/// Watches the cluster's masters until `stop`, adding them to `servers` and saving them in `dir`.
 ///
 /// # Errors
-/// None: a worker whose disk is full still knows them until it ends.
+/// Never fails: if the list cannot be saved, it is still kept in memory.
 pub async fn watch(
     servers: ApiServers,
     informers: Informers,
@@ -66,8 +66,8 @@ fn save(servers: &ApiServers, dir: &Path) -> Result<()> {
     write_private(&path, &(servers.urls().join("\n") + "\n")).with_context(|| path.display().to_string())
 }
 
-/// `HOST:PORT` of each master. Other Kubernetes API servers are on their hosts' own network and have no
-/// annotation: their endpoints are their addresses.
+/// Returns `HOST:PORT` for each master. Other Kubernetes distributions run API servers on the host network
+/// and lack the annotation, so their endpoint addresses are used directly.
 fn master_addresses(slice: &EndpointSlice) -> Vec<String> {
     let annotations = slice.metadata.annotations.as_ref();
     if let Some(hosts) = annotations.and_then(|all| all.get(HOST_ADDRESS)) {

@@ -37,13 +37,14 @@ use crate::store::Datastore;
 use crate::switches::{Switch, Switches};
 use crate::tasks::{Tasks, stop_deadline};
 
-/// Fake nodes that start at a time. More would only wait in the API server, each with the memory of a request.
+/// Maximum number of fake nodes starting concurrently. More would only queue in the API server and use
+/// memory.
 const FAKE_STARTS_MAX: usize = 64;
 
-/// What a cluster is told.
+/// Configuration of an in-process cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterConfig {
-    /// Where state lives; `None` for a temporary directory that goes away at the end.
+    /// The data directory; `None` uses a temporary one that is removed on shutdown.
     pub data_dir: Option<PathBuf>,
     /// Keep the store in memory, without fsync.
     pub ephemeral: bool,
@@ -55,9 +56,9 @@ pub struct ClusterConfig {
     pub servers: u16,
     /// Number of workers.
     pub agents: u16,
-    /// Number of nodes whose runtime only pretends.
+    /// Number of nodes with a fake runtime.
     pub fake_nodes: u16,
-    /// What these are like.
+    /// Configuration of the fake nodes.
     pub fake_spec: FakeSpec,
     /// The snapshot that an ephemeral cluster starts from.
     pub snapshot: Option<PathBuf>,
@@ -65,21 +66,21 @@ pub struct ClusterConfig {
     pub node_ip: Ipv4Addr,
     /// The external etcd to use in place of the embedded store.
     pub datastore: Option<Datastore>,
-    /// Who is let in, and what is written down.
+    /// Authentication, authorization, audit and TLS settings.
     pub security: SecurityArgs,
-    /// The cluster's own images.
+    /// Settings of the cluster's image registry.
     pub registry: RegistryArgs,
     /// The web console.
     pub console: ConsoleArgs,
-    /// Where the addresses of LoadBalancer Services come from; `None` gives them those of the nodes.
+    /// The address pool for LoadBalancer Services; `None` uses the nodes' addresses.
     pub load_balancer_range: Option<Ipv4Net>,
-    /// Where certificates for routes come from.
+    /// ACME settings for Ingress and Gateway certificates.
     pub acme: AcmeArgs,
-    /// Where its masters differ from those of `coracle up`.
+    /// Master settings that differ from the defaults of `coracle up`.
     pub overrides: Overrides,
-    /// What pods may do on its nodes.
+    /// Kubelet settings for all nodes.
     pub node: Settings,
-    /// How their gateways serve.
+    /// Gateway settings for all nodes.
     pub gateway: coracle_gateway::Settings,
 }
 
@@ -110,8 +111,8 @@ impl Default for ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// The defaults of a cluster that keeps nothing. Its nodes keep their images and pods on a full disk: those of CI
-    /// often have but a few percent left, and an image that was loaded cannot be pulled again.
+    /// Defaults for an ephemeral cluster. Image GC and disk eviction are off: CI disks are often nearly full,
+    /// and a loaded image cannot be pulled again.
     #[must_use]
     pub fn ephemeral() -> Self {
         let mut node = Settings::default();
@@ -124,13 +125,13 @@ impl ClusterConfig {
 /// A running cluster.
 #[derive(Debug)]
 pub struct Cluster {
-    /// At least one; workers act through the first.
+    /// Never empty; workers connect to the first.
     servers: Vec<Server>,
     nodes: Tasks,
     nodes_stop: CancellationToken,
     switches: Switches,
     clock: Clock,
-    /// Of the first node, as it was first started.
+    /// Node port states of the first node, from its initial start.
     node_ports: Option<watch::Receiver<NodePortStates>>,
     renewals_stop: CancellationToken,
     images: coracle_images::Puller,
@@ -143,13 +144,13 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts everything, and returns once every node is Ready (without nodes: once the API
-    /// server answers and namespace `default` has its ServiceAccount).
+    /// Starts the cluster and returns once every node is Ready. Without nodes, returns once the API server is
+    /// up and the `default` namespace has its ServiceAccount.
     ///
     /// # Errors
-    /// Names the part that did not start, and why. What had started is stopped.
+    /// If a component fails to start; the error names it. Components already started are stopped.
     pub async fn start(config: ClusterConfig, progress: Progress) -> Result<Self> {
-        // Beside the start of the masters. A failure shows when the first node starts.
+        // Warm up the engine while the masters start. Any failure surfaces when the first node starts.
         let _engine = (config.agents > 0).then(|| tokio::task::spawn_blocking(coracle_runtime::warm_engine));
         let dir = match (&config.data_dir, config.ephemeral) {
             (Some(path), _) => DataDir::open(path)?,
@@ -200,7 +201,7 @@ impl Cluster {
         }
     }
 
-    /// The master through which workers act.
+    /// The master that workers connect to.
     fn server(&self) -> &Server {
         &self.servers[0]
     }
@@ -211,7 +212,7 @@ impl Cluster {
         &self.servers
     }
 
-    /// Stops a master that is not the first; answers whether there was one.
+    /// Stops the master at `index`. Returns `false` if `index` is 0 or out of range.
     pub async fn stop_server(&mut self, index: usize) -> bool {
         if index == 0 || index >= self.servers.len() {
             return false;
@@ -220,7 +221,7 @@ impl Cluster {
         true
     }
 
-    /// A client with all rights, in this process.
+    /// An in-process client with administrator rights.
     #[must_use]
     pub fn admin_client(&self) -> kube::Client {
         self.server().admin_client()
@@ -244,7 +245,7 @@ impl Cluster {
         Ipv4Addr::from(u32::from(self.node_ip).wrapping_add(index))
     }
 
-    /// Address of the first node, and which node ports are open there; none without nodes.
+    /// Returns the first node's address and node port states; `None` without nodes.
     #[must_use]
     pub fn node_ports(&self) -> Option<(Ipv4Addr, watch::Receiver<NodePortStates>)> {
         Some((self.node_ip(0), self.node_ports.clone()?))
@@ -253,13 +254,13 @@ impl Cluster {
     /// Imports a module or component under a name that every node can run.
     ///
     /// # Errors
-    /// When the bytes are not wasm, the reference is malformed, or the disk refuses.
+    /// If the bytes are not WebAssembly, the reference is malformed, or the write fails.
     pub fn load_image(&self, wasm: &[u8], reference: &str) -> Result<()> {
         self.images.store().load(wasm, reference)?;
         Ok(())
     }
 
-    /// Waits until a component ends although nobody told it to.
+    /// Waits until a component exits unexpectedly.
     pub async fn failed(&mut self) -> anyhow::Error {
         let masters = self.servers.iter_mut().map(|s| Box::pin(s.failed()) as BoxFuture<'_, _>);
         let nodes = [Box::pin(self.nodes.first_exit()) as BoxFuture<'_, _>];
@@ -267,7 +268,7 @@ impl Cluster {
         error
     }
 
-    /// Stops guests, nodes, and then master after master.
+    /// Stops guests and nodes, then the masters one by one.
     pub async fn stop(self) {
         let deadline = stop_deadline() + self.settings.shutdown_grace;
         self.nodes_stop.cancel();
@@ -289,14 +290,14 @@ impl Cluster {
         }
         tokio::spawn(renewals.run(self.renewals_stop.clone()));
         progress.done("nodes are started");
-        // Their own word counts: what the API server has may be that of an earlier run.
+        // Wait on the nodes themselves: their status in the API server may be from an earlier run.
         let ready = join_all(switches.iter().map(Switch::started));
         self.unless_failed(async { Ok(ready.await) }).await?;
         if config.fake_nodes > 0 {
             self.start_fake_nodes(config).await?;
         }
         if config.agents == 0 && config.overrides.controllers.has("serviceaccount") {
-            // A real node is Ready by a controller's work; without one nothing says yet that they run.
+            // A Ready node shows that the controllers are running. Without nodes, wait for this instead.
             let accounts: Api<ServiceAccount> = Api::default_namespaced(self.admin_client());
             let account_created =
                 await_condition(accounts, "default", |account: Option<&ServiceAccount>| account.is_some());
@@ -381,7 +382,7 @@ impl Cluster {
         Ok(switch)
     }
 
-    /// Waits for `condition`, but not for a cluster that fell over meanwhile.
+    /// Waits for `condition`, failing early if a component exits.
     async fn unless_failed<T>(&mut self, condition: impl Future<Output = Result<T>>) -> Result<()> {
         tokio::select! {
             done = condition => done.map(drop),
@@ -390,8 +391,8 @@ impl Cluster {
     }
 }
 
-/// Starts the masters. Those that have been members before start together, since none of them
-/// can do without a majority; new ones are let in one after the other.
+/// Starts the masters. Existing members start concurrently, since each needs a quorum; new ones join one at a
+/// time.
 async fn start_servers(
     config: &ClusterConfig,
     dir: &DataDir,
@@ -416,7 +417,7 @@ async fn start_servers(
         console: config.console.clone(),
         test_tools: tools.clone(),
         overrides: config.overrides.clone(),
-        // A port is one master's; the API server's own serves images everywhere.
+        // Only one master can bind the registry port. All of them serve images on their API port.
         registry: RegistryArgs {
             registry_port: config.registry.registry_port.filter(|_| index == 0),
             ..config.registry
@@ -462,8 +463,8 @@ async fn start_servers(
     Err(error)
 }
 
-/// Where a master of this process keeps its state: the first in the cluster's directory
-/// itself, so that a cluster of one can grow.
+/// Returns a master's state directory. The first uses the cluster's directory itself, so that a single-master
+/// cluster can grow.
 fn master_dir(dir: &Path, index: u16) -> PathBuf {
     if index == 0 { dir.to_owned() } else { dir.join(format!("master-{}", index + 1)) }
 }

@@ -20,9 +20,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cli::ConsoleArgs;
 
-/// What `cargo xtask ui` had built when this program was.
+/// The console files from `cargo xtask ui`, embedded at build time.
 static EMBEDDED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/console.rs"));
-/// What claim mappings usually need.
+/// Default OIDC scopes, which claim mappings usually need.
 const SCOPES: [&str; 3] = ["profile", "email", "groups"];
 
 /// The console of a master.
@@ -30,7 +30,7 @@ const SCOPES: [&str; 3] = ["profile", "email", "groups"];
 pub(crate) struct Console(Service);
 
 impl Console {
-    /// Adds the console to the configuration of an API server, unless there is to be none.
+    /// Adds the console to an API server's configuration. Returns `None` with `--no-console`.
     pub(crate) fn install(
         arguments: &ConsoleArgs,
         api: &mut coracle_apiserver::Config,
@@ -58,19 +58,19 @@ impl Console {
         Ok(Some(console))
     }
 
-    /// A code with which the administrator signs in once.
+    /// Creates a one-time sign-in code for the administrator.
     pub(crate) fn startup_code(&self, admin: UserInfo) -> String {
         self.0.startup_code(admin)
     }
 }
 
-/// Where a browser on this machine finds the console of a server: on loopback without TLS.
+/// Returns a server's console URL: HTTP on loopback, HTTPS otherwise.
 pub(crate) fn url(server: SocketAddr) -> String {
     format!("{}://{server}/ui/", if server.ip().is_loopback() { "http" } else { "https" })
 }
 
-/// The issuer of the `AuthenticationConfiguration` that has the console's client as an audience. The API server
-/// reports what is wrong with that file.
+/// Finds the issuer in the `AuthenticationConfiguration` whose audiences include the console's client ID.
+/// Errors in that file are left for the API server to report.
 fn oidc(arguments: &ConsoleArgs, configuration: Option<&str>) -> Result<Option<Oidc>> {
     let configuration: Value =
         configuration.and_then(|text| serde_saphyr::from_str(text).ok()).unwrap_or_default();

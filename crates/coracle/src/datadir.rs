@@ -28,34 +28,33 @@ use rustix::fs::{FlockOperation, flock};
 
 /// Format that this program writes.
 pub const FORMAT: u32 = 1;
-/// Oldest program format that can read what this program writes. It rises whenever that of a folder below does: an
-/// upgrade goes by it.
+/// The oldest format whose programs can read what this one writes. Raise it whenever that of a subdirectory
+/// rises, since upgrades rely on it.
 pub(crate) const OLDEST_READER: u32 = 1;
 
-/// How long a start waits for the lock of a process that is on its way out.
+/// How long startup waits for an exiting process to release the lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often it tries meanwhile.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It cannot be made or written.
+    /// It cannot be created or written.
     #[error("data directory {} is not usable: {what}: {source}; choose another with --data-dir", dir.display())]
     Io {
         /// The directory.
         dir: PathBuf,
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
         /// The cause.
         source: std::io::Error,
     },
-    /// Another process runs on it.
+    /// Another process holds the lock.
     #[error("data directory {} is in use by process {pid}; stop it or choose another with --data-dir", dir.display())]
     Locked {
         /// The directory.
         dir: PathBuf,
-        /// Process id that the lock file names; `?` when it names none.
+        /// The PID in the lock file, or `?` if there is none.
         pid: String,
     },
     /// A newer Coracle wrote it.
@@ -68,7 +67,7 @@ pub enum Error {
         dir: PathBuf,
         /// Format found.
         found: u32,
-        /// Oldest reader that the writer named.
+        /// The `oldest-reader` value found.
         oldest: u32,
     },
     /// The version file is damaged.
@@ -76,12 +75,12 @@ pub enum Error {
     BadVersion {
         /// The file.
         file: PathBuf,
-        /// Its beginning.
+        /// The start of its contents.
         text: String,
     },
 }
 
-/// A locked data directory. Dropping it gives the lock back; a temporary one is removed.
+/// A locked data directory. Dropping it releases the lock and removes a temporary directory.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -90,7 +89,7 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens `path`, makes it where it is not there, and locks it.
+    /// Opens and locks `path`, creating it if needed.
     ///
     /// # Errors
     /// See [`Error`]; nothing is changed in a directory that is refused.
@@ -109,7 +108,7 @@ impl DataDir {
     /// A directory in the system's temporary folder that is removed when dropped.
     ///
     /// # Errors
-    /// When none can be made there.
+    /// If the directory cannot be created.
     pub fn temporary() -> Result<Self, Error> {
         let base = std::env::temp_dir();
         let temporary = tempfile::Builder::new()
@@ -122,7 +121,7 @@ impl DataDir {
         Ok(opened)
     }
 
-    /// Where it is, absolute.
+    /// The absolute path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -160,7 +159,7 @@ fn field(version: &str, name: &str) -> Option<u32> {
     version.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')?.trim().parse().ok())
 }
 
-/// Writes `text` to `path` (mode 0600) so that a reader sees the old or the new whole.
+/// Atomically replaces `path` with `text`, mode 0600.
 ///
 /// # Errors
 /// The I/O error of the file system.
@@ -172,7 +171,7 @@ pub fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
     fs::rename(&temporary, path)
 }
 
-/// Makes `path` and what leads to it, mode 0700; fine if it is there.
+/// Creates `path` and its parents with mode 0700. Succeeds if it already exists.
 ///
 /// # Errors
 /// [`Error::Io`] with the path.
@@ -181,7 +180,7 @@ pub fn create_private_dir(path: &Path) -> Result<(), Error> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)
 }
 
-/// Takes the lock, waiting a moment for a process that was just killed and still dies.
+/// Takes the lock, waiting briefly for a process that is still exiting. Returns `false` on timeout.
 fn lock_with_timeout(lock: &File) -> bool {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     while flock(lock, FlockOperation::NonBlockingLockExclusive).is_err() {
@@ -211,7 +210,8 @@ fn check_version(path: &Path) -> Result<(), Error> {
     if oldest > FORMAT {
         return Err(Error::TooNew { dir: path.to_owned(), found, oldest });
     }
-    // Before any folder is converted, so that an older program never meets half of it.
+    // Write the new version before migrating anything, so that an older binary never sees a partial
+    // migration.
     if found < FORMAT { stamp() } else { Ok(()) }
 }
 
@@ -225,7 +225,7 @@ mod tests {
         let first = DataDir::open(dir.path()).unwrap();
         let refused = DataDir::open(dir.path()).unwrap_err();
         assert!(matches!(&refused, Error::Locked { pid, .. } if *pid == std::process::id().to_string()));
-        // One that ends meanwhile is waited for.
+        // A holder that exits within the timeout is waited for.
         let ending = std::thread::spawn(move || {
             std::thread::sleep(LOCK_TIMEOUT / 10);
             drop(first);

@@ -1,5 +1,6 @@
-//! Where the pods of each node are, as masters tell it to agents through their uplinks. A node's line is
-//! `NAME POD_CIDR[,POD_CIDR] [TUNNEL_ADDRESS] [UID_PREFIX]`, with one blank after each; further words are ignored.
+//! The node directory: each node's pod CIDRs and tunnel address, which masters send to agents over their
+//! uplinks. Each line is `NAME POD_CIDR[,POD_CIDR] [TUNNEL_ADDRESS] [UID_PREFIX]`, separated by single
+//! spaces; extra fields are ignored.
 
 use std::net::SocketAddr;
 
@@ -12,7 +13,7 @@ use k8s_openapi::api::core::v1 as core;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Keeps a master's directory as the Nodes are, from its first uplink until `stop`.
+/// Keeps a master's directory in sync with the Nodes, from the first uplink until `stop`.
 pub(crate) async fn publish(hub: Hub, informers: Informers, stop: CancellationToken) -> Result<()> {
     let publishing = async {
         hub.wait_for_remote_node().await;
@@ -40,14 +41,15 @@ pub(crate) async fn publish(hub: Hub, informers: Informers, stop: CancellationTo
     Ok(())
 }
 
-/// Whether the Node that had this name is gone, or on its way out. Its uplink has to prove itself anew.
+/// Whether the Node was deleted or replaced, or is terminating. Its uplink must then reauthenticate.
 fn is_gone(change: &Change<core::Node>) -> bool {
     let current = &change.object().metadata;
     let is_replaced = change.old().is_some_and(|old| old.metadata.uid != current.uid);
     matches!(change, Change::Deleted(_)) || current.deletion_timestamp.is_some() || is_replaced
 }
 
-/// An agent's copy, until `stop`. Where the masters have no directory, `client` watches all Nodes instead.
+/// Maintains an agent's copy until `stop`. If the masters offer no directory, watches all Nodes through
+/// `client` instead.
 pub(crate) fn subscribe(uplink: Uplink, client: kube::Client, stop: CancellationToken) -> NodeDirectory {
     let (sender, directory) = watch::channel(None);
     let update = move |mut nodes: Vec<Node>| {
@@ -80,7 +82,7 @@ pub(crate) fn subscribe(uplink: Uplink, client: kube::Client, stop: Cancellation
     directory
 }
 
-/// Whether the directory is another after this change. Most changes of a Node are of its status.
+/// Whether a change affects the directory. Most Node changes touch only the status.
 fn affects_directory(change: &Change<core::Node>) -> bool {
     matches!(change, Change::Deleted(_))
         || change.old().is_none_or(|old| services::affects_routing(old, change.object()))
@@ -88,7 +90,7 @@ fn affects_directory(change: &Change<core::Node>) -> bool {
 
 fn format_line(node: &Node) -> String {
     let cidrs: Vec<String> = node.pod_cidrs.iter().map(ToString::to_string).collect();
-    // A node writes this itself, and all others get it.
+    // Validate the address: the node writes it itself, and it goes to all other nodes.
     let address = node.tunnel_address.parse().map(|address: SocketAddr| address.to_string());
     format!("{} {} {} {}", node.name, cidrs.join(","), address.unwrap_or_default(), node.uid_prefix)
 }

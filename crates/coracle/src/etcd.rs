@@ -1,9 +1,8 @@
 //! The etcd v3 API of the embedded store: where it listens, and who may use it.
 //!
-//! Whoever may use it reads every Secret. So it is plain only on loopback, where the user who
-//! runs Coracle is trusted, and elsewhere demands a client certificate of the masters' own
-//! authority, which no user, node or component of the cluster has. `coracle store credential`
-//! makes one.
+//! Access to this API exposes every Secret. Plaintext is allowed only on loopback, where the user running
+//! Coracle is trusted. Elsewhere it requires a client certificate from the masters' peer CA, which no user,
+//! node or component holds. `coracle store credential` issues one.
 
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -20,7 +19,7 @@ use crate::renewals::Renewals;
 pub struct EtcdListen {
     /// The address; port 0 chooses one.
     pub address: SocketAddr,
-    /// With client certificates.
+    /// Whether to require mutual TLS.
     pub tls: bool,
 }
 
@@ -53,10 +52,10 @@ impl EtcdListen {
     }
 }
 
-/// Listens; nothing is served until the server runs.
+/// Binds the listener; nothing is served until the server runs.
 ///
 /// # Errors
-/// When the address is taken or a certificate cannot be made.
+/// If the address is in use or the certificate cannot be issued.
 pub(crate) async fn server(
     store: &Arc<Embedded>,
     pki: &Arc<Pki>,
@@ -79,10 +78,10 @@ pub(crate) async fn server(
     Ok(etcd::Server::new(store.clone(), config).await?)
 }
 
-/// A certificate that may use the API.
+/// Issues a client certificate for the API.
 ///
 /// # Errors
-/// When it cannot be made.
+/// If the certificate cannot be issued.
 pub(crate) fn credential(pki: &Pki) -> Result<Credential> {
     Ok(pki.issue_peer(&CertRequest::client("system:coracle:etcd-client", None))?)
 }

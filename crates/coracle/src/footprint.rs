@@ -1,6 +1,6 @@
-//! Memory that only a process's start needed: most code runs once, the tables that the loader relocates it by
-//! are read once, and all of it stays mapped for ever. The allocator gives back what is free only when it is next asked
-//! for much, which an idle process never does.
+//! Releases memory that only startup needed. Most code runs once and relocation tables are read once, yet
+//! their pages stay resident. The allocator returns free memory only on a later large allocation, which an
+//! idle process never makes.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader};
@@ -14,21 +14,21 @@ const DISCARD: Advice = Advice::LinuxDontNeed;
 #[cfg(not(target_os = "linux"))]
 const DISCARD: Advice = Advice::DontNeed;
 
-/// How long after each other a process is twice taken to have settled down: the first work of a node follows
-/// its start.
+/// Successive delays before releasing memory. There are two because a node's first work follows its startup.
 const RELEASE_DELAYS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(8)];
 
-/// How often the small program for devices does so again: each rare chore maps its code, and that of its neighbours.
+/// How often the agent-only build repeats this, since each rare task faults in its code and neighbouring
+/// pages.
 const DEVICE_PERIOD: Duration = Duration::from_secs(30);
 
-/// Takes the program's code and constants out of the process when its start is over. It stays in the system's cache;
-/// what is used again is mapped again, sixteen pages at a time and without reading a disk.
+/// Purges the heap and drops the binary's code and constant pages after startup. They stay in the page cache
+/// and are faulted back in on use, sixteen pages at a time, without disk reads.
 pub(crate) async fn release_startup_memory() {
     let (mut mappings, mut delays) = (None, RELEASE_DELAYS.into_iter());
     while let Some(delay) = delays.next().or(cfg!(feature = "agent-only").then_some(DEVICE_PERIOD)) {
         tokio::time::sleep(delay).await;
         crate::heap::purge();
-        // Where the system does not list them, they stay.
+        // Without `/proc`, the pages stay resident.
         let mappings = mappings.get_or_insert_with(|| program_mappings().unwrap_or_default());
         if let Err(error) = mappings.iter().try_for_each(discard_pages) {
             tracing::debug!(%error, "what the start needed stays mapped");
@@ -36,25 +36,26 @@ pub(crate) async fn release_startup_memory() {
     }
 }
 
-/// Those of [`unwritten`].
+/// Returns all mappings accepted by [`clean_mapping`].
 fn program_mappings() -> io::Result<Vec<(usize, usize)>> {
     let program = fs::read_link("/proc/self/exe")?;
-    // Line by line: with the pool of instances the list has a megabyte.
+    // Stream the lines: with the instance pool, the file is about a megabyte.
     let lines = BufReader::new(File::open("/proc/self/maps")?).lines();
     lines
         .filter_map(|line| line.map(|line| clean_mapping(&line, &program.to_string_lossy())).transpose())
         .collect()
 }
 
-/// Takes one of [`program_mappings`], which last as long as the process.
+/// Discards the pages of one of [`program_mappings`], which stay mapped for the life of the process.
 #[expect(unsafe_code, reason = "the system is told of addresses")]
 fn discard_pages(&(start, length): &(usize, usize)) -> io::Result<()> {
-    // SAFETY: a private mapping of a file that cannot be written to has the file's contents, and gets them again.
+    // SAFETY: a read-only private file mapping holds the file's contents, which are faulted back in
+    // unchanged.
     Ok(unsafe { madvise(std::ptr::with_exposed_provenance_mut(start), length, DISCARD) }?)
 }
 
-/// Address and length of a mapping of the program's code or constants (proc_pid_maps(5)); `None` for others,
-/// such as those that the loader has written to before it closed them.
+/// Parses a proc_pid_maps(5) line into the address and length of the binary's code or constants. Returns
+/// `None` for other mappings, including those the loader wrote before making them read-only.
 fn clean_mapping(line: &str, program: &str) -> Option<(usize, usize)> {
     let (addresses, rest) = line.split_once(' ')?;
     let is_code = rest.starts_with("r-xp ");

@@ -1,4 +1,5 @@
-//! The program's allocator. Requests allocate much and briefly, in several threads; the C library's is slow at that.
+//! The global allocator. Requests make many short-lived allocations across threads, which libc's allocator
+//! handles slowly.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -10,15 +11,15 @@ use mimalloc::MiMalloc;
 /// The alignment that every block of mimalloc has, in bytes.
 const BLOCK_ALIGN: usize = align_of::<usize>();
 
-/// How often [`purge`] was called.
+/// Number of calls to [`purge`].
 static PURGES: AtomicU32 = AtomicU32::new(0);
 
 thread_local! {
-    /// [`PURGES`] when this thread last gave its memory back.
+    /// The value of [`PURGES`] when this thread last purged.
     static PURGES_SEEN: Cell<u32> = const { Cell::new(0) };
 }
 
-/// mimalloc. [`MiMalloc`] takes the slower path for aligned blocks every time, and this only where it is needed.
+/// mimalloc. Unlike [`MiMalloc`], takes the slower aligned path only when the layout requires it.
 #[derive(Debug)]
 pub struct Allocator;
 
@@ -53,14 +54,14 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Gives free memory back to the system. A thread can do so only for its own pages: this one does at once, and others
+/// Returns free memory to the OS. A thread can only release its own pages: the caller does so now, and others
 /// at their next [`purge_if_requested`].
 pub(crate) fn purge() {
     PURGES.fetch_add(1, Ordering::Relaxed);
     purge_if_requested();
 }
 
-/// For a thread that is about to sleep; see [`purge`].
+/// Called before a thread parks; see [`purge`].
 #[expect(unsafe_code, reason = "the allocator has no safe way to ask for this")]
 pub(crate) fn purge_if_requested() {
     let requested = PURGES.load(Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! A master renews the Leases of the nodes whose uplinks it has, as long as their heartbeats arrive. A heartbeat
-//! costs a device's link a tenth of what a write to the API would.
+//! A master renews the Leases of its connected nodes while their uplink heartbeats arrive. A heartbeat uses a
+//! tenth of the bandwidth of an API write.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
@@ -16,17 +16,19 @@ use tokio_util::sync::CancellationToken;
 
 use crate::server::user_agent;
 
-/// Each node has its turn once in so many seconds, as if its kubelet renewed; the turns are spread evenly.
+/// Seconds between renewals of a node's Lease, as for a kubelet. Nodes are spread evenly over one-second
+/// slots.
 const PERIOD_S: u64 = 10;
-/// A node that was last heard longer ago than this loses its turns. Its Lease is renewed a last time then, out of turn:
-/// nodes that fall silent together must be missed together, or a master that is cut off would empty the first of them.
+/// Renewals stop for a node that has been silent this long, after one final renewal outside its slot. Nodes
+/// that fall silent together must expire together, or a partitioned master would evict the pods of the first
+/// to expire.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Renewals at a time.
+/// Maximum number of concurrent renewals.
 const RENEWALS_MAX: usize = 64;
-/// How long a turn may take, so that slow writes cannot stretch the period to the 40 s of a Lease.
+/// Timeout for one slot's renewals, so that slow writes cannot stretch the period to a Lease's 40 s.
 const SLOT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The Leases of one master's nodes.
+/// Renews the Leases of one master's nodes.
 pub(crate) struct Heartbeats {
     pub(crate) api: coracle_apiserver::Handle,
     pub(crate) informers: Informers,
@@ -34,7 +36,7 @@ pub(crate) struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// Renews until `stop`. Does not wake before the first node has dialled.
+    /// Renews Leases until `stop`. Sleeps until the first node connects.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<()> {
         let renewing = async {
             let (mut seconds, hasher) = (tokio::time::interval(Duration::from_secs(1)), RandomState::new());
@@ -48,7 +50,7 @@ impl Heartbeats {
                 let now = self.api.hub().connected_kubelets(HEARTBEAT_TIMEOUT).into_iter().collect();
                 let before: HashSet<String> = std::mem::replace(&mut alive, now);
                 let in_slot = alive.iter().filter(|node| hasher.hash_one(node) % PERIOD_S == slot);
-                // Those first that have no further turn.
+                // Final renewals go first, since those nodes get no further slot.
                 let due: Vec<String> = before.difference(&alive).chain(in_slot).cloned().collect();
                 let nodes = self.informers.get::<Node>();
                 let renewals = futures::stream::iter(due)
@@ -63,7 +65,7 @@ impl Heartbeats {
     }
 
     async fn renew(&self, nodes: &Informer<Node>, name: String) {
-        // A kubelet makes its Node, and the first Lease.
+        // The kubelet creates its Node and the first Lease.
         let Some(uid) = nodes.get(None, &name).and_then(|node| node.metadata.uid.clone()) else { return };
         let node = UserInfo::new(format!("system:node:{name}"), ["system:nodes"]);
         let client = coracle_client::in_process(self.api.router(), node, &user_agent("kubelet"));

@@ -1,5 +1,4 @@
-//! Where the images of this process come from: its store, the folders that configure registries, and the
-//! cluster's own registry.
+//! Image sources of this process: the local store, registry configuration, and the cluster's registry.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +8,7 @@ use coracle_kubelet::ImagePulls;
 
 use crate::kubeconfig::CurrentContext;
 
-/// Where a machine's administrator configures registries for all its users.
+/// The system-wide registry configuration directory.
 const SYSTEM_CONFIG_DIR: &str = "/etc/coracle";
 
 /// Opens the image store of this process: in `dir`, or in memory. The samples are part of it.
@@ -37,16 +36,16 @@ fn with_samples(store: Result<Store, coracle_images::OpenError>) -> Result<Store
     Ok(store)
 }
 
-/// Where the clusters of this user that keep nothing have their compiled code, so that each module is compiled once
-/// for all of them: `$XDG_CACHE_HOME/coracle/code` or `~/.cache/coracle/code`.
+/// The per-user code cache shared by ephemeral clusters, so that each module is compiled once:
+/// `$XDG_CACHE_HOME/coracle/code` or `~/.cache/coracle/code`.
 fn shared_code_dir() -> Option<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let base = set("XDG_CACHE_HOME").or_else(|| Some(set("HOME")?.join(".cache")))?;
     Some(base.join("coracle/code"))
 }
 
-/// Pulls into a store as `<data-dir>` and the machine say: `certs.d/<registry>/hosts.toml` for mirrors
-/// and the like, `policy.json` for whose signatures images need.
+/// Creates a puller configured from `<data-dir>` and `/etc/coracle`: `certs.d/<registry>/hosts.toml` for
+/// mirrors and other host settings, `policy.json` for required signatures.
 #[must_use]
 pub fn puller(store: Store, data_dir: &Path) -> Puller {
     let folders = [data_dir, Path::new(SYSTEM_CONFIG_DIR)];
@@ -57,16 +56,16 @@ pub fn puller(store: Store, data_dir: &Path) -> Puller {
     Puller::new(store, config)
 }
 
-/// With which secrets the images of a data directory were pulled.
+/// Opens a data directory's record of which pull secrets each image was pulled with.
 #[must_use]
 pub fn open_image_pulls(data_dir: &Path) -> ImagePulls {
     ImagePulls::open(data_dir.join("image-pulls.json"))
 }
 
-/// Lets `puller` reach the registry of the cluster that a kubeconfig names, and says who its user is there.
+/// Points `puller` at the registry of the kubeconfig's cluster and returns the user's credentials.
 ///
 /// # Errors
-/// When the file cannot be read, or lacks a server or an authority.
+/// If the file cannot be read, or lacks a server or a CA.
 pub(crate) fn use_cluster_registry(puller: &Puller, kubeconfig: &Path) -> Result<Credentials> {
     let (ClusterRegistry { url, tls }, credentials) = registry_from_kubeconfig(kubeconfig)
         .context("images of the cluster need its kubeconfig: tell it with --kubeconfig or KUBECONFIG")?;
@@ -74,7 +73,7 @@ pub(crate) fn use_cluster_registry(puller: &Puller, kubeconfig: &Path) -> Result
     Ok(credentials)
 }
 
-/// How the user of a kubeconfig reaches the registry of its cluster.
+/// Reads the cluster registry's endpoint and the user's credentials from a kubeconfig.
 ///
 /// # Errors
 /// When the file cannot be read, or names no server.

@@ -1,11 +1,11 @@
-//! How a worker becomes part of a cluster: it shows a token to the master that the token was made
-//! by, asks for a certificate as a node, and then, as that node, for one to serve with.
+//! TLS bootstrapping for workers: authenticate with a join token, request a node client certificate, then use
+//! that to request a serving certificate.
 //!
-//! The requests are `CertificateSigningRequest`s, so that any Kubernetes API server with the usual
-//! signers will do, and `kubectl certificate approve` where nobody approves them by itself.
+//! The requests are `CertificateSigningRequest`s, so any Kubernetes API server with the standard signers
+//! works. Without auto-approval, use `kubectl certificate approve`.
 //!
-//! Coracle binds the certificates to the Node. While that exists, a worker whose certificate has expired gets a new one
-//! by its key ([`crate::returning`]); once it is deleted, only a new token helps.
+//! Coracle binds the certificates to the Node. While it exists, a worker can renew an expired certificate
+//! with its key ([`crate::returning`]); once it is deleted, the worker needs a new token.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
@@ -31,45 +31,45 @@ use crate::renewals::Renewals;
 use crate::returning;
 use crate::server::user_agent;
 
-/// How long a master may take to show its authority.
+/// Timeout for a single request to a master.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a start with a new token waits to hear whether it is needed.
+/// Timeout for checking whether a node started with a new token has to rejoin.
 const REJOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// The file with the public half of the token that the node has joined by.
+/// The file holding the ID of the token that the node joined with.
 const TOKEN_ID_FILE: &str = "token-id";
-/// The pause before a request is watched again.
+/// Delay before restarting a failed CSR watch.
 const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long a request waits to be approved and signed.
+/// How long to wait for a CSR to be approved and signed.
 const SIGNING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A worker's part in a cluster, as it lies in its directory.
+/// A worker's cluster credentials and known masters, as stored in its directory.
 #[derive(Clone, Debug)]
 pub struct Membership {
     node_name: String,
     dir: PathBuf,
-    /// The cluster's masters; one of them answers what this node asks.
+    /// The cluster's masters.
     pub servers: ApiServers,
-    /// The cluster's authority, PEM.
+    /// The cluster CA, as PEM.
     pub ca_pem: String,
     client: Credential,
     serving: Credential,
 }
 
-/// What a worker shows to others; renewed by itself.
+/// A worker's TLS identities, renewed automatically.
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {
-    /// To masters and nodes that it calls.
+    /// For outgoing connections to masters and nodes.
     pub client: Arc<Identity>,
-    /// To those that call it.
+    /// For incoming connections.
     pub serving: Arc<Identity>,
 }
 
 impl Membership {
-    /// What an earlier join has left in `dir`; `None` when there was none. The masters at
-    /// `urls` are tried before those that it knows.
+    /// Loads the membership saved in `dir`; `None` if the node has not joined. The masters at `urls` are
+    /// tried before the saved ones.
     ///
     /// # Errors
-    /// When a file cannot be read, or one of `urls` is no URL of a master.
+    /// If a file cannot be read, or one of `urls` is not a valid master URL.
     pub fn load(dir: &Path, node_name: &str, urls: &[String]) -> Result<Option<Self>> {
         if !dir.join("server").exists() {
             return Ok(None);
@@ -92,11 +92,11 @@ impl Membership {
         }))
     }
 
-    /// Whether this membership is to give way to a join with `token`: the token is another than the last one, and the
-    /// cluster says that it no longer knows this node. Not if no master answers.
+    /// Whether to rejoin with `token`: it differs from the last token used, and the cluster rejects this
+    /// node's credentials. `false` if no master responds.
     ///
     /// # Errors
-    /// When the token or a certificate is none.
+    /// If the token or a certificate is malformed.
     pub async fn should_rejoin(&self, token: &str) -> Result<bool> {
         let token: JoinToken = token.parse()?;
         if read_to_string(self.dir.join(TOKEN_ID_FILE)).is_ok_and(|last| last == token.id) {
@@ -113,7 +113,7 @@ impl Membership {
         Ok(matches!(problem?, Some(kube::Error::Api(status)) if matches!(status.code, 401 | 403)))
     }
 
-    /// Asks for a new certificate for the key of one that has expired. The inner result is the master's answer.
+    /// Requests a new certificate for the key of an expired one. The inner result is the master's response.
     async fn renew_expired(&self, expired: &Credential) -> Result<Result<Credential, kube::Error>> {
         let request = client_request(&self.node_name).to_pkcs10_with(&expired.key_pem)?;
         let anonymous =
@@ -122,7 +122,7 @@ impl Membership {
         Ok(response.map(|cert_pem| Credential { cert_pem, key_pem: expired.key_pem.clone() }))
     }
 
-    /// The next certificate for clients or servers, saved already. `shown` is the present one for clients.
+    /// Renews and saves the client or serving certificate. `presented` is the current client credential.
     async fn renew_certificate(&self, usage: Usage, presented: &Credential) -> Result<Credential> {
         let is_client = usage == Usage::Client;
         let renewed = if is_client && has_expired(presented) {
@@ -152,10 +152,10 @@ impl Membership {
         Ok(renewed)
     }
 
-    /// Joins the cluster of the masters at `urls`, and leaves what it got in `dir`.
+    /// Joins the cluster of the masters at `urls` and saves the credentials in `dir`.
     ///
     /// # Errors
-    /// When no master answers, one is not of the cluster that the token is of, or this node is not let in.
+    /// If no master responds with the CA that the token pins, or the node is rejected.
     pub async fn join(dir: &Path, node_name: &str, urls: &[String], token: &str) -> Result<Self> {
         let token: JoinToken = token.parse()?;
         let servers = ApiServers::new(urls)?;
@@ -174,12 +174,12 @@ impl Membership {
         joined.save()?;
         write_private(&dir.join(TOKEN_ID_FILE), &token.id).with_context(|| dir.display().to_string())?;
         let path = dir.join("server");
-        // Last: it says that the others are there.
+        // Written last: this file marks the join as complete.
         write_private(&path, &server).with_context(|| path.display().to_string())?;
         Ok(joined)
     }
 
-    /// That of a node which was given one credential, for clients and servers.
+    /// Creates a membership from one credential, used as both client and serving certificate.
     #[must_use]
     pub fn from_credential(
         dir: &Path,
@@ -200,21 +200,21 @@ impl Membership {
         save_pair(&self.dir, "serving", &self.serving)
     }
 
-    /// Gets new certificates now, and leaves them in the directory.
+    /// Renews and saves both certificates now.
     ///
     /// # Errors
-    /// When the master signs none.
+    /// If the master does not sign them.
     pub async fn renew(self) -> Result<()> {
         let client = self.renew_certificate(Usage::Client, &self.client).await?;
         self.renew_certificate(Usage::Server, &client).await.map(drop)
     }
 
-    /// The node's identity; `renewals` keeps it fresh, here and in the directory.
+    /// Returns the node's identity and registers it with `renewals`, which also updates the saved files.
     ///
     /// # Errors
-    /// When a certificate is none.
+    /// If a certificate is malformed.
     pub fn identity(&self, renewals: &mut Renewals) -> Result<NodeIdentity> {
-        // Either is renewed as the node that the present client certificate shows.
+        // Both renewals authenticate with the current client certificate.
         let current = tokio::sync::watch::Sender::new(self.client.clone());
         let renewer = |usage: Usage| {
             let (this, current) = (self.clone(), current.clone());
@@ -242,8 +242,8 @@ fn has_expired(credential: &Credential) -> bool {
     tls::validity(&credential.cert_pem).is_ok_and(|(_, not_after)| now >= not_after)
 }
 
-/// Replaces `<name>.key` and `<name>.crt`. Both go to `<name>.next` first: a loss of power between the two would leave
-/// a certificate without its key, and a device that needs a hand.
+/// Replaces `<name>.key` and `<name>.crt`. Both are first written to `<name>.next`, since a power loss
+/// between the two writes would leave a mismatched pair that needs manual repair.
 fn save_pair(dir: &Path, name: &str, credential: &Credential) -> Result<()> {
     create_private_dir(dir)?;
     let next = dir.join(format!("{name}.next"));
@@ -252,7 +252,7 @@ fn save_pair(dir: &Path, name: &str, credential: &Credential) -> Result<()> {
     finish_saving(dir, name)
 }
 
-/// Does what is left of a [`save_pair`], if anything.
+/// Completes a pending [`save_pair`], if any.
 fn finish_saving(dir: &Path, name: &str) -> Result<()> {
     let next = dir.join(format!("{name}.next"));
     let Ok(both) = read_to_string(&next) else { return Ok(()) };
@@ -277,7 +277,7 @@ fn serving_request(node_name: &str) -> CertRequest {
     CertRequest { sans: vec![node_name.to_owned()], usage: Usage::Server, ..client_request(node_name) }
 }
 
-/// The first master that answers, and its authority.
+/// Returns the URL and CA of the first master that responds.
 async fn discover_ca(servers: &ApiServers, token: &JoinToken) -> Result<(String, String)> {
     let mut problem = None;
     for url in servers.urls() {
@@ -292,7 +292,7 @@ async fn discover_ca(servers: &ApiServers, token: &JoinToken) -> Result<(String,
     Err(problem.unwrap_or_else(|| anyhow::anyhow!("no master to join by was told")))
 }
 
-/// The authority that the master shows, if it is the token's.
+/// Returns the CA that the master presents, if it matches the token's fingerprint.
 async fn fetch_ca(url: &str, token: &JoinToken) -> Result<String> {
     let server: Uri = url.parse()?;
     let host = server.host().unwrap_or_default();
@@ -302,7 +302,7 @@ async fn fetch_ca(url: &str, token: &JoinToken) -> Result<String> {
     tls::pinned_authority(chain, token.ca_fingerprint).context("it does not show its authority")
 }
 
-/// Asks for a certificate, and waits until it is signed.
+/// Submits a CSR and waits until it is signed.
 async fn submit_csr(
     client: &kube::Client,
     request: &CertRequest,
@@ -324,7 +324,7 @@ async fn submit_csr(
     let params = PostParams::default();
     let csr = tokio::time::timeout(REQUEST_TIMEOUT, requests.create(&params, &csr)).await;
     let csr = csr.context("no master answers")?.map_err(|error| match error {
-        // Of the three ways to say it, that for people.
+        // Keep only the human-readable message.
         kube::Error::Api(_) => anyhow::Error::msg(api_message(&error)),
         other => other.into(),
     });
@@ -340,7 +340,7 @@ async fn submit_csr(
         loop {
             match await_condition(requests.clone(), &name, is_decided).await {
                 Ok(request) => return request,
-                // The request stands, and may be signed already: a bad link must not lose it.
+                // The CSR still exists and may already be signed, so do not abandon it over a flaky link.
                 Err(error) => tracing::warn!(%error, "waiting for request {name} again"),
             }
             tokio::time::sleep(WATCH_RETRY_DELAY).await;

@@ -1,4 +1,4 @@
-//! The kubeconfig of a command: which one it is, and what its current context says.
+//! Locates a command's kubeconfig and reads its current context.
 
 use std::path::{Path, PathBuf};
 
@@ -8,12 +8,12 @@ use coracle_pki::{Credential, tls};
 use kube::config::{AuthInfo, Cluster};
 use secrecy::ExposeSecret as _;
 
-/// The one that `--kubeconfig` or `KUBECONFIG` gives, which may be a list. An empty one is none.
+/// Returns the value of `--kubeconfig` or `KUBECONFIG`, which may be a list. `None` if unset or empty.
 pub(crate) fn explicit(argument: Option<&Path>) -> Option<&Path> {
     argument.filter(|path| !path.as_os_str().is_empty())
 }
 
-/// The one that is given, or else that of the data directory.
+/// Returns the explicit kubeconfig, falling back to the data directory's.
 pub(crate) fn path(argument: Option<&Path>, data_dir: &Path) -> PathBuf {
     explicit(argument).map_or_else(|| data_dir.join("kubeconfig"), Path::to_owned)
 }
@@ -48,8 +48,8 @@ impl CurrentContext {
         self.user.token.as_ref().map_or("", |token| token.expose_secret())
     }
 
-    /// Settings that trust the cluster's authority and show the user's certificate. Fails without an authority, and
-    /// for a user who has neither a certificate nor a token.
+    /// Builds a TLS configuration with the cluster CA and the user's client certificate. Fails if there is no
+    /// CA, or the user has neither a certificate nor a token.
     pub(crate) fn tls(&self) -> Result<rustls::ClientConfig> {
         let Self { cluster, user, .. } = self;
         let cert_pem = pem(user.client_certificate_data.as_deref(), user.client_certificate.as_deref())?;
@@ -69,7 +69,7 @@ impl CurrentContext {
     }
 }
 
-/// The text of a field `NAME-data`, or else of the file that the field `NAME` names.
+/// Returns the PEM from an inline `NAME-data` field, or else from the file in `NAME`.
 fn pem(data: Option<&str>, file: Option<&str>) -> Result<Option<String>> {
     if let Some(data) = data {
         let bytes = base64::engine::general_purpose::STANDARD.decode(data);

@@ -1,8 +1,8 @@
 //! Coracle as a library: everything that the `coracle` program wires together.
 //!
-//! This is the only crate that knows all others. [`cluster::Cluster`] is a whole cluster in
-//! one process, [`server::Server`] a master, [`agent::Agent`] a worker; the command line in
-//! [`cli`] and `commands` starts them. It decides nothing about Kubernetes.
+//! This is the only crate that depends on all others. [`cluster::Cluster`] is a whole cluster in one process,
+//! [`server::Server`] a master, [`agent::Agent`] a worker; the command line in [`cli`] and `commands` starts
+//! them. It contains no Kubernetes logic of its own.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -43,8 +43,7 @@ mod switches;
 pub mod tasks;
 mod upgrade;
 
-/// The machine's name, as Kubernetes accepts it for a node: lower case, and `localhost` where
-/// the machine has none.
+/// Returns the lower-cased host name for use as a node name, or `localhost` if it is empty or invalid.
 #[must_use]
 pub fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase();

@@ -15,18 +15,16 @@ pub enum Format {
     Json,
 }
 
-/// Starts logging. `RUST_LOG` wins over `verbosity` (0 warnings, 1 info, 2 debug, of
-/// Coracle's own crates; traces are in debug builds alone). Only the first call in a process has an
-/// effect.
+/// Initialises logging. `RUST_LOG` overrides `verbosity` (0 warn, 1 info, 2 debug, for Coracle's own crates;
+/// trace exists only in debug builds). Only the first call in a process has an effect.
 pub fn init(verbosity: u8, format: Format) {
     let level = match verbosity {
         0 => "warn",
         1 => "info",
         _ => "debug",
     };
-    // rustls warns of odd handshakes, with which any client of the gateway could fill the log.
-    // Libraries stay at warnings unless RUST_LOG says otherwise. openraft warns of every
-    // caller that did not wait for its answer.
+    // Libraries log at warn unless `RUST_LOG` is set. rustls warns about unusual handshakes, so any gateway
+    // client could flood the log; openraft warns whenever a caller does not await its response.
     let default = format!(
         "warn,openraft=error,rustls::msgs=error,coracle={level},{}",
         OWN_CRATES.map(|c| format!("{c}={level}")).join(",")
@@ -35,14 +33,14 @@ pub fn init(verbosity: u8, format: Format) {
     let has_colours = has_colours(std::io::stderr().is_terminal(), std::env::var_os("NO_COLOR").as_deref());
     let builder =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(has_colours);
-    // An error says that a subscriber is set already, as when tests start several clusters.
+    // An error means that a subscriber is already set, as when tests start several clusters.
     let _ = match format {
         Format::Text => builder.with_target(true).try_init(),
         Format::Json => builder.json().try_init(),
     };
 }
 
-/// Whether lines have colours: on a terminal, unless its user wants none (<https://no-color.org>).
+/// Whether to colour output: on a terminal, unless `NO_COLOR` is set (<https://no-color.org>).
 fn has_colours(is_terminal: bool, no_color: Option<&OsStr>) -> bool {
     is_terminal && no_color.is_none_or(OsStr::is_empty)
 }

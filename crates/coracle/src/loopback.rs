@@ -1,13 +1,13 @@
-//! Addresses of loopback for one cluster among many on a machine, so that their node ports do not collide.
+//! Reserves loopback addresses per cluster, so that the node ports of clusters on one machine do not collide.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, UdpSocket};
 
 use anyhow::{Context as _, Result, bail};
 
-/// Who has bound this UDP port at a block's first address owns the block.
+/// Binding this UDP port on a block's first address claims the block.
 const CLAIM_PORT: u16 = 10_247;
-/// Blocks that are tried, of some 65,000.
+/// Number of random blocks to try, out of about 65,000.
 const TRIES_MAX: usize = 100;
 
 /// A /24 of 127.0.0.0/8 that no other process reserves until this is dropped, or the process ends.
@@ -18,7 +18,7 @@ pub struct LoopbackBlock {
 }
 
 impl LoopbackBlock {
-    /// Reserves one. Where loopback has a single address, as on macOS, it is 127.0.0.1 for everybody.
+    /// Reserves a block. Where loopback has a single address, as on macOS, always returns 127.0.0.1.
     ///
     /// # Errors
     /// When no socket can be opened.

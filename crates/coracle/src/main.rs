@@ -26,7 +26,7 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Nobody is left to tell if stderr is closed.
+            // If stderr is closed, there is nowhere to report the error.
             let _ = writeln!(std::io::stderr(), "error: {}", commands::error_message(&error));
             ExitCode::FAILURE
         }

@@ -1,8 +1,7 @@
 //! Manifests for `up -f`: YAML or JSON documents, applied in order, idempotently.
 //!
-//! Reading finds every mistake of every file before anything is applied. Applying is server-side
-//! apply: fields that others own and the document does not name stay as they are, those that an
-//! earlier document named and this one does not go, and conflicts are won.
+//! All files are parsed before anything is applied. Applying uses forced server-side apply: omitted fields
+//! owned by others are kept, fields dropped since the last apply are removed, and conflicts are overridden.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -16,12 +15,12 @@ use serde_json::Value;
 /// Largest manifest file, in bytes: the API server's own limit for a body.
 pub const FILE_BYTES_MAX: u64 = 3 * 1024 * 1024;
 
-/// How long a kind of the Gateway API is waited for; then its document is refused.
+/// How long to wait for a Gateway API kind to appear in discovery before rejecting its document.
 const GATEWAY_API_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often the server is asked meanwhile.
+/// Discovery poll interval while waiting.
 const GATEWAY_API_POLL: Duration = Duration::from_millis(50);
 
-/// Who writes, in managedFields.
+/// The manager name in `managedFields`.
 const FIELD_MANAGER: &str = "coracle-up";
 
 /// One document of a manifest.
@@ -29,7 +28,7 @@ const FIELD_MANAGER: &str = "coracle-up";
 pub struct Document {
     /// The file it came from.
     pub file: PathBuf,
-    /// Its place in the file, from 1; empty documents do not count.
+    /// Its 1-based position in the file; empty documents do not count.
     pub number: usize,
     /// The object.
     pub object: DynamicObject,
@@ -53,20 +52,20 @@ pub enum Error {
         /// The file.
         file: PathBuf,
     },
-    /// The text is no YAML.
+    /// The text is not valid YAML.
     #[error("{}: {message}", file.display())]
     Syntax {
         /// The file.
         file: PathBuf,
-        /// What the parser says, with line and column.
+        /// The parser's message, with line and column.
         message: String,
     },
-    /// A document is no Kubernetes object.
+    /// A document is not a valid Kubernetes object.
     #[error("{}, document {number}: {field}: {problem}", file.display())]
     Object {
         /// The file.
         file: PathBuf,
-        /// The document's place, from 1.
+        /// The document's 1-based position.
         number: usize,
         /// The field.
         field: &'static str,
@@ -78,16 +77,16 @@ pub enum Error {
     Refused {
         /// The file.
         file: PathBuf,
-        /// The document's place, from 1.
+        /// The document's 1-based position.
         number: usize,
         /// Kind and name.
         what: String,
-        /// The server's answer.
+        /// The server's error message.
         message: String,
     },
 }
 
-/// Reads all documents of a file. A `List` stands for its items.
+/// Reads all documents of a file, expanding a `List` into its items.
 ///
 /// # Errors
 /// See [`Error`].
@@ -147,7 +146,7 @@ fn object_error(file: &Path, number: usize, field: &'static str, problem: &str) 
 /// Applies one document and returns the object as stored.
 ///
 /// # Errors
-/// [`Error::Refused`] with the server's words.
+/// [`Error::Refused`] with the server's message.
 pub async fn apply(client: &kube::Client, document: &Document) -> Result<DynamicObject, Error> {
     let name = document.object.metadata.name.clone().unwrap_or_default();
     let refused = |e: kube::Error| Error::Refused {
@@ -162,7 +161,7 @@ pub async fn apply(client: &kube::Client, document: &Document) -> Result<Dynamic
     api.patch(&name, &parameters, &Patch::Apply(&document.object)).await.map_err(refused)
 }
 
-/// The kinds of the Gateway API come just after the first node, and are waited for.
+/// Looks up a kind. Waits for Gateway API kinds, which are installed just after the first node.
 async fn discover(
     client: &kube::Client,
     kind: &GroupVersionKind,

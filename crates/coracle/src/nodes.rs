@@ -1,5 +1,4 @@
-//! The nodes of a cluster in this process, real and fake. Each runs in a task that a test can switch off, as a
-//! loss of power would, and on again.
+//! Real and fake in-process nodes. Each runs in a task that tests can power off and on.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +13,10 @@ use crate::agent::Agent;
 use crate::switches::Switch;
 use crate::tasks::stop_deadline;
 
-/// What masters have of the time to stop, however long guests take.
+/// The part of the shutdown timeout reserved for the masters.
 const MASTERS_STOP_RESERVE: Duration = Duration::from_secs(1);
 
-/// A real node: how it is started again, and how long its pods may take to end.
+/// A real node's start function and its pods' shutdown grace period.
 pub(crate) struct RealNode {
     pub(crate) start: Box<dyn Fn() -> BoxFuture<'static, Result<Agent>> + Send + Sync>,
     pub(crate) shutdown_grace: Duration,
@@ -38,7 +37,7 @@ pub(crate) async fn run_real(
                 return Err(error);
             }
             () = stop.cancelled() => {
-                // Masters still have a moment when guests take all the time there is.
+                // Leave the masters time to stop even if the guests use all of theirs.
                 agent.stop(stop_deadline() + node.shutdown_grace - MASTERS_STOP_RESERVE).await;
                 return Ok(());
             }

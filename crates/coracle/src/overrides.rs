@@ -1,4 +1,4 @@
-//! Where a master differs from Coracle's own choices, because it stands in for another program whose flags say so.
+//! Master settings that the drop-in commands override to honour another program's flags.
 
 use std::ops::RangeInclusive;
 
@@ -14,21 +14,21 @@ use crate::server::{NODE_PORTS, SERVICE_CIDR};
 pub struct Overrides {
     /// Which controllers run.
     pub controllers: Selection,
-    /// Whether there will be nodes. Without them neither the scheduler runs, nor is there a Service of the name server.
+    /// Whether there will be nodes. If not, the scheduler and the DNS Service are omitted.
     pub has_nodes: bool,
-    /// Where cluster IPs come from.
+    /// The range for cluster IPs.
     pub service_cidr: Ipv4Net,
-    /// Where node ports come from.
+    /// The range for node ports.
     pub node_ports: RangeInclusive<u16>,
     /// How long an Event is kept, in seconds.
     pub event_ttl_s: i64,
     /// Admission plugins that do not run.
     pub disabled_admission_plugins: Vec<String>,
-    /// Everybody who is authenticated may do everything.
+    /// Whether to authorize every authenticated request (`AlwaysAllow`).
     pub always_allow: bool,
-    /// Limits on what clients may ask at a time.
+    /// Request and connection limits.
     pub limits: Limits,
-    /// Further authorities of client certificates that extension servers are told, PEM.
+    /// Additional client CAs to publish to extension API servers, as PEM.
     pub client_ca_pem: String,
     /// The text of an `AuthenticationConfiguration`, in place of `--authentication-config`.
     pub authentication: Option<String>,
@@ -52,7 +52,7 @@ impl Default for Overrides {
 }
 
 impl Overrides {
-    /// Replaces what the flags of security have put into `config`.
+    /// Applies the authentication overrides on top of the security flags in `config`.
     pub(crate) fn apply_authentication(&self, config: &mut Config) {
         config.ca_pem.push_str(&self.client_ca_pem);
         if let Some(text) = &self.authentication {

@@ -1,4 +1,4 @@
-//! Admission policies that are components, run by the runtime of pods, but outside of any pod.
+//! Admission policies implemented as WebAssembly components, run by the pod runtime outside any pod.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use tokio::sync::OnceCell;
 
 use crate::images::open_images;
 
-/// The policies that are among the images of a master. Nothing is started before the first call.
+/// Runs policies from a master's image store. Initialised on the first call.
 pub(crate) struct Policies {
     images: Option<std::path::PathBuf>,
     functions: OnceCell<Functions>,
 }
 
 impl Policies {
-    /// Those in `images`, or without a directory the samples alone.
+    /// Uses the image store in `images`; with `None`, only the samples are available.
     pub(crate) fn new(images: Option<&Path>) -> Self {
         Self { images: images.map(Path::to_owned), functions: OnceCell::new() }
     }

@@ -1,4 +1,4 @@
-//! What a starting cluster tells its user: a line per phase on a terminal, nothing otherwise.
+//! Startup progress: one line per phase if stderr is a terminal.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::Instant;
@@ -23,7 +23,7 @@ impl Progress {
         Self { started_at: Instant::now(), is_visible: false }
     }
 
-    /// A phase is done; `what` says which, in a few words.
+    /// Reports a completed phase, described in a few words.
     pub fn done(&self, what: &str) {
         tracing::info!(elapsed_ms = self.elapsed_ms(), "{what}");
         if self.is_visible {

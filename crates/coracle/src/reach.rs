@@ -1,4 +1,4 @@
-//! How masters and other nodes reach a worker that is a process of its own.
+//! How masters and other nodes reach a worker that runs as a separate process.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -8,29 +8,29 @@ use coracle_client::ApiServers;
 use coracle_uplink::{Port, Uplink};
 use tokio_util::sync::CancellationToken;
 
-/// Time between the heartbeats of a node with an address: it is at another master within five seconds.
+/// Heartbeat interval for a node with an address. It fails over to another master within five seconds.
 const HEARTBEAT: Duration = Duration::from_secs(2);
-/// The same for a node that only dials out, whose link may be metered: some 300 bits a second.
+/// Heartbeat interval for a dial-out node, whose link may be metered: about 300 bit/s.
 const DEVICE_HEARTBEAT: Duration = Duration::from_secs(8);
 
 /// How a worker is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reachability {
-    /// Only through the connection that it dials.
+    /// Only through its outbound uplink.
     Uplink,
-    /// That way, and by ports at this address.
+    /// Through its uplink, and directly at this address.
     UplinkAndPort(IpAddr),
-    /// Only by ports, as any Kubernetes expects.
+    /// Only directly at this address, as in standard Kubernetes.
     Port(IpAddr),
 }
 
 impl Reachability {
-    /// That of an agent with this `--node-ip`.
+    /// The reachability of an agent with this `--node-ip`.
     pub(crate) fn for_agent(node_ip: Option<IpAddr>) -> Self {
         node_ip.map_or(Self::Uplink, Self::UplinkAndPort)
     }
 
-    /// Where its node ports are.
+    /// The address that node ports listen on.
     pub(crate) fn node_ip(self) -> IpAddr {
         match self {
             Self::Uplink => Ipv4Addr::LOCALHOST.into(),
@@ -38,7 +38,8 @@ impl Reachability {
         }
     }
 
-    /// Its uplink to one of `masters`, for these ports and until `stop`.
+    /// Starts an uplink to one of `masters` that serves `ports` until `stop`. `None` if the node uses no
+    /// uplink.
     pub(crate) fn dial(
         self,
         node_name: &str,

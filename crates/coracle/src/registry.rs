@@ -16,10 +16,10 @@ use http::{Request, Response};
 use crate::server::ServerConfig;
 use crate::upgrade::transfer;
 
-/// What roles call a repository: API group and resource.
+/// The API group and resource that represent a repository in RBAC rules.
 const RESOURCE: (&str, &str) = ("registry.coracle.dev", "repositories");
 
-/// The registry of a master. `tls` is how it proves itself to the others.
+/// Creates a master's registry. `tls` authenticates it to the other masters.
 pub(crate) fn mount(
     config: &ServerConfig,
     kv: Arc<dyn Kv>,
@@ -51,18 +51,19 @@ impl Mount for RegistryMount {
     }
 }
 
-/// What roles say of the user.
+/// Authorizes registry requests through the API server.
 struct Authorizer<'a>(Access<'a>);
 
 impl Authorizer<'_> {
-    /// Whether a node asks for a repository that it needs: who may create a pod decides that.
+    /// Whether the caller is a node that needs this repository. Anyone who can create a pod controls that.
     fn is_for_node(&self, namespace: Option<&str>, name: &str) -> bool {
         let path = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
         let is_in_repository = |image: &str| {
             image.parse::<Reference>().is_ok_and(|it| it.domain() == CLUSTER_REGISTRY && it.path() == path)
         };
         let user = self.0.user();
-        // Certificates that are bound to no Node were made on a master. The nodes in its process pull by one of them.
+        // Certificates not bound to a Node were issued on a master; its in-process nodes pull with one of
+        // them.
         user.in_group("system:nodes")
             && (user.uid.is_empty() || path == transfer::REPOSITORY || self.0.runs_image(&is_in_repository))
     }
@@ -95,7 +96,7 @@ impl coracle_registry::Access for Authorizer<'_> {
     }
 }
 
-/// The masters that serve now, this one among them: it answers that it has nothing.
+/// Lists the running masters as registry peers. That includes this one, which just reports a miss.
 struct Masters {
     kv: Arc<dyn Kv>,
     tls: Arc<rustls::ClientConfig>,

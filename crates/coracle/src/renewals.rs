@@ -1,4 +1,4 @@
-//! Certificates of this process that are exchanged before they end, without a restart.
+//! Renews this process's certificates before they expire, without a restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,21 +10,23 @@ use futures::future::{BoxFuture, join_all};
 use k8s_openapi::jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
-/// Pauses after renewals that failed, doubling. A node whose certificate has expired is away until one succeeds.
+/// Exponential backoff after failed renewals. A node with an expired certificate is offline until one
+/// succeeds.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// How often the date is looked at: timers stand still while a device sleeps, and its clock may be set after its start.
+/// How often to check the wall clock. Timers stop while a device is suspended, and its clock may be set after
+/// startup.
 const CLOCK_CHECK: Duration = Duration::from_secs(60);
 
 type IssueFn = Box<dyn Fn() -> BoxFuture<'static, Result<Credential>> + Send + Sync>;
 
-/// Identities, each with what makes its next certificate.
+/// TLS identities, each with a function that issues its next certificate.
 #[derive(Default)]
 pub struct Renewals(Vec<Renewal>);
 
 struct Renewal {
     identity: Arc<Identity>,
-    /// When the present certificate begins and ends, in Unix seconds.
+    /// The current certificate's `notBefore` and `notAfter`, in Unix seconds.
     validity: (i64, i64),
     issue: IssueFn,
 }
@@ -36,10 +38,10 @@ impl std::fmt::Debug for Renewals {
 }
 
 impl Renewals {
-    /// An identity that begins with `credential` and goes on with what `make` makes.
+    /// Registers an identity that starts with `credential` and is renewed by calling `issue`.
     ///
     /// # Errors
-    /// When the credential is none.
+    /// If the credential is malformed.
     pub fn register(
         &mut self,
         credential: &Credential,
@@ -51,18 +53,18 @@ impl Renewals {
         Ok(identity)
     }
 
-    /// An identity that the cluster's authority signs, here and now.
+    /// Issues a certificate from the cluster CA and registers it for renewal.
     ///
     /// # Errors
-    /// When a host name is not one.
+    /// If a host name is invalid.
     pub fn issue(&mut self, pki: &Arc<Pki>, request: CertRequest) -> Result<Arc<Identity>> {
         self.issue_with(pki, move |pki| Ok(pki.issue(&request)?))
     }
 
-    /// An identity that `make` makes of the cluster's keys.
+    /// Issues a certificate by calling `issue` and registers it for renewal.
     ///
     /// # Errors
-    /// Its errors.
+    /// If `issue` fails.
     pub fn issue_with(
         &mut self,
         pki: &Arc<Pki>,
@@ -75,20 +77,20 @@ impl Renewals {
         })
     }
 
-    /// All of two.
+    /// Takes over the identities of `others`.
     pub fn append(&mut self, mut others: Self) {
         self.0.append(&mut others.0);
     }
 
-    /// Exchanges each certificate when two thirds of its life are over, until `stop`.
+    /// Renews each certificate after two thirds of its lifetime, until `stop`.
     ///
     /// # Errors
-    /// None: what fails is tried again.
+    /// Never fails: failed renewals are retried.
     pub async fn run(self, stop: CancellationToken) -> Result<()> {
         let each = join_all(self.0.into_iter().map(Renewal::run));
         tokio::select! {
             () = stop.cancelled() => {}
-            // Only when there is none, which is no reason to end.
+            // Completes only if there is nothing to renew; keep running anyway.
             _ = each => stop.cancelled().await,
         }
         Ok(())
@@ -112,7 +114,7 @@ impl Renewal {
             match renewed {
                 Ok(validity) => {
                     (self.validity, backoff) = (validity, BACKOFF_MIN);
-                    // A clock that is far ahead makes the new one due at once.
+                    // Avoid a busy loop: with a clock far ahead, the new certificate is due immediately.
                     tokio::time::sleep(CLOCK_CHECK).await;
                 }
                 Err(error) => {
@@ -128,7 +130,7 @@ impl Renewal {
     }
 }
 
-/// How long until two thirds of a life are over.
+/// Returns the time until two thirds of the validity period have passed.
 fn until_due((not_before, not_after): (i64, i64), now: i64) -> Duration {
     let due = not_before + (not_after - not_before) / 3 * 2;
     Duration::from_secs(u64::try_from(due - now).unwrap_or_default())
@@ -154,7 +156,7 @@ mod tests {
         let request = CertRequest::client("c", None);
         let issue = move |pki: &Pki| {
             let (request, key_pem) = request.to_pkcs10()?;
-            // It began minutes ago, so most of its life is over.
+            // The certificate is backdated by minutes, so most of its lifetime has passed.
             let credential = Credential { cert_pem: pki.sign(&request, Usage::Client, 1)?, key_pem };
             sender.send(())?;
             Ok(credential)

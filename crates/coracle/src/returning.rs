@@ -1,8 +1,8 @@
-//! How a node whose certificate has expired returns by its key. TLS refuses that certificate, so the node asks without
-//! one, and sends it along with a request that is signed by the same key.
+//! Renewal of expired node certificates. TLS rejects an expired certificate, so the node connects without one
+//! and sends it in the body, with a CSR signed by the same key.
 //!
-//! A master signs the request if the certificate is the cluster's and the Node that it is bound to still exists. The new
-//! certificate is for the same key: whoever repeats another's request gets nothing that is of use.
+//! A master signs the CSR if the cluster issued the certificate and the Node it is bound to still exists. The
+//! new certificate is for the same key, so replaying a request gains nothing.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -22,14 +22,14 @@ use serde_json::{Value, json};
 
 const PATH: &str = "/coracle/v1/node-certificates";
 
-/// What a node sends; both PEM.
+/// The request body: the expired certificate and the CSR, both PEM.
 #[derive(Serialize, Deserialize)]
 struct RenewalRequest {
     certificate: String,
     request: String,
 }
 
-/// Asks a master; the new certificate, PEM.
+/// Sends a renewal request and returns the new certificate as PEM.
 pub(crate) async fn request_certificate(
     client: &kube::Client,
     cert_pem: &str,
@@ -45,7 +45,7 @@ pub(crate) async fn request_certificate(
     Ok(client.request::<RenewalResponse>(request).await?.certificate)
 }
 
-/// A master's side.
+/// The master's endpoint for renewing expired node certificates.
 pub(crate) struct NodeCertRenewer {
     pki: Arc<Pki>,
     /// Weak, since the API server that it calls holds this.

@@ -1,4 +1,4 @@
-//! From the flags of kube-apiserver to the settings of ours.
+//! Translates the kube-apiserver security flags into API server settings.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,7 @@ fn file(path: Option<&PathBuf>) -> Result<Option<ConfigFile>> {
 }
 
 impl SecurityArgs {
-    /// What the API server insists on of TLS.
+    /// The API server's TLS policy.
     pub(crate) fn tls(&self) -> TlsPolicy {
         TlsPolicy {
             only_tls13: self.tls_min_version.as_deref() == Some("VersionTLS13"),
@@ -41,11 +41,11 @@ impl SecurityArgs {
         }
     }
 
-    /// Puts into `config` what the flags say. `shares_store` is whether other masters, with keys of
-    /// their own, write the same store.
+    /// Applies the flags to `config`. `shares_store` is whether other masters, with their own keys, write to
+    /// the same store.
     ///
     /// # Errors
-    /// Which file cannot be read, or is not what it should be.
+    /// If a file cannot be read or is invalid.
     pub(crate) fn apply(&self, config: &mut Config, pki: &Pki, shares_store: bool) -> Result<()> {
         if let Some(max) = self.max_connections_per_client {
             config.limits.connections_per_client = max;
@@ -75,14 +75,14 @@ impl SecurityArgs {
         self.apply_tokens(config, &pki.keys())
     }
 
-    /// The keys of ServiceAccount tokens.
+    /// Configures ServiceAccount token signing and verification.
     fn apply_tokens(&self, config: &mut Config, keys: &Keys) -> Result<()> {
         let issuer = self.service_account_issuer.as_deref().unwrap_or(TOKEN_ISSUER);
         let signing = text(self.service_account_signing_key_file.as_ref())?;
         let extra =
             self.service_account_key_files.iter().map(|path| read(path)).collect::<Result<Vec<_>>>()?;
         let signing = signing.as_ref().unwrap_or(&keys.token_key);
-        // Tokens of before a change of the key live on until they expire.
+        // Tokens signed before a key change stay valid until they expire.
         let mut trusted = vec![signing.as_str()];
         trusted.extend(extra.iter().map(String::as_str));
         if signing != &keys.token_key {

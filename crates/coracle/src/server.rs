@@ -1,7 +1,7 @@
 //! A master: store, API server, controllers and scheduler in this process.
 //!
-//! Order of start: keys, store, API server, then what needs it. Order of stop is the reverse,
-//! so that nothing writes to what is gone; the store is flushed last.
+//! Startup order: keys, store, API server, then its clients. Shutdown is the reverse, so that nothing writes
+//! to a stopped component; the store is flushed last.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -41,18 +41,18 @@ use crate::snapshot::Snapshot;
 use crate::store::{Datastore, Store};
 use crate::tasks::Tasks;
 
-/// Where cluster IPs come from.
+/// The range for cluster IPs.
 pub(crate) const SERVICE_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 16);
-/// Where node ports come from.
+/// The range for node ports.
 pub(crate) const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
-/// Where pod addresses come from.
+/// The range for pod addresses.
 const CLUSTER_CIDR: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 128, 0, 0), 9);
-/// Size of a node's share of it: 16,382 addresses.
+/// Prefix length of a node's pod CIDR: 16,382 addresses.
 const NODE_MASK: u8 = 18;
-/// Components are known by name, not by group.
+/// Components are authorized by user name, not by group.
 const NO_GROUPS: [&str; 0] = [];
 
-/// What a master is told.
+/// Configuration of a master.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
     /// The data directory, locked by the caller.
@@ -67,37 +67,37 @@ pub struct ServerConfig {
     pub controllers: bool,
     /// The external etcd to use in place of the embedded store.
     pub datastore: Option<Datastore>,
-    /// What people call this master.
+    /// This master's human-readable name.
     pub name: String,
-    /// How it stands to other masters.
+    /// How it peers with other masters.
     pub peering: Peering,
     /// Serve the etcd v3 API of the embedded store here.
     pub etcd_listen: Option<EtcdListen>,
-    /// Most bytes of disk for the embedded store before writes are refused; 0 is without bound.
+    /// Disk quota of the embedded store, beyond which writes are rejected; 0 means unlimited.
     pub quota_bytes: u64,
-    /// Who is let in, and what is written down.
+    /// Authentication, authorization, audit and TLS settings.
     pub security: SecurityArgs,
-    /// The cluster's own images.
+    /// Settings of the cluster's image registry.
     pub registry: RegistryArgs,
     /// The web console.
     pub console: ConsoleArgs,
-    /// Where the addresses of LoadBalancer Services come from; `None` gives them those of the nodes.
+    /// The address pool for LoadBalancer Services; `None` uses the nodes' addresses.
     pub load_balancer_range: Option<Ipv4Net>,
-    /// Where certificates for routes come from.
+    /// ACME settings for Ingress and Gateway certificates.
     pub acme: AcmeArgs,
-    /// What tests control; only an ephemeral cluster has it.
+    /// Test controls; set only for an ephemeral cluster.
     pub test_tools: Option<TestTools>,
-    /// Where it differs from Coracle's own choices.
+    /// Settings that differ from Coracle's defaults.
     pub overrides: Overrides,
 }
 
 impl ServerConfig {
-    /// The snapshot that this master starts from. One that joins gets the state from the others.
+    /// The snapshot to restore. `None` for a joining master, which replicates the state from its peers.
     fn origin(&self) -> Option<&Snapshot> {
         self.test_tools.as_ref()?.origin.as_deref().filter(|_| !matches!(self.peering, Peering::Join(..)))
     }
 
-    /// The address that others are told.
+    /// The address advertised to nodes and other masters.
     fn advertise(&self) -> IpAddr {
         self.advertise.unwrap_or_else(|| reachable(self.listen).ip())
     }
@@ -114,7 +114,7 @@ pub struct Server {
     url: String,
     kubeconfig: PathBuf,
     informers: Informers,
-    /// What [`NodeReturns`] reads through.
+    /// Keeps alive the client that [`NodeCertRenewer`] holds weakly.
     _node_reader: Arc<kube::Client>,
     api_tasks: Tasks,
     api_stop: CancellationToken,
@@ -129,10 +129,10 @@ impl std::fmt::Debug for Server {
 }
 
 impl Server {
-    /// Starts a master and returns when its API server answers.
+    /// Starts a master and returns once its API server is ready.
     ///
     /// # Errors
-    /// Names the part that did not start, and why.
+    /// If a component fails to start; the error names it.
     pub async fn start(config: ServerConfig, progress: Progress) -> Result<Self> {
         let acme = config.acme.config()?;
         let dir = config.dir.clone();
@@ -265,19 +265,20 @@ impl Server {
         coracle_client::in_process(self.api.router(), user, user_agent)
     }
 
-    /// A client with all rights.
+    /// An in-process client with administrator rights.
     #[must_use]
     pub fn admin_client(&self) -> kube::Client {
         self.client(admin(), &user_agent("up"))
     }
 
-    /// Where a browser on this machine finds the console, if there is one.
+    /// The console's URL for a local browser, if the console is enabled.
     #[must_use]
     pub fn console_url(&self) -> Option<String> {
         self.console.as_ref().map(|_| crate::console::url(reachable(self.api.local_addr())))
     }
 
-    /// The same for a person. On a terminal it signs the administrator in, once; a log gets no credentials.
+    /// The console line printed at startup. It includes a one-time sign-in code only if stdout is a terminal,
+    /// to keep credentials out of logs.
     #[must_use]
     pub fn console_line(&self) -> Option<String> {
         let (console, url) = (self.console.as_ref()?, self.console_url()?);
@@ -288,8 +289,8 @@ impl Server {
         })
     }
 
-    /// What this process watches, with the rights of the controllers, until the master stops. Components
-    /// that run beside it need no watches of their own.
+    /// The shared informers, which run with the controller manager's rights until the master stops.
+    /// In-process components can use them instead of opening their own watches.
     #[must_use]
     pub fn informers(&self) -> &Informers {
         &self.informers
@@ -301,37 +302,37 @@ impl Server {
         &self.api
     }
 
-    /// The cluster's authority.
+    /// The cluster's CAs and keys.
     #[must_use]
     pub fn pki(&self) -> &Arc<Pki> {
         &self.pki
     }
 
-    /// What lets other masters in; none where an external etcd holds the state.
+    /// The API that other masters join through; `None` with an external etcd.
     #[must_use]
     pub fn membership_api(&self) -> Option<&Arc<MembershipApi>> {
         self.membership_api.as_ref()
     }
 
-    /// Where the etcd v3 API is served, if it is.
+    /// The URL of the etcd v3 API, if it is served.
     #[must_use]
     pub fn etcd_url(&self) -> Option<&str> {
         self.etcd_url.as_deref()
     }
 
-    /// The store, where it is ours.
+    /// The embedded store; `None` with an external etcd.
     #[must_use]
     pub fn store(&self) -> Option<&Arc<coracle_store::Embedded>> {
         self.store.embedded()
     }
 
-    /// Where the API server answers.
+    /// The API server's URL.
     #[must_use]
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Where the cluster's images alone are served, if that was asked for.
+    /// The address of the dedicated registry port, if configured.
     #[must_use]
     pub fn registry_address(&self) -> Option<SocketAddr> {
         self.api.mount_addr()
@@ -343,7 +344,7 @@ impl Server {
         &self.kubeconfig
     }
 
-    /// Waits until a component ends although nobody told it to.
+    /// Waits until a component exits unexpectedly.
     pub async fn failed(&mut self) -> anyhow::Error {
         let store = self.store.clone();
         let store = async {
@@ -359,7 +360,7 @@ impl Server {
         }
     }
 
-    /// Stops everything and flushes the store; what else still runs at `deadline` is dropped.
+    /// Stops all components and flushes the store. Tasks still running at `deadline` are aborted.
     pub async fn stop(self, deadline: Instant) {
         self.stop.cancel();
         self.tasks.finish(deadline).await;
@@ -406,9 +407,9 @@ impl Server {
         });
     }
 
-    /// Runs `work` whenever this process holds the Lease `name`. A store that takes no writes for
-    /// a while (a full disk, a lost majority) ends a term, never the process: guests and the API
-    /// go on, and so does the work once a Lease can be had again.
+    /// Runs `component` whenever this process holds the Lease `name`. If the store rejects writes for a while
+    /// (full disk, lost quorum), leadership ends but guests and the API keep running. `component` restarts
+    /// once the Lease is reacquired.
     fn spawn_leader_elected<F, Fut, E>(
         &mut self,
         name: &'static str,
@@ -436,15 +437,14 @@ fn admin() -> UserInfo {
     UserInfo::new("kubernetes-admin", [UserInfo::MASTERS])
 }
 
-/// Who the controllers are to the API server.
 fn controller_manager_user() -> UserInfo {
     UserInfo::new("system:kube-controller-manager", NO_GROUPS)
 }
 
-/// Runs `work` while `elector` leads; its error is the outcome.
+/// Runs `component` while `elector` holds the leadership.
 ///
 /// # Errors
-/// That of the work, or of an election that was lost.
+/// If `component` fails or the leadership is lost.
 pub async fn run_as_leader<F, Fut, E>(
     mut elector: Elector,
     stop: CancellationToken,
@@ -464,7 +464,7 @@ where
     outcome
 }
 
-/// What the controllers of a Coracle cluster are told.
+/// The default controller configuration of a Coracle cluster.
 #[must_use]
 pub fn controllers_config(root_ca_pem: &str) -> coracle_controllers::Config {
     coracle_controllers::Config {
@@ -480,7 +480,7 @@ pub fn controllers_config(root_ca_pem: &str) -> coracle_controllers::Config {
     }
 }
 
-/// Signs what Secrets hold for ServiceAccounts, with the key of their other tokens.
+/// Returns a signer for legacy ServiceAccount token Secrets, using the same key as other tokens.
 pub(crate) fn legacy_token_signer(signer: tokens::Signer) -> TokenSigner {
     Arc::new(move |secret, account| {
         let text = |field: &Option<String>| field.clone().unwrap_or_default();
@@ -495,7 +495,7 @@ pub(crate) fn legacy_token_signer(signer: tokens::Signer) -> TokenSigner {
     })
 }
 
-/// Signs what the certificate controller has approved.
+/// Signs a CSR that the certificate controller has approved.
 fn sign_csr(pki: &Pki, request_pem: &[u8], signing: &SigningParams) -> Result<String, String> {
     let usage = match (signing.client, signing.server) {
         (true, true) => Usage::Both,
@@ -511,8 +511,8 @@ fn sign_csr(pki: &Pki, request_pem: &[u8], signing: &SigningParams) -> Result<St
     signed.map_err(|error| error.to_string())
 }
 
-/// The user agent of a component; what stands before the slash is its field manager. Those that every
-/// cluster has go by Kubernetes' names, by which tools know whose fields to leave alone.
+/// Returns a component's user agent; the part before the slash becomes its field manager. Standard components
+/// use the upstream names, which tools rely on to recognise field owners.
 #[must_use]
 pub fn user_agent(component: &str) -> String {
     let program = match component {
@@ -551,7 +551,7 @@ fn api_config(
     let request = CertRequest { cn: "kube-apiserver".into(), org: None, sans, usage: Usage::Server };
     let shown = renewals.issue_with(pki, move |pki| {
         let mut shown = pki.issue(&request)?;
-        // Who joins knows the authority by its fingerprint only: it is shown.
+        // Append the CA, since a joining client knows only its fingerprint.
         shown.cert_pem.push_str(pki.ca_pem());
         Ok(shown)
     })?;
@@ -631,9 +631,9 @@ fn reachable(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, address.port())
 }
 
-/// Who this master is in elections: the same after a restart, so that a killed process takes its
-/// lease back at once, and nobody else's, even where machines and paths have the same names.
-/// The data directory's lock makes sure that there is only one of it.
+/// Returns this master's leader election identity. It is persisted, so that a restarted process reclaims its
+/// Lease at once, and random, so that equal host names and paths cannot collide. The data directory's lock
+/// ensures that only one process uses it.
 fn election_identity(dir: Option<&Path>) -> Result<String> {
     let random = || format!("{:032x}", rand::random::<u128>());
     let Some(dir) = dir else { return Ok(format!("{}_{}", crate::host_name(), random())) };

@@ -1,4 +1,4 @@
-//! Snapshots of ephemeral clusters: a directory from which any number of others start.
+//! Snapshots of ephemeral clusters: a directory from which any number of new clusters can start.
 //!
 //! | entry | content |
 //! |---|---|
@@ -6,8 +6,7 @@
 //! | `images/`, `registry/`, `image-pulls.json` | as in the cluster's directory |
 //! | `code/` | a code cache, with the compiled code of those images |
 //!
-//! What describes the run and not the state is left out: Nodes, Pods, Events and Leases. A start must never change
-//! a snapshot.
+//! Runtime state is omitted: Nodes, Pods, Events and Leases. Restoring must never modify a snapshot.
 
 use std::collections::HashSet;
 use std::os::unix::fs::PermissionsExt as _;
@@ -30,17 +29,18 @@ use crate::datadir::write_private;
 const VERSION: u32 = 1;
 const STATE: &str = "state.json";
 const CODE: &str = "code";
-/// What is taken from the cluster's directory as it is.
+/// Entries copied verbatim from the cluster's directory.
 const FILES: [&str; 3] = ["images", "registry", "image-pulls.json"];
 /// The resources that are left out.
 const TRANSIENT: [(&str, &str); 4] =
     [("", "nodes"), ("", "pods"), ("", "events"), ("coordination.k8s.io", "leases")];
-/// Files from this size on are linked where that is possible. They are blobs, which nobody changes in place.
+/// Files of at least this size are hard-linked if possible. They are blobs, which are never modified in
+/// place.
 const LINKED_BYTES_MIN: u64 = 64 << 10;
-/// Transactions of a restore that are under way at a time, and so are committed together.
+/// Number of concurrent restore transactions, which the store commits as a batch.
 const RESTORES_MAX: usize = 32;
 
-/// A snapshot that was read.
+/// An opened snapshot.
 #[derive(Debug)]
 pub struct Snapshot {
     dir: PathBuf,
@@ -53,7 +53,7 @@ struct State {
     version: u32,
     keys: Keys,
     clock_offset_ms: u64,
-    /// Values in base64.
+    /// Store keys with their base64-encoded values.
     entries: Vec<(String, String)>,
 }
 
@@ -68,7 +68,7 @@ impl Snapshot {
     /// Reads the state of the snapshot in `dir`.
     ///
     /// # Errors
-    /// When there is none, or it is of another version.
+    /// If `dir` holds no snapshot, or one of another format version.
     pub fn open(dir: &Path) -> Result<Self> {
         #[derive(Deserialize)]
         struct Versioned {
@@ -97,7 +97,7 @@ impl Snapshot {
         Duration::from_millis(self.state.clock_offset_ms)
     }
 
-    /// Puts its images into the directory of a cluster that has none yet.
+    /// Copies the snapshot's images into a new cluster's directory.
     pub(crate) fn restore_files(&self, to: &Path) -> Result<()> {
         copy_files(&self.dir, to)
     }
@@ -113,7 +113,7 @@ impl Snapshot {
         for (key, value) in &self.state.entries {
             let value = STANDARD.decode(value).with_context(|| format!("the snapshot's {key} is damaged"))?;
             let size = key.len() + value.len();
-            // Half of the limit leaves room for what each operation adds.
+            // Use half the limit, to leave room for per-operation overhead.
             if bytes + size > REQUEST_BYTES_MAX / 2
                 || requests.last().is_none_or(|it| it.success.len() == TXN_OPS_MAX)
             {
@@ -134,9 +134,9 @@ impl Snapshot {
     }
 }
 
-/// Writes a snapshot below the cluster's directory, and tells where.
+/// Writes a snapshot inside the cluster's directory and returns its path.
 pub(crate) async fn take(kv: &dyn Kv, keys: Keys, clock_offset: Duration, files: Files) -> Result<PathBuf> {
-    // Objects first: the images that they name are there by then.
+    // Read the objects first, so that the images they reference exist when the files are copied.
     let stored = kv.range(RangeRequest::new(KeyRange::prefix("/coracle/"))).await?.kvs;
     let transient = TRANSIENT.map(|(group, plural)| key_prefix(group, plural));
     let (volumes, provisioner) =
@@ -178,9 +178,9 @@ fn write(state: &State, Files { dir, images }: &Files) -> Result<PathBuf> {
     Ok(to.keep())
 }
 
-/// Moves a snapshot, also to another file system. A part of one is never found under the new name.
+/// Moves a snapshot, across file systems if needed. It appears at `to` atomically.
 pub(crate) fn relocate(from: &Path, to: &Path) -> io::Result<()> {
-    // The path comes from a server: nothing else of this user's is to be moved on its word.
+    // The path comes from the server, so check that it is a snapshot before moving it.
     let is_named = from.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"snapshot-"));
     if !is_named || !from.join(STATE).is_file() {
         return Err(io::Error::other("the cluster does not run on this machine, as this user"));
@@ -205,10 +205,10 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Copies a file, a link or a tree. What is copied is this user's to change, also from a snapshot that is read-only.
+/// Copies a file, symlink or tree. Copies are owner-writable even if the snapshot is read-only.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let metadata = match from.symlink_metadata() {
-        // A temporary file of a cluster that runs.
+        // A running cluster's temporary file may have vanished.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         metadata => metadata?,
     };

@@ -12,17 +12,17 @@ use crate::masters::{self, Membership};
 use crate::progress::Progress;
 use crate::server::ServerConfig;
 
-/// The page cache of a store in memory, where each page is a second copy.
+/// Page cache size for an in-memory store, where each cached page is a duplicate.
 const MEMORY_CACHE_BYTES: usize = 4 << 20;
 
-/// Where an external etcd is, and how to prove oneself to it.
+/// Endpoints and TLS credentials of an external etcd.
 #[derive(Debug, Clone)]
 pub struct Datastore {
     /// Client URLs of its members.
     pub endpoints: Vec<String>,
-    /// PEM file with the authority of its certificates.
+    /// PEM file with the etcd CA.
     pub ca_file: Option<PathBuf>,
-    /// PEM file with the certificate to show.
+    /// PEM file with the client certificate.
     pub cert_file: Option<PathBuf>,
     /// PEM file with its key.
     pub key_file: Option<PathBuf>,
@@ -35,7 +35,7 @@ impl Datastore {
         Self { endpoints, ca_file: None, cert_file: None, key_file: None }
     }
 
-    /// What the command line asks for; `None` for the embedded store.
+    /// Reads the `--datastore-*` flags; `None` selects the embedded store.
     #[must_use]
     pub fn from_arguments(arguments: &DatastoreArgs) -> Option<Self> {
         let DatastoreArgs { endpoints, ca_file, cert_file, key_file } = arguments.clone();
@@ -62,17 +62,17 @@ fn read(flag: &str, file: Option<&Path>) -> Result<Option<String>> {
 /// An open store.
 #[derive(Clone)]
 pub enum Store {
-    /// Ours.
+    /// The embedded store.
     Embedded(Arc<Embedded>),
-    /// Somebody else's.
+    /// An external etcd.
     External(Arc<External>),
 }
 
 impl Store {
-    /// Connects to an external etcd, of which nothing is kept here.
+    /// Connects to an external etcd.
     ///
     /// # Errors
-    /// Says what cannot be read or reached.
+    /// If a TLS file cannot be read or etcd is unreachable.
     pub async fn connect(datastore: &Datastore) -> Result<Self> {
         let connected = External::connect(datastore.config()?).await;
         Ok(Self::External(connected.context("the external etcd cannot be used")?))
@@ -82,7 +82,7 @@ impl Store {
     /// voting member.
     ///
     /// # Errors
-    /// Says what cannot be opened.
+    /// If the store cannot be opened or does not become a voter.
     pub(crate) async fn open(
         dir: Option<&Path>,
         membership: &mut Membership,
@@ -126,7 +126,7 @@ impl Store {
         }
     }
 
-    /// What the API server uses.
+    /// The key-value interface for the API server.
     #[must_use]
     pub fn kv(&self) -> Arc<dyn Kv> {
         match self {
@@ -135,7 +135,7 @@ impl Store {
         }
     }
 
-    /// Whether its history has to be compacted by the API server.
+    /// Whether this is an external etcd, whose history the API server has to compact.
     #[must_use]
     pub fn is_external(&self) -> bool {
         matches!(self, Self::External(_))

@@ -1,4 +1,4 @@
-//! The power switches of a cluster's nodes: a test turns them, and the nodes' tasks follow.
+//! Simulated power switches for a cluster's nodes. Tests flip them, and the node tasks react.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Switches(Arc<Mutex<HashMap<String, Switch>>>);
 
-/// Connects a node's task with those who switch it.
+/// One node's power state, shared between its task and the test controls.
 #[derive(Debug, Clone)]
 pub(crate) struct Switch(Arc<watch::Sender<Power>>);
 
@@ -28,7 +28,7 @@ enum Power {
 }
 
 impl Switches {
-    /// The switch of a node that is about to start.
+    /// Registers a switch for a node that is about to start.
     pub(crate) fn add(&self, name: String) -> Switch {
         let switch = Switch(Arc::new(watch::Sender::new(Power::Starting)));
         self.lock().insert(name, switch.clone());
@@ -50,8 +50,8 @@ impl Switches {
         names
     }
 
-    /// When a node would last have been heard of, had the clock run instead of jumping: one that is on would have
-    /// gone on renewing its Lease.
+    /// Returns a node's last heartbeat time, corrected for clock jumps: a node that is on would have kept
+    /// renewing its Lease.
     pub(crate) fn last_heartbeat(&self, name: &str, heard_at: Timestamp, clock: &Clock) -> Timestamp {
         match self.get(name).map(|switch| *switch.0.borrow()) {
             None => heard_at,
@@ -66,25 +66,25 @@ impl Switches {
 }
 
 impl Switch {
-    /// Returns when the node does nothing any more.
+    /// Powers the node off and waits until it has stopped.
     pub(crate) async fn turn_off(&self) {
         self.transition(|power| matches!(power, Power::Starting | Power::On), Power::Stopping);
         self.until(|power| power != Power::Stopping).await;
     }
 
-    /// Returns when the node is Ready, or was turned off again.
+    /// Powers the node on and waits until it is Ready or turned off again.
     pub(crate) async fn turn_on(&self) {
         self.until(|power| power != Power::Stopping).await;
         self.transition(|power| matches!(power, Power::Off { .. }), Power::Starting);
         self.started().await;
     }
 
-    /// Waits until the node's start is over.
+    /// Waits until the node is no longer starting.
     pub(crate) async fn started(&self) {
         self.until(|power| power != Power::Starting).await;
     }
 
-    /// Notes when the node is `ready`, and returns when it is to die.
+    /// Marks the node as on once `ready` completes, and returns when it is turned off.
     pub(crate) async fn run(&self, ready: impl Future<Output = ()>) {
         let mark_ready = async {
             ready.await;
@@ -97,7 +97,7 @@ impl Switch {
         }
     }
 
-    /// Notes that the node is dead; whether it is to start again before `stop`.
+    /// Marks the node as off and waits. Returns `true` if it is turned on before `stop`.
     pub(crate) async fn wait_for_restart(&self, clock: &Clock, stop: &CancellationToken) -> bool {
         self.0.send_replace(Power::Off { since: clock.now() });
         stop.run_until_cancelled(self.until(|power| !matches!(power, Power::Off { .. }))).await.is_some()

@@ -1,5 +1,4 @@
-//! The long-running parts of a process: started by name, watched for an early end, awaited
-//! at shutdown.
+//! Named long-running tasks, monitored for early exit and awaited at shutdown.
 
 use std::future::Future;
 use std::time::Duration;
@@ -8,35 +7,34 @@ use futures::FutureExt as _;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// How long everything but the store's last flush may take to stop: whoever sends SIGTERM may
-/// expect the end within five seconds.
+/// Shutdown timeout for everything except the store's final flush, so that the process exits within five
+/// seconds of SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// When parts that are told to stop now are dropped. One deadline is shared by all that stop one
-/// after the other.
+/// Returns the deadline for a shutdown that starts now. Components that stop in sequence share one deadline.
 #[must_use]
 pub fn stop_deadline() -> Instant {
     Instant::now() + STOP_TIMEOUT
 }
 
-/// A set of components. None of them may end before it is told to.
+/// A set of component tasks, none of which should exit before shutdown.
 #[derive(Debug, Default)]
 pub struct Tasks {
     set: JoinSet<(&'static str, anyhow::Result<()>)>,
 }
 
 impl Tasks {
-    /// Starts `work` as component `name`.
+    /// Spawns `task` as the component `name`.
     pub fn spawn<F, E>(&mut self, name: &'static str, task: F)
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<anyhow::Error>,
     {
-        // An async block would have room for `work` twice.
+        // An async block would store `task` twice.
         self.set.spawn(task.map(move |result| (name, result.map_err(Into::into))));
     }
 
-    /// Waits until a component ends, and says which and why. For ever if there is none.
+    /// Waits until a component exits and returns an error naming it. Never completes if the set is empty.
     pub async fn first_exit(&mut self) -> anyhow::Error {
         match self.set.join_next().await {
             None => std::future::pending().await,
@@ -46,13 +44,12 @@ impl Tasks {
         }
     }
 
-    /// Drops all components wherever they are.
+    /// Aborts all components immediately.
     pub async fn abort(mut self) {
         self.set.shutdown().await;
     }
 
-    /// Waits for all components, which were told to stop, until `deadline`; what still runs
-    /// then is dropped. Errors are logged.
+    /// Waits until `deadline` for the already cancelled components, then aborts the rest. Errors are logged.
     pub async fn finish(mut self, deadline: Instant) {
         let all = async {
             while let Some(result) = self.set.join_next().await {

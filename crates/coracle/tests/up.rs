@@ -1,4 +1,4 @@
-//! The program itself, as a user starts, breaks and stops it.
+//! End-to-end tests of `coracle up`: startup, failures and shutdown.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 use std::fs::File;
@@ -103,7 +103,7 @@ fn wait_for_hello(ip: Ipv4Addr) {
     }
 }
 
-/// Runs to its end; a program that goes on for a minute has not failed as it should.
+/// Runs a command that is expected to fail within a minute.
 fn failure(command: &mut Command) -> String {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let started_at = Instant::now();
@@ -148,7 +148,7 @@ fn phases_are_told_on_a_terminal_and_nowhere_else() {
     let mut up = Up::start_with_stderr(terminal.into(), unique_ip(), dir.path(), &[]);
     assert_eq!(up.signal(Signal::TERM).code(), Some(0));
     let mut printed = Vec::new();
-    // A terminal that nobody writes to any more ends with an error.
+    // Reading a pty with no writer left returns an error instead of EOF.
     let _ = File::from(screen).read_to_end(&mut printed);
     let printed = String::from_utf8(printed).unwrap();
     let phases: Vec<&str> = printed.lines().filter_map(|line| Some(line.split_once(" ms  ")?.1)).collect();
@@ -201,7 +201,7 @@ fn two_clusters_at_one_address_do_not_speak_for_each_other() {
     let mut second = start("b");
     let why = second.read_until("service default/hello ");
     assert!(why.starts_with("does not answer yet: ") && why.contains("30080"), "{why}");
-    // Once the port is free it has it.
+    // The second cluster takes over the port once it is free.
     assert_eq!(first.signal(Signal::TERM).code(), Some(0));
     assert_eq!(second.read_until("service default/hello: "), format!("http://{ip}:30080/"));
     assert_eq!(second.signal(Signal::TERM).code(), Some(0));
@@ -264,7 +264,7 @@ fn a_data_directory_that_cannot_be_written_is_named() {
     std::fs::write(&file, "").unwrap();
     let printed = failure(coracle(&["up", "--port", "0"]).arg("--data-dir").arg(file.join("below")));
     assert!(printed.contains("below"), "{printed}");
-    // A directory in which nobody may write, whoever runs the test.
+    // A directory that is not writable, even for root.
     let printed = failure(&mut coracle(&["up", "--port", "0", "--data-dir", "/proc/self"]));
     assert!(printed.contains("/proc/self") && printed.contains("--data-dir"), "{printed}");
 }

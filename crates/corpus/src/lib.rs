@@ -1,7 +1,7 @@
-//! Runs fuzz functions in ordinary tests: over every file of a kept corpus, and over changed copies.
+//! Runs fuzz targets as ordinary tests, on every file of a checked-in corpus and on mutated copies.
 //!
-//! `FUZZ_SECONDS=60 cargo test fuzz` goes on for a minute with each function, over other copies each time;
-//! what it finds is told with the input.
+//! `FUZZ_SECONDS=60 cargo test fuzz` runs each target for a minute with fresh seeds. Failures print the
+//! input.
 #![allow(clippy::unwrap_used, reason = "a test that cannot read its corpus has failed")]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,19 +9,19 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{env, fs};
 
-/// Changed copies of each file in an ordinary run.
+/// Mutated copies per file in an ordinary run.
 const MUTATIONS: u64 = 60;
 
-/// splitmix64: the same numbers for the same seed.
+/// A deterministic splitmix64 generator.
 pub struct Random(u64);
 
 impl Random {
-    /// The numbers of a seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next number below `below`, or 0 where there is none.
+    /// Returns a number in `0..below`, or 0 if that range is empty.
     pub fn next(&mut self, below: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut n = self.0;
@@ -31,11 +31,11 @@ impl Random {
     }
 }
 
-/// Gives `fuzz` each file of a directory of the repository, which has `least` of them or more, and copies
-/// that `change` has changed; it may take parts of the other files.
+/// Runs `fuzz` on each file of a repository directory, which must hold at least `files_min`, and on copies
+/// altered by `mutate`, which may splice in other files.
 ///
 /// # Panics
-/// When `fuzz` does, with the input.
+/// If `fuzz` panics; the message includes the input.
 pub fn run(
     directory: &str,
     files_min: usize,
@@ -50,10 +50,10 @@ pub fn run(
     run_over(directory, &corpus, mutate, fuzz);
 }
 
-/// As [`run`], over a corpus that a test makes; `name` is what a finding is told with.
+/// Like [`run`], with an in-memory corpus. `name` labels failures.
 ///
 /// # Panics
-/// When `fuzz` does, with the input.
+/// If `fuzz` panics; the message includes the input.
 pub fn run_over(
     name: &str,
     corpus: &[Vec<u8>],

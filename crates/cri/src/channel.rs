@@ -13,11 +13,10 @@ use tonic::service::Routes;
 use tonic::transport;
 use tower::Service;
 
-/// A way to a runtime. Cheap to clone.
+/// A gRPC channel to a runtime. Cheap to clone.
 ///
-/// Within one process the services are called as they are: the messages are the same, but there is no
-/// socket and no HTTP/2 between. A call that its caller drops ends there, and one that panics fails alone,
-/// as over a socket.
+/// In-process services are called directly: the same messages, without a socket or HTTP/2. As over a socket,
+/// dropping a call cancels it, and a panic fails only that call.
 #[derive(Clone)]
 pub enum Channel {
     /// Over the runtime's socket.

@@ -19,7 +19,7 @@ const FRAMES_MAX: usize = 4;
 /// Connects; `None` when the runtime has no network of its own. The stream ends when either side has finished.
 ///
 /// # Errors
-/// What the network answers.
+/// The status returned by the network service.
 pub async fn dial(
     mut network: NodeNetworkClient<Channel>,
     open: network::DialOpen,
@@ -79,10 +79,10 @@ async fn pump(
                 Some(In::Opened(_)) => {}
             }
         }
-        // The near end may have been dropped; then nobody reads this.
+        // The caller may already have dropped its end.
         let _ = to_near.shutdown().await;
     };
-    // A near end that reads no more has been dropped: the runtime's end goes with it.
+    // Once either direction ends, close the call to the runtime too.
     tokio::select! {
         () = sending => {}
         () = receiving => {}

@@ -1,13 +1,14 @@
-//! The wire to what runs beside us on the same machine, a container runtime above all: code
-//! generated from `proto/` and the little glue that a unix socket needs on either side.
+//! gRPC protocols to local services, chiefly the container runtime: code generated from `proto/`, plus unix
+//! socket glue for clients and servers.
 //!
 //! - [`runtime::v1`] is the Container Runtime Interface, version 1, of Kubernetes 1.36.
 //! - [`network::v1`] is Coracle's own node network API, served on the same socket.
-//! - [`health::v1`] is what gRPC services say of themselves to probes.
-//! - [`kms::v2`] is how an API server asks a service that guards its keys.
-//! - [`connect`] and [`bind`] open the two ends; a [`Channel`] is a way to a runtime, also without a socket.
+//! - [`health::v1`] is the gRPC health checking protocol, used by probes.
+//! - [`kms::v2`] is the API server's protocol for KMS plugins.
+//! - [`connect`] and [`bind`] open the socket's two ends; a [`Channel`] reaches a runtime over a socket or
+//!   in-process.
 //! - [`dial`] makes a byte stream of the node network's `Dial`.
-//! - [`Services`] are a runtime's, called alike whether it is in this process or behind a socket.
+//! - [`Services`] is one interface to both in-process and remote runtimes.
 //!
 //! This crate holds no state and takes no decision: what the messages mean belongs to
 //! the `kubelet` and `proxy` crates on one side and to `runtime` and `network` on the other.
@@ -19,35 +20,33 @@ mod dial;
 mod services;
 mod socket;
 
-/// The annotation of an `ImageSpec` that is pulled for its files and not to run: an image volume. CRI has
-/// no word for it.
+/// `ImageSpec` annotation that marks a pull for an image volume rather than to run. CRI has no field for
+/// this.
 pub const IMAGE_VOLUME: &str = "runtime.coracle.dev/image-volume";
-/// The annotation of a container that tells, by mount path, which of its volumes are in memory: CRI has no
-/// word for that either, nor for what follows.
+/// Container annotation: its in-memory volumes, by mount path. CRI has no fields for this or the following.
 pub const MEMORY_VOLUMES: &str = "runtime.coracle.dev/memory-volumes";
-/// The annotation of a container that tells how many bytes it may write outside of its volumes.
+/// Container annotation: how many bytes it may write outside its volumes.
 pub const EPHEMERAL_STORAGE: &str = "runtime.coracle.dev/ephemeral-storage-bytes";
-/// The annotation of a container that tells which of its mounts are files that nobody replaces as long as it
-/// lives.
+/// Container annotation: the mounted files that are never replaced during its lifetime.
 pub const LASTING_FILES: &str = "runtime.coracle.dev/lasting-files";
-/// The annotation of a container that tells, by mount path, to which group a volume belongs (`fsGroup`).
+/// Container annotation: each volume's owning group (`fsGroup`), by mount path.
 pub const VOLUME_GROUPS: &str = "runtime.coracle.dev/volume-groups";
-/// The annotation of a container that does not run as root, whoever its image names.
+/// Container annotation: do not run as root, whatever user the image specifies.
 pub const NON_ROOT: &str = "runtime.coracle.dev/non-root";
-/// The annotation of a sandbox that holds further names of its pod's, as lines of a hosts file.
+/// Sandbox annotation: the pod's host aliases, in hosts file format.
 pub const HOST_ALIASES: &str = "network.coracle.dev/host-aliases";
-/// The annotation of a sandbox whose pod has a subdomain: the names of its own address, with blanks between them.
+/// Sandbox annotation for a pod with a subdomain: its own host names, separated by spaces.
 pub const HOSTNAMES: &str = "network.coracle.dev/hostnames";
-/// How the message begins with which a runtime answers UNAVAILABLE while it compiles the program of a container
-/// that it is to create: nothing is wrong, and it wants to be asked again.
+/// Prefix of the UNAVAILABLE message that CreateContainer returns while the program is compiling. This is not
+/// a failure; the caller should retry.
 pub const COMPILING: &str = "compiling ";
-/// The metric of a container's requests that it could not answer.
+/// The metric that counts a container's failed HTTP requests.
 pub const REQUESTS_FAILED: &str = "container_http_requests_failed_total";
 
 /// The key in the `info` of a verbose ContainerStatus under which the runtime describes the module, as JSON.
 pub const MODULE_INFO: &str = "module";
-/// Metadata of the call for events: its caller makes and starts containers itself, and need only be told how
-/// they end.
+/// GetContainerEvents metadata key: the caller creates and starts containers itself, and needs only stop and
+/// delete events.
 pub const TERMINATION_EVENTS_ONLY: &str = "coracle-ends-suffice";
 
 pub use channel::Channel;
@@ -75,7 +74,7 @@ pub mod health {
     }
 }
 
-/// `v2`: the interface of key management services, as Kubernetes has it.
+/// `v2`: the Kubernetes KMS plugin API.
 pub mod kms {
     /// Messages, clients and servers of `v2`.
     #[allow(missing_docs, unreachable_pub, clippy::all, clippy::unwrap_used)]
@@ -84,7 +83,7 @@ pub mod kms {
     }
 }
 
-/// `coracle.network.v1`: how a node's virtual network is programmed and entered.
+/// `coracle.network.v1`: the API to program and dial into a node's virtual network.
 pub mod network {
     /// Messages, clients and servers of `coracle.network.v1`.
     #[allow(missing_docs, unreachable_pub, clippy::all, clippy::unwrap_used)]

@@ -1,5 +1,5 @@
 //! [`Services`]: what a runtime offers, called alike wherever it is. One of this process is handed the
-//! messages as they are; to others they go over a socket.
+//! messages directly; a remote one receives them over a socket.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::runtime::v1::runtime_service_client::RuntimeServiceClient;
 use crate::runtime::v1::runtime_service_server::RuntimeService;
 use crate::{Channel, MESSAGE_BYTES_MAX};
 
-/// Whatever offers `runtime.v1.RuntimeService`.
+/// Any implementation of `runtime.v1.RuntimeService`.
 pub type Runtime = dyn RuntimeService<
         StreamPodSandboxesStream = BoxStream<cri::StreamPodSandboxesResponse>,
         StreamContainersStream = BoxStream<cri::StreamContainersResponse>,
@@ -23,7 +23,7 @@ pub type Runtime = dyn RuntimeService<
         StreamPodSandboxMetricsStream = BoxStream<cri::StreamPodSandboxMetricsResponse>,
     >;
 
-/// Whatever offers `runtime.v1.ImageService`.
+/// Any implementation of `runtime.v1.ImageService`.
 pub type Images = dyn ImageService<StreamImagesStream = BoxStream<cri::StreamImagesResponse>>;
 
 /// The services of a runtime. Cheap to clone.
@@ -33,12 +33,12 @@ pub struct Services {
     pub runtime: Arc<Runtime>,
     /// Images.
     pub images: Arc<Images>,
-    /// The way to the node network API, which not every runtime has.
+    /// The channel to the node network API, which not every runtime implements.
     pub network: Channel,
 }
 
 impl Services {
-    /// Those of a runtime behind a socket.
+    /// The services of a runtime behind a socket.
     #[must_use]
     pub fn remote(channel: transport::Channel) -> Self {
         let runtime = RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -51,12 +51,12 @@ impl Services {
     }
 }
 
-/// A service that a client stands for.
+/// Adapts a gRPC client to its service trait.
 struct Remote<C>(C);
 
 type Reply<T> = Result<Response<T>, Status>;
 
-/// Offers a service by the methods of its client: first those with one answer, then those with a stream.
+/// Implements a service by forwarding to its client. Lists unary methods first, then server-streaming ones.
 macro_rules! offer {
     (
         $service:ident by $client:ident

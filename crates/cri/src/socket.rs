@@ -33,7 +33,7 @@ pub enum ConnectError {
     Unreachable {
         /// The socket's path.
         path: PathBuf,
-        /// What the transport said.
+        /// The underlying transport error.
         #[source]
         source: tonic::transport::Error,
     },
@@ -54,7 +54,7 @@ pub enum BindError {
     Io {
         /// The socket's path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -139,7 +139,7 @@ impl Stream for Incoming {
 
 impl Drop for Incoming {
     fn drop(&mut self) {
-        // Whether it is still there does not matter: a new owner replaces it anyway.
+        // Ignore errors: the next server replaces a stale file anyway.
         let _ = std::fs::remove_file(&self.path);
     }
 }

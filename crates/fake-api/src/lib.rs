@@ -1,5 +1,5 @@
-//! An API server small enough to read: objects in memory, resourceVersions, streamed lists and
-//! watches. It can refuse to answer, to all or to one client.
+//! A minimal fake API server: in-memory objects, resourceVersions, streaming lists and watches. It can
+//! simulate an outage for individual clients.
 //!
 //! Only tests depend on it, which is why it may panic.
 #![allow(clippy::unwrap_used)]
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-/// Kinds whose objects are in no namespace.
+/// Cluster-scoped resources.
 const CLUSTER_SCOPED: [&str; 10] = [
     "certificatesigningrequests",
     "clusterroles",
@@ -52,7 +52,7 @@ struct State {
 }
 
 impl FakeApi {
-    /// A client that [`Self::silence`] knows by `name`.
+    /// A client identified by `name` for [`Self::set_unavailable`].
     pub fn client(&self, name: &'static str) -> kube::Client {
         let api = self.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
@@ -62,7 +62,7 @@ impl FakeApi {
         kube::Client::new(service, "default")
     }
 
-    /// Refuses every request of a client from now on, or serves it again.
+    /// Sets whether every request of the named client fails with 503.
     pub fn set_unavailable(&self, name: &'static str, is_unavailable: bool) {
         let mut state = self.state.lock();
         if is_unavailable {
@@ -80,10 +80,10 @@ impl FakeApi {
         self.state.lock().store(key(plural, &object), object);
     }
 
-    /// Deletes an object of which `object` has the name and the namespace.
+    /// Deletes the object with the name and namespace of `object`.
     ///
     /// # Panics
-    /// If there is none.
+    /// If it does not exist.
     pub fn delete(&self, plural: &str, object: &Value) {
         self.state.lock().delete(&key(plural, object));
     }
@@ -94,12 +94,12 @@ impl FakeApi {
         state.objects.keys().filter(|key| key.0 == plural).map(|key| key.2.clone()).collect()
     }
 
-    /// Breaks every streamed list off before its end from now on, or no longer.
+    /// Sets whether streaming lists fail with 410 before they complete.
     pub fn break_lists(&self, breaks: bool) {
         self.state.lock().breaks_lists = breaks;
     }
 
-    /// How many watches have been begun.
+    /// The number of watches started so far.
     pub fn watches(&self) -> usize {
         self.state.lock().watches
     }
@@ -185,7 +185,7 @@ impl State {
         self.watchers.retain(|(plural, watcher)| plural != kind || watcher.send(event.clone()).is_ok());
     }
 
-    /// A streamed list, and what happens after it.
+    /// Serves a streaming list, followed by watch events.
     fn watch(&mut self, plural: &str) -> HttpResponse {
         self.watches += 1;
         let (sender, receiver) = mpsc::unbounded_channel();

@@ -1,4 +1,4 @@
-//! The body of a request on its way to an endpoint: streamed, bounded in size, and copied to mirrors.
+//! Request bodies as forwarded to an endpoint: streamed, size-limited, and copied to mirrors.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use tokio::sync::mpsc;
 
-/// Frames that wait for a mirror; one that falls further behind loses its request, so that it never slows the original.
+/// Frames buffered per mirror. A mirror that lags further is aborted, so it never slows the original.
 const MIRROR_FRAMES_MAX: usize = 16;
 
-/// Why a body broke off.
+/// Why a body was aborted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BodyError {
     #[error("the body is too large")]
@@ -28,8 +28,8 @@ pub(crate) enum BodyError {
     Peer(#[from] hyper::Error),
 }
 
-/// A body as it is received. hyper takes a reset of HTTP/2 without an error code for the end; here it is an error, or
-/// what is cut would be passed on as complete.
+/// A received body. hyper treats an HTTP/2 reset with NO_ERROR as the end of the body; this turns it into an
+/// error, so that a truncated body is not forwarded as complete.
 #[derive(Debug)]
 pub(crate) struct IncomingBody {
     pub(crate) incoming: Incoming,
@@ -52,18 +52,18 @@ impl IncomingBody {
     }
 }
 
-/// Where an upload stands.
+/// The state of a request body's upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UploadState {
-    /// Complete, or it waits for the endpoint.
+    /// Complete, or waiting for the endpoint.
     Sent,
     AwaitingClient,
     TooLarge,
-    /// The client has gone, or broke the framing.
+    /// The client disconnected or sent invalid framing.
     Broken,
 }
 
-/// What a request's task knows of a body that it has given away.
+/// Upload progress, shared between the body and the request's task.
 #[derive(Debug, Default)]
 pub(crate) struct Upload {
     bytes: AtomicU64,
@@ -86,7 +86,7 @@ impl Upload {
     }
 }
 
-/// See the module.
+/// The body of a request to an endpoint.
 #[derive(Default)]
 pub(crate) enum RequestBody {
     #[default]
@@ -102,7 +102,7 @@ pub(crate) struct ClientBody {
     bytes_max: u64,
     upload: Arc<Upload>,
     mirrors: Vec<mpsc::Sender<Option<Bytes>>>,
-    /// Called for each frame, and dropped when the client has ended, which may be after the answer has.
+    /// Called for each frame, and dropped when the upload ends, which may be after the response does.
     on_frame: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -116,7 +116,7 @@ impl RequestBody {
         Self::Client(Box::new(ClientBody { received, bytes_max, upload, mirrors: Vec::new(), on_frame }))
     }
 
-    /// A body that gets the same bytes, as this one is read.
+    /// Returns a body that receives a copy of the data as this one is read.
     pub(crate) fn mirror(&mut self) -> Self {
         let Self::Client(body) = self else { return Self::Empty };
         let (sender, receiver) = mpsc::channel(MIRROR_FRAMES_MAX);
@@ -142,7 +142,7 @@ impl ClientBody {
             self.mirrors.retain(|mirror| mirror.try_send(Some(data.clone())).is_ok());
         }
         if data.is_none() || self.received.incoming.is_end_stream() {
-            // A mirror without room for the end fails, as it should.
+            // If its channel is too full for the end marker, the mirror fails, as intended.
             self.mirrors.drain(..).for_each(|mirror| drop(mirror.try_send(None)));
         }
         Poll::Ready(frame.map(Ok))

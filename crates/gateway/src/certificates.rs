@@ -1,5 +1,5 @@
-//! The certificates that routes name, from their copies in the gateways' namespace. A handshake takes what is here at
-//! that moment, so a changed Secret counts at once. Each is parsed when it is first needed.
+//! The certificates that routes reference, read from their copies in the gateways' namespace. Each handshake
+//! looks them up, so a changed Secret takes effect immediately. They are parsed lazily.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +16,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::sign::CertifiedKey;
 
-/// See the module.
+/// The copied Secrets, keyed by a reference to the original.
 #[derive(Debug, Default)]
 pub(crate) struct Certificates {
     copies: RwLock<HashMap<Reference, Arc<Entry>>>,
@@ -30,7 +30,7 @@ struct Entry {
 }
 
 impl Certificates {
-    /// Records a Secret of the namespace; those that are no copies are ignored.
+    /// Stores a Secret of the namespace, if it is such a copy.
     pub(crate) fn insert(&self, secret: Arc<Secret>) {
         if let Some(reference) = copies::original(&secret) {
             self.copies.write().insert(reference, Arc::new(Entry { secret, key: OnceLock::new() }));
@@ -45,12 +45,12 @@ impl Certificates {
         }
     }
 
-    /// Grows with every change.
+    /// Incremented on every change.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Relaxed)
     }
 
-    /// A certificate with its key; `None` where there is none, or the two do not fit.
+    /// A certificate with its key; `None` if it is missing or the two do not match.
     pub(crate) fn key(&self, reference: &Reference) -> Option<Arc<CertifiedKey>> {
         let entry = self.copies.read().get(reference).cloned()?;
         let parse = || {
@@ -61,7 +61,7 @@ impl Certificates {
         entry.key.get_or_init(parse).clone()
     }
 
-    /// The authorities of all these that exist.
+    /// A root store of the referenced CA certificates. Missing ones are skipped.
     pub(crate) fn authorities(&self, references: &[Reference]) -> RootCertStore {
         let (mut roots, copies) = (RootCertStore::empty(), self.copies.read());
         for pem in references.iter().filter_map(|it| bytes(&copies.get(it)?.secret, AUTHORITIES)) {
@@ -71,7 +71,7 @@ impl Certificates {
     }
 }
 
-/// The cryptography of this process.
+/// The process-wide rustls crypto provider.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     coracle_pki::tls::install();
     CryptoProvider::get_default()

@@ -1,5 +1,5 @@
-//! The answers to ACME challenges that a controller has published (RFC 8555, section 8.3, and RFC 8737). They go before
-//! every route, so that no redirect, passthrough or demand for a client certificate keeps a certificate from coming.
+//! Serves the ACME challenge responses that a controller has published (RFC 8555, section 8.3, and RFC 8737).
+//! They take precedence over all routes, so that redirects, passthrough or mutual TLS cannot block issuance.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::certificates::provider;
 
-/// The open challenges, by the names of their Secrets.
+/// Pending challenges, keyed by Secret name.
 #[derive(Debug, Default)]
 pub(crate) struct Challenges(RwLock<HashMap<String, Arc<Secret>>>);
 
 impl Challenges {
-    /// Records a Secret of the gateways' namespace; those that are no challenges are ignored.
+    /// Stores a Secret of the gateways' namespace, if it is a challenge.
     pub(crate) fn insert(&self, secret: &Arc<Secret>) {
         if challenges::is_challenge(secret) {
             self.0.write().insert(object::name(&secret.metadata).to_owned(), Arc::clone(secret));
@@ -38,13 +38,14 @@ impl Challenges {
         self.0.read().is_empty()
     }
 
-    /// The body for a request of HTTP-01. Other tokens are left to the routes: an application may be a client of ACME.
+    /// The response body for an HTTP-01 request. Unknown tokens are routed normally: an application may be an
+    /// ACME client itself.
     pub(crate) fn http01_response(&self, host: &str, path: &str) -> Option<Bytes> {
         let token = challenges::token(path)?;
         challenges::http_response(&*self.get(host)?, token).map(Bytes::copy_from_slice)
     }
 
-    /// The settings for a handshake of TLS-ALPN-01.
+    /// The server configuration for a TLS-ALPN-01 handshake.
     pub(crate) fn tls_alpn01_config(
         &self,
         hello: &ClientHello<'_>,
@@ -58,7 +59,7 @@ impl Challenges {
             .key_provider
             .load_private_key(PrivateKeyDer::from_pem_slice(pem(PRIVATE_KEY)?).ok()?)
             .ok()?;
-        // The two are not compared: rustls cannot parse a certificate with this challenge's critical extension.
+        // The key is not checked against the certificate, whose critical ACME extension rustls cannot parse.
         let certified = SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key));
         let builder =
             ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().ok()?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Pieces of up to so many bytes together are copied and sent as one, which costs the kernel less than `writev`.
+/// Vectored writes up to this total are copied into one buffer, which is cheaper than `writev`.
 const COALESCED_BYTES_MAX: usize = 1024;
 
 /// A connection.
@@ -19,16 +19,16 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 pub(crate) type BoxIo = Box<dyn Io>;
 
-/// Hears of what passes through an [`Observed`] connection.
+/// Callbacks for the I/O on an [`Observed`] connection.
 pub(crate) trait Observer: Unpin {
     fn on_read(&self, bytes: &[u8]);
-    /// After each write: whether it has to wait for the peer.
+    /// Called after each write attempt; `is_blocked` if it is pending.
     fn on_write(&self, is_blocked: bool);
-    /// The same after each flush, which need not have had anything to send.
+    /// Called likewise after each flush, even if there was nothing to send.
     fn on_flush(&self, _is_blocked: bool) {}
 }
 
-/// A connection of which some bytes were read already, and are read again.
+/// A connection that reports its I/O to an observer, and replays `unread` before reading more.
 pub(crate) struct Observed<O> {
     pub(crate) io: BoxIo,
     pub(crate) unread: Bytes,
@@ -40,7 +40,7 @@ impl Observer for () {
     fn on_write(&self, _: bool) {}
 }
 
-/// Is set whenever a byte moves.
+/// Sets the flag on any I/O progress.
 impl Observer for &AtomicBool {
     fn on_read(&self, _: &[u8]) {
         self.store(true, Ordering::Relaxed);
@@ -51,12 +51,13 @@ impl Observer for &AtomicBool {
     }
 }
 
-/// `io`, with `unread` before what comes next.
+/// Prepends `unread` to the data read from `io`.
 pub(crate) fn rewind(io: BoxIo, unread: Bytes) -> BoxIo {
     if unread.is_empty() { io } else { Box::new(Observed { io, unread, observer: () }) }
 }
 
-/// Carries bytes both ways until both sides have finished, one fails, or none has moved for `idle` to twice that.
+/// Copies data both ways until both sides finish, one fails, or nothing is transferred for one to two `idle`
+/// periods.
 pub(crate) async fn splice(client: BoxIo, mut endpoint: BoxIo, idle: Duration) {
     let has_progress = AtomicBool::new(false);
     let mut client = Observed { io: client, unread: Bytes::new(), observer: &has_progress };

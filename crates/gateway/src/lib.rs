@@ -1,11 +1,11 @@
-//! The gateway: a node's proxy for HTTP and TLS. It serves the table that `plan::gateway` makes of Ingresses and the
-//! Gateway API, and reaches endpoints through the node's network.
+//! The gateway: a node's HTTP and TLS proxy. It serves the routing table that `plan::gateway` builds from
+//! Ingresses and Gateway API objects, and reaches endpoints through the node's network.
 //!
-//! State owned: the open ports, their connections, and idle connections to endpoints. While the table is empty it has
-//! no thread and no port. It never decides what an object means, and writes nothing to the API but an annotation of its
-//! Node, events, and the load of Services that scale to zero.
+//! State owned: the open ports, their connections, and idle connections to endpoints. While the table is
+//! empty it has no threads or ports. It does not interpret API objects itself, and writes only a Node
+//! annotation, events, and the load of scale-to-zero Services.
 //!
-//! Modules use those of the rows below, never the other way round:
+//! A module may depend only on the rows below it:
 //!
 //! | layer | modules |
 //! |---|---|
@@ -56,19 +56,19 @@ pub enum Error {
         #[source]
         source: std::io::Error,
     },
-    /// Without informers nothing would be noticed any more.
+    /// The informers stopped, so changes would go unnoticed.
     #[error("the informers ended before the gateway; they must live at least as long")]
     InformersEnded,
 }
 
-/// What a gateway acts through.
+/// The gateway's API clients.
 #[derive(Clone)]
 pub struct Clients {
-    /// As `system:kube-proxy`.
+    /// Authenticated as `system:kube-proxy`.
     pub client: kube::Client,
-    /// Of that client, or shared with other components.
+    /// Informers backed by that client, or shared with other components.
     pub informers: Informers,
-    /// May annotate the Node.
+    /// A client authorised to annotate the Node.
     pub node: kube::Client,
 }
 
@@ -79,14 +79,14 @@ pub struct Service {
     telemetry: Arc<Telemetry>,
 }
 
-/// A view of a running gateway. Cheap to clone.
+/// A handle to a running gateway. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     telemetry: Arc<Telemetry>,
 }
 
 impl Service {
-    /// A gateway that has not started.
+    /// Creates a gateway without starting it.
     ///
     /// # Errors
     /// [`Error::AccessLog`].
@@ -100,17 +100,17 @@ impl Service {
         Ok(Self { config, clients, telemetry })
     }
 
-    /// A view of it.
+    /// Returns a handle for reading metrics.
     pub fn handle(&self) -> Handle {
         Handle { telemetry: Arc::clone(&self.telemetry) }
     }
 
-    /// Serves until `shutdown`, then lets requests under way end, for three seconds at most.
+    /// Serves until `shutdown`, then drains in-flight requests for up to three seconds.
     ///
     /// # Errors
     /// [`Error::InformersEnded`].
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-        // Compiled here, not in each crate that awaits it.
+        // Boxed so that it is compiled here, not in each crate that awaits it.
         Box::pin(async move {
             sync::run(self.config, self.clients, self.telemetry, &shutdown).await;
             if shutdown.is_cancelled() { Ok(()) } else { Err(Error::InformersEnded) }
@@ -119,7 +119,7 @@ impl Service {
 }
 
 impl Handle {
-    /// Appends the metrics of routes in the text format of Prometheus; nothing before the first request.
+    /// Appends the route metrics in Prometheus text format; nothing before the first request.
     pub fn render_metrics(&self, into: &mut String) {
         self.telemetry.metrics.render(into);
     }

@@ -1,4 +1,4 @@
-//! The way to endpoints: the node's network, in this process or behind the runtime's socket.
+//! Connects to endpoints through the node's network, in-process or over the runtime's socket.
 
 use std::io;
 use std::net::IpAddr;
@@ -22,17 +22,17 @@ enum Transport {
 }
 
 impl Network {
-    /// By calls to a fabric of this process.
+    /// Calls a fabric in this process directly.
     pub fn in_process(fabric: Fabric) -> Self {
         Self(Transport::InProcess(fabric))
     }
 
-    /// By the node network API at a unix socket. Must be called inside a tokio runtime.
+    /// Uses the node network API at a unix socket. Must be called inside a tokio runtime.
     pub fn at_socket(socket: &Path) -> Self {
         Self(Transport::Socket(Channel::Socket(coracle_cri::connect_lazy(socket))))
     }
 
-    /// Connects to an address or a name for `client`, by whose address NetworkPolicies judge.
+    /// Connects to an address or name on behalf of `client`, whose address NetworkPolicies see.
     pub(crate) async fn connect(&self, host: &str, port: u16, client: IpAddr) -> io::Result<BoxIo> {
         match &self.0 {
             Transport::InProcess(fabric) => {
@@ -44,7 +44,7 @@ impl Network {
                 let open = DialOpen { address, port: port.into(), client, ..DialOpen::default() };
                 match coracle_cri::dial(NodeNetworkClient::new(channel.clone()), open).await {
                     Ok(Some(stream)) => Ok(Box::new(stream)),
-                    // Pods of other runtimes have addresses that the host reaches.
+                    // Other runtimes' pod addresses are routable from the host.
                     Ok(None) => connect_from_host(host, port).await,
                     Err(status) => Err(io::Error::other(status.message().to_owned())),
                 }
@@ -53,7 +53,8 @@ impl Network {
     }
 }
 
-/// An ExternalName must not lead to what trusts the node: its loopback, or a cloud's metadata service.
+/// Connects over the host network. An ExternalName must not reach services that trust the node: its loopback,
+/// or a cloud metadata service.
 async fn connect_from_host(host: &str, port: u16) -> io::Result<BoxIo> {
     let is_allowed =
         |address: &std::net::SocketAddr| coracle_network::forbidden_reason(address.ip()).is_none();

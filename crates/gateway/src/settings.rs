@@ -1,4 +1,4 @@
-//! What a gateway is configured with.
+//! Gateway configuration.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use ipnet::IpNet;
 
 use crate::network::Network;
 
-/// What a gateway needs to know.
+/// The configuration of a gateway.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Name of its Node.
@@ -17,14 +17,14 @@ pub struct Config {
     pub node_ip: IpAddr,
     /// How it reaches endpoints.
     pub network: Network,
-    /// What the administrator of the machine decides.
+    /// The administrator's settings.
     pub settings: Settings,
 }
 
-/// What the administrator of a machine decides about its gateway.
+/// Gateway settings chosen by the machine's administrator.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
-    /// The node serves no routes, and statuses do not name it.
+    /// If set, the node serves no routes and is not listed in statuses.
     pub is_disabled: bool,
     /// Where ports are opened; `None` is the node's address.
     pub bind_address: Option<IpAddr>,
@@ -32,15 +32,15 @@ pub struct Settings {
     pub http_port: Option<u16>,
     /// The same for 443, and 8443.
     pub https_port: Option<u16>,
-    /// Load balancers before the gateway, whose `X-Forwarded-*` headers are kept.
+    /// Load balancers in front of the gateway, whose `X-Forwarded-*` headers are kept.
     pub trusted_proxies: Vec<IpNet>,
-    /// Connections of those begin with a header of the PROXY protocol, version 1 or 2.
+    /// Whether connections from trusted proxies start with a PROXY protocol header, version 1 or 2.
     pub expects_proxy_protocol: bool,
     /// Where a line of JSON is appended for each request; `-` is the standard output.
     pub access_log: Option<PathBuf>,
     /// Where spans are posted: the base URL of a collector that speaks OTLP over HTTP.
     pub otlp_endpoint: Option<Uri>,
-    /// Of a million requests that belong to no trace, how many begin one.
+    /// The sampling rate, per million, for requests that are not already part of a trace.
     pub traces_per_million: u32,
 }
 

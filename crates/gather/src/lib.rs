@@ -1,12 +1,12 @@
-//! Fewer and larger writes to a connection that many streams share.
+//! Write coalescing for multiplexed connections.
 //!
-//! HTTP/2 hands each frame over as soon as there is one: a change that fifty watches of a connection
-//! wait for would be fifty TLS records and as many system calls. [`Gather`] keeps what is flushed
-//! until the connection's task runs once more, which is after everybody who was ready before it has
-//! added a frame. Where nobody else is ready, that is at once.
+//! HTTP/2 flushes each frame as soon as it is ready, so an event for fifty watches on one connection would
+//! take fifty TLS records and system calls. [`Gather`] defers a flush until the connection's task is polled
+//! again, by which time all tasks that were ready have added their frames. If no other task is ready, there
+//! is no delay.
 //!
-//! It relies on the connection reading whenever its task runs, which HTTP/2 does and HTTP/1 does
-//! not: there it only passes on.
+//! This relies on the connection reading on every poll, which HTTP/2 does and HTTP/1 does not. For HTTP/1,
+//! writes are passed through.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -16,30 +16,29 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
-/// Bytes that are kept at most. Beyond it, and for larger writes, whoever writes waits for the
-/// connection.
+/// Maximum buffer size. Beyond it, and for large writes, the writer waits for the underlying stream.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
-/// Writes of this size gain nothing from being put together: it is that of a TLS record.
+/// Writes of this size, a full TLS record, gain nothing from coalescing.
 const LARGE_BYTES: usize = 16 * 1024;
 
-/// A stream whose writes are put together.
+/// A stream that coalesces writes.
 #[derive(Debug)]
 pub struct Gather<S> {
     stream: S,
     enabled: bool,
     buffer: BytesMut,
-    /// Whether what is kept was to be flushed.
+    /// Whether a flush has been deferred.
     flush_pending: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Gather<S> {
-    /// Puts writes to `stream` together if it `gathers`.
+    /// Wraps `stream`. Writes are coalesced if `enabled`, and passed through otherwise.
     #[must_use]
     pub fn new(stream: S, enabled: bool) -> Self {
         Self { stream, enabled, buffer: BytesMut::new(), flush_pending: false }
     }
 
-    /// Writes down what is kept.
+    /// Writes out the buffer and performs any deferred flush.
     fn drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.buffer.is_empty() {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer))? {

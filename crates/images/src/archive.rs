@@ -1,5 +1,5 @@
-//! Images in files: written as an OCI image layout in a tar, which `docker load`, `podman`, `skopeo`,
-//! `ctr` and this program read; and read from such, as all of those write them.
+//! Saves and loads image archives: an OCI image layout in a tar file, as used by `docker load`, `podman`,
+//! `skopeo` and `ctr`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
@@ -19,23 +19,23 @@ use crate::registry::http::Payload;
 use crate::unpack::{self, UnpackError};
 use crate::{Digest, DiskError, ImageInfo, Reference, Store, disk};
 
-/// Where containerd and Docker write an image's whole name.
+/// The annotation in which containerd and Docker store an image's full name.
 const IMAGE_NAME: &str = "io.containerd.image.name";
-/// Where the layout's specification has a name or a tag.
+/// The OCI layout's annotation for a name or tag.
 const REF_NAME: &str = "org.opencontainers.image.ref.name";
 /// Most bytes that an archive may unpack to; more is an error.
 const ARCHIVE_BYTES_MAX: u64 = 8 << 30;
 
-/// An archive was not read.
+/// An archive could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// It is none.
+    /// The archive could not be unpacked.
     #[error(transparent)]
     Unpack(#[from] UnpackError),
-    /// It is one that holds no image, or none that has a name.
+    /// The archive contains no image, or none with a name.
     #[error("{0}")]
     NoImage(&'static str),
-    /// An image in it cannot be taken.
+    /// One of its images could not be imported.
     #[error(transparent)]
     Image(#[from] PullError),
 }
@@ -49,7 +49,7 @@ impl From<DiskError> for ArchiveError {
 /// Writes images of a store into an archive.
 ///
 /// # Errors
-/// When one is not here, or cannot be read or written.
+/// If an image is missing, or cannot be read or written.
 pub fn save(store: &Store, images: &[String], out: &Path) -> Result<(), PushError> {
     let failed = |error: io::Error| crate::ReadError::from(DiskError::new("write", out)(error));
     let file = File::create(out).map_err(failed)?;
@@ -106,11 +106,11 @@ fn add_from(tar: &mut Builder<impl Write>, name: &str, length: u64, content: imp
 }
 
 impl Puller {
-    /// Takes the images of an archive into the store, each under its own name or, where there is one
-    /// image, under `name`.
+    /// Imports an archive's images into the store under their own names. `name` overrides that, and requires
+    /// a single image.
     ///
     /// # Errors
-    /// See [`ArchiveError`]; images before the one that fails are taken.
+    /// See [`ArchiveError`]. Images before the failing one stay imported.
     pub async fn load_archive(
         &self,
         path: &Path,
@@ -162,19 +162,19 @@ impl Puller {
     }
 }
 
-/// The whole name of an image in an index, or none.
+/// The full image name in an index entry's annotations, if any.
 fn name_of(entry: &Descriptor) -> Option<Reference> {
     let named = [IMAGE_NAME, REF_NAME].into_iter().filter_map(|key| entry.annotations.get(key));
-    // A tag alone is no name, though it reads like one.
+    // Skip a bare tag, which would parse as a name.
     named.filter(|name| name.contains(['/', ':'])).find_map(|name| name.parse().ok())
 }
 
-/// What is wrong with a file that is no archive, or one of something else.
+/// The error message for a file that is not an image archive.
 const NOT_AN_ARCHIVE: &str = "it is neither a WebAssembly module nor an archive of images";
 const OLD_DOCKER: &str =
     "it was written by an old `docker save`: use Docker 25 or newer, or `skopeo copy … oci-archive:FILE`";
 
-/// Puts the blobs of an archive where fetched ones are; its index.
+/// Extracts an archive's blobs into the ingest directory and returns its `index.json`.
 fn stage(path: &Path, ingest: &Path) -> Result<Vec<u8>, ArchiveError> {
     let source = unpack::decompress(unpack::open(path)?).map_err(DiskError::new("read", path))?;
     let (mut index, mut is_old_docker, mut is_archive) = (None, false, false);

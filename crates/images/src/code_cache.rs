@@ -1,8 +1,8 @@
-//! Compiled code, so that a module is compiled once per engine and not once per start.
+//! A cache of compiled code, so that a module is compiled once per engine and not on every start.
 //!
-//! Native code is run as it is, so a file is believed only when its authentication code
-//! was made with the key beside it, which only this user can read. Anything else (torn,
-//! foreign, of another engine) counts as absent and is replaced.
+//! Native code runs unchecked, so a file is trusted only if its HMAC verifies with the cache's key, which
+//! only this user can read. Any other file (torn, foreign, for another engine) is a cache miss and is
+//! replaced.
 //!
 //! A file `<module hex>-<processor>-<engine hex>`:
 //!
@@ -27,15 +27,15 @@ const TAG_BYTES: usize = 32;
 const HEADER_BYTES: usize = MAGIC.len() + TAG_BYTES;
 const KEY_BYTES: usize = 32;
 
-/// Most bytes of compiled code kept; beyond it the files unused for longest go.
+/// Maximum cache size; beyond it the least recently used files are evicted.
 pub const CODE_BYTES_MAX: u64 = 2 << 30;
 
-/// What code is compiled for.
+/// A compilation target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     /// The processor and its features, as part of a file's name: `x86_64.avx2.bmi2`.
     pub processor: String,
-    /// The compiler, its settings and the processor: code of another engine is of no use.
+    /// A hash of the compiler, its settings and the processor. Code is only usable with the same hash.
     pub engine: Digest,
 }
 
@@ -54,7 +54,7 @@ struct OnDisk {
 }
 
 impl CodeCache {
-    /// Opens, or begins, the cache in `dir`.
+    /// Opens or creates the cache in `dir`.
     ///
     /// # Errors
     /// When the directory or the key cannot be read or written.
@@ -75,16 +75,16 @@ impl CodeCache {
             tracing::warn!(path = %path.display(), "compiled code is not authentic; compiling again");
             return None;
         }
-        // Its age decides what goes first when the cache is full.
+        // Touch the file: eviction goes by modification time.
         let _ = fs::File::open(&path).and_then(|f| f.set_modified(SystemTime::now()));
         file.drain(..HEADER_BYTES);
         Some(file)
     }
 
-    /// Keeps code.
+    /// Stores compiled code.
     ///
     /// # Errors
-    /// When it cannot be written; the cache is as before then.
+    /// If the file cannot be written; the cache is then unchanged.
     pub fn put(&self, module: &Digest, target: &Target, code: &[u8]) -> Result<(), DiskError> {
         let Some(disk) = &self.disk else {
             return Ok(());
@@ -95,10 +95,10 @@ impl CodeCache {
         Ok(())
     }
 
-    /// Gives `other` the authentic code that it lacks, of the modules that are `wanted`, for every engine.
+    /// Copies authentic code that `other` lacks, for all engines and the modules that match `predicate`.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// If `other` cannot be written.
     pub fn copy_to(&self, other: &Self, predicate: impl Fn(&Digest) -> bool) -> Result<(), DiskError> {
         let (Some(from), Some(to)) = (&self.disk, &other.disk) else { return Ok(()) };
         for (module, target) in from.files().iter().filter_map(|(path, _)| parse_file_name(path)) {
@@ -127,7 +127,7 @@ impl CodeCache {
     }
 }
 
-/// What a file's name says.
+/// Parses the module and target from a cache file's name.
 fn parse_file_name(path: &Path) -> Option<(Digest, Target)> {
     let (module, rest) = path.file_name()?.to_str()?.split_once('-')?;
     let (processor, engine) = rest.rsplit_once('-')?;
@@ -141,7 +141,7 @@ impl OnDisk {
         let path = dir.join("key");
         let mut key = disk::read(&path)?;
         if key.as_ref().is_none_or(|key| key.len() != KEY_BYTES) {
-            // A damaged key makes every file unauthentic, which is what it should do.
+            // Replace a corrupt key, which rightly invalidates every cached file.
             if key.is_some() {
                 disk::remove(&path)?;
             }

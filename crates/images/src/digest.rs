@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Digest([u8; 32]);
 
-/// Bytes of a text that is shown when it is no digest.
+/// Maximum bytes of an invalid digest quoted in the error.
 const QUOTE_BYTES_MAX: usize = 80;
 
 /// Text that is not `sha256:` and 64 lower-case hex digits.
@@ -38,7 +38,7 @@ impl Digest {
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut digits = [0_u8; 64];
-        // There is room for them, and they are text.
+        // Cannot fail: the buffer has the right size, and hex is ASCII.
         hex::encode_to_slice(self.0, &mut digits).map_err(|_| fmt::Error)?;
         f.write_str("sha256:")?;
         f.write_str(std::str::from_utf8(&digits).map_err(|_| fmt::Error)?)
@@ -55,7 +55,7 @@ impl FromStr for Digest {
     type Err = InvalidDigest;
 
     fn from_str(text: &str) -> Result<Self, InvalidDigest> {
-        // Every name of an image is met here first, to find out that it is none.
+        // A common path: every image name is first tried as a digest.
         let invalid = || InvalidDigest(text[..text.floor_char_boundary(QUOTE_BYTES_MAX)].to_owned());
         let digits = text.strip_prefix("sha256:").ok_or_else(invalid)?;
         if digits.bytes().any(|b| b.is_ascii_uppercase()) {
@@ -80,17 +80,17 @@ impl<'de> Deserialize<'de> for Digest {
     }
 }
 
-/// Computes the digest of bytes that come piece by piece.
+/// Computes a digest incrementally.
 #[derive(Clone, Debug, Default)]
 pub struct Hasher(Sha256);
 
 impl Hasher {
-    /// Takes the next piece.
+    /// Hashes more bytes.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// The digest of all pieces.
+    /// Returns the digest of everything hashed.
     #[must_use]
     pub fn finish(self) -> Digest {
         Digest(self.0.finalize().into())

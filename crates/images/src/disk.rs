@@ -1,5 +1,5 @@
-//! Files that a crash cannot tear: written aside, synced, renamed; and the lock that
-//! keeps two writers of one directory apart.
+//! Crash-safe file writes (write a temporary file, fsync, rename), and the lock that serialises a directory's
+//! writers.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {path}")]
 pub struct DiskError {
-    /// What was tried.
+    /// The operation that failed.
     pub action: &'static str,
     /// The file or directory.
     pub path: PathBuf,
-    /// What the system said.
+    /// The underlying I/O error.
     #[source]
     pub source: io::Error,
 }
@@ -47,7 +47,7 @@ pub(crate) fn replace(path: &Path, parts: &[&[u8]]) -> Result<(), DiskError> {
     written.map_err(DiskError::new("write", path))
 }
 
-/// Writes `path` unless it exists, in one step. False when it does.
+/// Atomically creates `path`. Returns `false` if it already exists.
 pub(crate) fn create_once(path: &Path, content: &[u8]) -> Result<bool, DiskError> {
     let temp = temp_path(path);
     let linked = write_synced(&temp, &[content]).and_then(|()| match fs::hard_link(&temp, path) {
@@ -68,7 +68,7 @@ pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, DiskError> {
     }
 }
 
-/// Removes a file; that it is gone already is success.
+/// Removes a file; succeeds if it does not exist.
 pub(crate) fn remove(path: &Path) -> Result<(), DiskError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DiskError::new("remove", path)(error)),
@@ -91,7 +91,7 @@ pub(crate) fn lock(path: &Path) -> Result<File, DiskError> {
     Ok(file)
 }
 
-/// A name in the same directory that no other writer uses.
+/// A unique temporary path in the same directory.
 fn temp_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_os_string();
     name.push(format!(".{:016x}.tmp", rand::random::<u64>()));

@@ -1,5 +1,5 @@
-//! What an image is made of, decided from its manifest and configuration before anything large is
-//! fetched. WebAssembly is found in registries in these forms:
+//! Classifies an image from its manifest and configuration, before any layer is fetched. Registries hold
+//! WebAssembly in these formats:
 //!
 //! | form | known by |
 //! |---|---|
@@ -9,25 +9,25 @@
 //! | wasmCloud before 1.0 | layer `application/vnd.module.wasm.content.layer.v1+wasm` |
 //! | OCI and Docker images | layers that are tar files, in which `.wasm` files lie |
 //!
-//! An ordinary image says for which platform it is: `wasi/wasm`, `wasip1/wasm`, `wasm32`. Many are
-//! built as `linux/…` from scratch all the same; they are taken when their configuration speaks of
-//! WebAssembly, and looked into. Pure: nothing here reads or fetches.
+//! An ordinary image declares its platform: `wasi/wasm`, `wasip1/wasm`, `wasm32`. Many `FROM scratch` images
+//! declare `linux/…` anyway; they are accepted and searched if their configuration mentions wasm. This module
+//! does no I/O.
 
 use crate::oci::{Descriptor, ImageConfig, ImageIndex, Manifest, Platform};
 
-/// What an image is wanted for.
+/// Why an image is pulled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Purpose {
-    /// To run a program of it.
+    /// To run one of its programs.
     Run,
-    /// For its files, whatever system they are for: an image volume.
+    /// For its files, on any platform: an image volume.
     Files,
 }
 
 /// What a layer holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LayerKind {
-    /// A module or component, as it is.
+    /// A raw module or component.
     Module,
     /// Files, in a tar that may be compressed.
     Files,
@@ -36,33 +36,33 @@ pub(crate) enum LayerKind {
 /// An image that cannot run here.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum FormatError {
-    /// It holds programs for a machine.
+    /// The image is for a native platform.
     #[error(
         "it is a {0} image, and this node runs WebAssembly only: build the program for wasm32-wasip1 or \
          wasm32-wasip2 and push that"
     )]
     NativePlatform(Platform),
-    /// An index that offers nothing.
+    /// The index lists no image.
     #[error("its index lists no image")]
     EmptyIndex,
-    /// Something else that registries keep, such as a chart.
+    /// Another kind of artifact, such as a Helm chart.
     #[error("none of its layers is WebAssembly or an archive of files; it has: {0}")]
     NoProgram(String),
 }
 
-/// Which layers mean something here.
+/// The usable layers of an image.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ImageFormat<'a> {
-    /// Layers of use, lowest first, with their place in the manifest.
+    /// Lowest first, each with its index in the manifest.
     pub(crate) layers: Vec<(usize, &'a Descriptor, LayerKind)>,
 }
 
 impl<'a> ImageFormat<'a> {
-    /// Decides by manifest and configuration. Layers of unknown types beside others (documentation,
-    /// signatures) belong to the image and mean nothing to a container.
+    /// Classifies an image's layers. Additional layers of unknown types (documentation, signatures) are
+    /// ignored.
     ///
     /// # Errors
-    /// See [`FormError`].
+    /// See [`FormatError`].
     pub(crate) fn of(manifest: &'a Manifest, config: &[u8], purpose: Purpose) -> Result<Self, FormatError> {
         let known = manifest.layers.iter().enumerate();
         let layers: Vec<_> = known
@@ -87,31 +87,30 @@ impl<'a> ImageFormat<'a> {
     }
 }
 
-/// The manifest of an index that suits a sandbox best.
+/// Selects the manifest of an index that best suits WebAssembly.
 ///
 /// # Errors
-/// When the index is empty. One that has images for machines only gives one of those, which may
-/// hold WebAssembly.
+/// If the index is empty. With only native platforms, one of them is returned: it may contain WebAssembly.
 pub(crate) fn select_manifest(index: &ImageIndex) -> Result<&Descriptor, FormatError> {
     let offered = index.manifests.iter().filter(|entry| !is_attestation(entry));
     offered.min_by_key(|entry| rank(entry.platform.as_ref())).ok_or(FormatError::EmptyIndex)
 }
 
-/// Less is better; among equals the first counts.
+/// Ranks a platform. Lower is better, and the first wins a tie.
 fn rank(platform: Option<&Platform>) -> u32 {
     let Some(platform) = platform.filter(|platform| !platform.os.is_empty()) else { return 2 };
     let is_wasm = platform.architecture.starts_with("wasm");
     match (is_wasm, platform.os.starts_with("wasi")) {
         (true, true) => 0,
         (true, false) | (false, true) => 1,
-        // The machine's own: what mixed images are built and tested for.
+        // Prefer the host's architecture, which mixed images are built and tested for.
         (false, false) if platform.os == "linux" && platform.architecture == host_architecture() => 3,
         (false, false) if platform.os == "linux" => 4,
         (false, false) => 5,
     }
 }
 
-/// The architecture of this machine in Go's words.
+/// This machine's architecture as a `GOARCH` name.
 fn host_architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -120,7 +119,7 @@ fn host_architecture() -> &'static str {
     }
 }
 
-/// What BuildKit puts beside images: how they were built.
+/// Whether the entry is a BuildKit attestation rather than an image.
 fn is_attestation(entry: &Descriptor) -> bool {
     entry.annotations.contains_key("vnd.docker.reference.type")
         || entry.platform.as_ref().is_some_and(|platform| platform.os == "unknown")
@@ -131,7 +130,7 @@ fn is_native(platform: &Platform) -> bool {
     names_other(&platform.os, "wasi") && names_other(&platform.architecture, "wasm")
 }
 
-/// An entry point, a build step or a label: any of them names the `.wasm` file.
+/// Whether the configuration mentions wasm anywhere: in the entry point, a build step or a label.
 fn mentions_wasm(config: &[u8]) -> bool {
     config.windows(4).any(|word| word.eq_ignore_ascii_case(b"wasm"))
 }

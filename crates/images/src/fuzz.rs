@@ -1,7 +1,7 @@
-//! What registries send, thrown at the code that reads it: every file of the corpus, and changed copies.
-//! Nothing may panic, and nothing may be written elsewhere.
+//! Fuzzes the parsers of registry responses with the corpus and mutations of it. Nothing may panic or write
+//! outside its directory.
 //!
-//! `FUZZ_SECONDS=60 cargo test -p coracle-images fuzz` goes on for a minute with each function.
+//! `FUZZ_SECONDS=60 cargo test -p coracle-images fuzz` runs each target for a minute.
 
 use std::{fs, path::Path};
 
@@ -13,7 +13,7 @@ use crate::oci::{Document, ImageConfig};
 use crate::registry::auth::Challenge;
 use crate::unpack::{Limits, Unpacker};
 
-/// Bytes that mean something somewhere.
+/// Bytes that are significant to some parser.
 const SPECIAL_BYTES: &[u8] = b"\0\x0127./-\\\"{}[],:=\x1f\x8b\xff";
 
 fn mutate(data: &mut Vec<u8>, other: &[u8], random: &mut Random) {
@@ -24,7 +24,7 @@ fn mutate(data: &mut Vec<u8>, other: &[u8], random: &mut Random) {
             1 => data.insert(at, SPECIAL_BYTES[random.next(SPECIAL_BYTES.len())]),
             2 if !data.is_empty() => data[at] = SPECIAL_BYTES[random.next(SPECIAL_BYTES.len())],
             3 if !data.is_empty() => data[at] ^= 1 << random.next(8),
-            // Tar files consist of blocks: one of another in the place of one of these.
+            // Replace a tar block with one from another input.
             4 => {
                 let (from, to) = (other.len() / 512, data.len() / 512);
                 let (from, to) = (random.next(from) * 512, random.next(to) * 512);
@@ -38,7 +38,7 @@ fn mutate(data: &mut Vec<u8>, other: &[u8], random: &mut Random) {
     fix_checksums(data);
 }
 
-/// Makes the checksums of tar headers right again, or every change would end there.
+/// Recomputes tar header checksums, which would otherwise reject every mutation.
 fn fix_checksums(data: &mut [u8]) {
     for header in data.chunks_exact_mut(512).filter(|block| block[257..262] == *b"ustar") {
         header[148..156].fill(b' ');
@@ -54,7 +54,7 @@ fn run(name: &str, fuzz: fn(&[u8])) {
     coracle_corpus::run(&format!("crates/images/fuzz/corpus/{name}"), 8, change, fuzz);
 }
 
-/// A manifest, index or configuration: what is read is written and read again as the same.
+/// Manifests, indexes and configurations: whatever parses must round-trip.
 #[test]
 fn manifest() {
     run("manifest", |data| {
@@ -74,8 +74,7 @@ fn manifest() {
     });
 }
 
-/// A layer, unpacked twice over itself: whatever comes of it lies below one directory, and so does
-/// everything that its links lead to.
+/// A layer applied twice: all resulting files and link targets must stay inside the root.
 #[test]
 fn layer() {
     run("layer", |data| {
@@ -108,7 +107,7 @@ fn stays_within(root: &Path, dir: &Path) {
     }
 }
 
-/// What a registry asks for when it asks who we are.
+/// `WWW-Authenticate` challenges.
 #[test]
 fn challenge() {
     run("challenge", |data| {

@@ -1,5 +1,5 @@
-//! The index file: which name leads to which module. JSON with a format number, read
-//! again whenever another process has replaced it.
+//! The index file, which maps references to images. Versioned JSON, reloaded whenever another process
+//! replaces it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,12 +28,12 @@ pub enum OpenError {
         "{path} was written by a newer version (format {format}); use that version, or another data directory"
     )]
     Newer {
-        /// The file that says so.
+        /// The version file.
         path: PathBuf,
-        /// The number it gives.
+        /// The format number found.
         format: u32,
     },
-    /// Not something that this program wrote.
+    /// The file cannot be parsed.
     #[error("{path} is damaged; move it away to start with no images")]
     Corrupt {
         /// The file.
@@ -41,7 +41,7 @@ pub enum OpenError {
     },
 }
 
-/// What a name leads to.
+/// The image that a reference resolves to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// The image's id: the digest of its manifest, or of a module that was loaded.
@@ -49,13 +49,13 @@ pub(crate) struct Entry {
     pub(crate) size: u64,
     /// Whether it has a manifest and a record, as images from registries and archives do.
     pub(crate) has_record: bool,
-    /// Whether a user brought it here under this name: no registry is asked for it then.
+    /// Whether it was loaded locally under this name, in which case it is never pulled.
     pub(crate) is_local: bool,
 }
 
 pub(crate) type Images = BTreeMap<Reference, Entry>;
 
-/// Tells whether a file is still the one that was read.
+/// File metadata used to detect that the index has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
     inode: u64,
@@ -132,7 +132,7 @@ pub(crate) fn read(path: &Path) -> Result<Images, OpenError> {
         .map(|row| {
             let reference = row.reference.parse().map_err(|_| corrupt())?;
             let digest = row.digest.parse().map_err(|_| corrupt())?;
-            // Before there were records, everything had been loaded.
+            // Entries from before records existed were all loaded locally.
             let is_local = row.is_local || !row.has_record;
             Ok((reference, Entry { digest, size: row.size, has_record: row.has_record, is_local }))
         })

@@ -1,4 +1,4 @@
-//! What a module says about itself: what it needs and offers, for which WASI, and what made it.
+//! Reads a module's metadata: imports, exports, WASI version and producers.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use wasmparser::{Encoding, KnownCustom, Parser, Payload};
 
 use crate::Digest;
 
-/// Values of one sort in the `producers` sections that are read; more are left out.
+/// Maximum languages, and tools, read from the `producers` sections.
 const PRODUCERS_MAX: usize = 64;
 
 /// Facts about a module or component.
@@ -20,7 +20,7 @@ pub struct ModuleReport {
     pub wasi: String,
     /// `module.name` of each import of a module, or the interfaces that a component imports.
     pub imports: Vec<String>,
-    /// What it offers.
+    /// The names of its exports.
     pub exports: Vec<String>,
     /// Languages that it was written in, with versions where they are known.
     pub languages: Vec<String>,
@@ -28,14 +28,14 @@ pub struct ModuleReport {
     pub tools: Vec<String>,
 }
 
-/// [`ModuleReport`], and of which bytes they are.
+/// A [`ModuleReport`] with the module's digest and size.
 #[derive(Debug, Clone, Serialize)]
 pub struct ModuleInfo {
-    /// Of the module.
+    /// The module's digest.
     pub digest: Digest,
-    /// Its length.
+    /// Its size in bytes.
     pub bytes: usize,
-    /// What it says about itself.
+    /// Its metadata.
     #[serde(flatten)]
     pub facts: ModuleReport,
 }
@@ -57,7 +57,7 @@ impl ModuleReport {
     /// Reads a module or component.
     ///
     /// # Errors
-    /// What the parser says of bytes that are neither.
+    /// The parser's message, if `wasm` is malformed.
     pub fn of(wasm: &[u8]) -> Result<Self, String> {
         Self::read(wasm).map_err(|error| error.to_string())
     }
@@ -109,7 +109,7 @@ impl ModuleReport {
     }
 }
 
-/// Half a section is as good as none: it is only what tools say of themselves.
+/// Reads a `producers` section. It is only informational, so malformed parts are skipped.
 fn read_producers(
     fields: wasmparser::ProducersSectionReader<'_>,
     languages: &mut BTreeSet<String>,

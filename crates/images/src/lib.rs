@@ -1,14 +1,13 @@
-//! What containers are made of: WebAssembly under image names, and the machine code that was
-//! compiled from it.
+//! Container images: WebAssembly stored under image references, and the native code compiled from it.
 //!
 //! - [`Reference`] is an image name, parsed and completed as container tools do.
 //! - [`Store`] keeps images by digest, on disk or in memory, beside those that are built into the
 //!   program: single modules that were loaded as they are, and images with a manifest, whose files
 //!   are unpacked once for all containers.
-//! - [`Puller`] fetches from registries, pushes to them, and reads archives; [`save`] writes those.
-//!   Which forms of images are known is said in `form`, where registries are in `registry::hosts`,
-//!   whose signatures count in `pull::signatures`.
-//! - [`ModuleReport`] is what a module says about itself.
+//! - [`Puller`] pulls from and pushes to registries, and loads archives; [`save`] writes them. See `form` for
+//!   image formats, `registry::hosts` for registry configuration, and `pull::signatures` for the signature
+//!   policy.
+//! - [`ModuleReport`] is a module's metadata.
 //! - [`CodeCache`] keeps compiled code by module and engine, and hands it out only when
 //!   its authentication code proves that this node wrote it.
 //! - [`samples`] lists the guest programs that every Coracle carries.
@@ -30,9 +29,9 @@
 //! <dir>/code/<hex>-<hex>    compiled code: see [`CodeCache`] for its byte table
 //! ```
 //!
-//! Every file is written aside, synced and renamed, so a crash leaves the old state or
-//! the new one. Several processes may use one directory: changes happen under the lock,
-//! and readers notice a replaced index.
+//! Every file is written under a temporary name, synced and renamed, so a crash leaves either the old or the
+//! new state. Several processes may share a directory: changes happen under the lock, and readers notice a
+//! replaced index.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

@@ -1,8 +1,8 @@
 //! Manifests, indexes and configurations as registries send them: those of the OCI image
 //! specification 1.1 and of Docker's schema 2, which say the same in other media types.
 //!
-//! They come from strangers. What is read here is bounded and checked; what is not needed is left
-//! out, and what is merely odd is let pass.
+//! This is untrusted input. Sizes are bounded and values validated; unneeded fields are ignored, and harmless
+//! oddities are tolerated.
 
 use std::collections::BTreeMap;
 
@@ -24,19 +24,19 @@ pub mod media {
     pub const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
     /// Manifests of one image for several platforms.
     pub const INDEX: &str = "application/vnd.oci.image.index.v1+json";
-    /// Docker's word for [`MANIFEST`].
+    /// Docker's equivalent of [`MANIFEST`].
     pub const DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
-    /// Docker's word for [`INDEX`].
+    /// Docker's equivalent of [`INDEX`].
     pub const DOCKER_LIST: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
     /// The configuration of a WebAssembly artifact (CNCF's TAG Runtime, "Wasm OCI Artifact").
     pub const WASM_CONFIG: &str = "application/vnd.wasm.config.v0+json";
     /// A layer that is a module or component itself.
     pub const WASM: &str = "application/wasm";
-    /// Everything that a manifest may be, for `Accept`.
+    /// All manifest media types, for the `Accept` header.
     pub const MANIFESTS: [&str; 4] = [MANIFEST, INDEX, DOCKER_MANIFEST, DOCKER_LIST];
 }
 
-/// A manifest is not one that can be used.
+/// An invalid or unsupported manifest.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
     /// It is not JSON, or something is missing or of the wrong type.
@@ -45,41 +45,41 @@ pub enum ManifestError {
     /// Docker's first format, which names no configuration.
     #[error("its manifest has the old format \"schema 1\": push the image again with a current tool")]
     SchemaOne,
-    /// It could be read as an image or as an index, and mean another thing to others.
+    /// It could be read as an image or as an index, so other tools might interpret it differently.
     #[error("its manifest claims to be an image and an index at once")]
     Ambiguous,
-    /// More than any image needs.
+    /// It has too many layers or manifests.
     #[error("its manifest lists {count} {what}, more than {max}")]
     TooMany {
-        /// Of what.
+        /// What was counted.
         what: &'static str,
-        /// How many it has.
+        /// The actual count.
         count: usize,
-        /// How many it may have.
+        /// The limit.
         max: usize,
     },
 }
 
-/// What a manifest says about one blob.
+/// An OCI content descriptor: a reference to one blob.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Descriptor {
-    /// What it is.
+    /// The blob's media type.
     #[serde(default)]
     pub media_type: String,
     /// The SHA-256 of its bytes.
     pub digest: Digest,
-    /// How many bytes it has.
+    /// Its size in bytes.
     pub size: u64,
-    /// Which machines it is for, in an index.
+    /// The image's platform, in an index.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub platform: Option<Platform>,
-    /// What people say about it.
+    /// Arbitrary metadata.
     #[serde(default, deserialize_with = "or_default", skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
 
-/// Which machines an image is for.
+/// An image's operating system and architecture.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Platform {
     /// `wasi`, `wasip1`, `linux`…
@@ -102,7 +102,7 @@ impl std::fmt::Display for Platform {
 pub struct Manifest {
     /// Always 2.
     pub schema_version: u32,
-    /// Which of the two forms it has; a manifest need not say.
+    /// The OCI or Docker media type; may be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub media_type: String,
     /// The configuration.
@@ -110,7 +110,7 @@ pub struct Manifest {
     /// The layers, lowest first.
     #[serde(default, deserialize_with = "or_default")]
     pub layers: Vec<Descriptor>,
-    /// What people say about it.
+    /// Arbitrary metadata.
     #[serde(default, deserialize_with = "or_default", skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
@@ -121,7 +121,7 @@ pub struct Manifest {
 pub struct ImageIndex {
     /// Always 2.
     pub schema_version: u32,
-    /// Which of the two forms it has.
+    /// The OCI or Docker media type; may be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub media_type: String,
     /// The manifests.
@@ -129,7 +129,7 @@ pub struct ImageIndex {
     pub manifests: Vec<Descriptor>,
 }
 
-/// What a name in a registry leads to.
+/// What a reference resolves to in a registry: a manifest or an index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Document {
     /// One image.
@@ -139,12 +139,12 @@ pub enum Document {
 }
 
 impl Document {
-    /// Reads what a registry sent.
+    /// Parses a manifest or index.
     ///
     /// # Errors
     /// See [`ManifestError`].
     pub fn parse(body: &[u8]) -> Result<Self, ManifestError> {
-        /// What tells the forms apart.
+        /// The fields that distinguish a manifest from an index.
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
         struct Outline {
@@ -160,8 +160,7 @@ impl Document {
         if outline.schema_version == 1 {
             return Err(ManifestError::SchemaOne);
         }
-        // Others may believe the media type, or look at the fields: both must say the same
-        // (CVE-2021-41190).
+        // Other tools go by either the media type or the fields, so both must agree (CVE-2021-41190).
         let declares_index =
             outline.media_type.as_deref().map(|name| matches!(name, media::INDEX | media::DOCKER_LIST));
         let is_index = outline.manifests.is_some();
@@ -190,7 +189,7 @@ impl Manifest {
         std::iter::once(&self.config).chain(&self.layers)
     }
 
-    /// How it calls itself, or should.
+    /// The declared media type, defaulting to OCI's.
     #[must_use]
     pub fn media_type(&self) -> &str {
         if self.media_type.is_empty() { media::MANIFEST } else { &self.media_type }
@@ -200,7 +199,7 @@ impl Manifest {
 /// The configuration of an image: for which platform it is and how its program starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageConfig {
-    /// For which machines.
+    /// The image's platform.
     #[serde(flatten)]
     pub platform: Platform,
     /// How its program starts.
@@ -244,13 +243,13 @@ pub struct RunConfig {
     /// The program and its first arguments.
     #[serde(default, deserialize_with = "or_default", skip_serializing_if = "Vec::is_empty")]
     pub entrypoint: Vec<String>,
-    /// Further arguments, where the container gives none.
+    /// Default arguments, used if the container specifies none.
     #[serde(default, deserialize_with = "or_default", skip_serializing_if = "Vec::is_empty")]
     pub cmd: Vec<String>,
-    /// Where the program starts.
+    /// The working directory.
     #[serde(default, deserialize_with = "or_default", skip_serializing_if = "String::is_empty")]
     pub working_dir: String,
-    /// What people say about it.
+    /// Arbitrary metadata.
     #[serde(default, deserialize_with = "or_default", skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
 }
@@ -265,7 +264,7 @@ impl ImageConfig {
     }
 }
 
-/// Go writes what is empty as `null`.
+/// Deserialises `null` as the default, since Go encodes nil slices and maps that way.
 fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: serde::Deserializer<'de>,

@@ -1,30 +1,29 @@
-//! Which module of an image a command line starts.
+//! Resolves a command to a module of an image.
 
 use crate::store::{Image, Module};
 
-/// Where programs are looked for when the environment does not say.
+/// The default `PATH`.
 pub const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// Modules that are named when none fits.
+/// Maximum modules listed in the error message.
 const LISTED_MAX: usize = 10;
 
-/// No module of the image is meant.
+/// The command matches no module of the image.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{command:?} is no program of the image; WebAssembly in it: {available}")]
 pub struct NoProgram {
-    /// What was to be started.
+    /// The requested command.
     pub command: String,
-    /// What could be.
+    /// The image's modules, as a list for the message.
     pub available: String,
 }
 
 impl Image {
-    /// The module that `command` means: a path, or a name that is looked for in `working_dir`, in the
-    /// root and in the directories of `search` (a PATH); with or without `.wasm`, and with a
-    /// function's name behind `#`, which is left to the caller. Where the image has one module only, or one
-    /// that is no file, that is the program, whatever it is called.
+    /// Resolves `command`: a path, or a name searched in `working_dir`, the root and `search_path`. `.wasm`
+    /// is optional, and a `#function` suffix is left to the caller. Without a match, falls back to the
+    /// image's only module, or to its first if that has no path.
     ///
     /// # Errors
-    /// When it is none of several.
+    /// If nothing matches and there is no fallback.
     pub fn program(&self, command: &str, search_path: &str, working_dir: &str) -> Result<&Module, NoProgram> {
         let name = command.split('#').next().unwrap_or_default();
         if let Some(module) = self.find_module(name, search_path, working_dir) {
@@ -45,7 +44,7 @@ impl Image {
         }
     }
 
-    /// As [`Image::program`], but only a module of that name.
+    /// Like [`Image::program`], but without the fallback.
     pub fn find_module(&self, name: &str, search_path: &str, working_dir: &str) -> Option<&Module> {
         if name.is_empty() {
             return None;
@@ -58,7 +57,7 @@ impl Image {
         directories.into_iter().find_map(|directory| {
             let path = normalize(&format!("{directory}/{name}"));
             self.modules.iter().find(|module| {
-                // A layer's title has no slash before it.
+                // A layer's title has no leading slash.
                 let own = module.path.trim_start_matches('/');
                 !own.is_empty() && (own == path || own.strip_suffix(".wasm") == Some(&path))
             })

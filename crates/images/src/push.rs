@@ -1,5 +1,5 @@
-//! Pushing, and what pushing and saving have in common: an image as a manifest and its blobs. A module
-//! that was loaded as it is gets the manifest of a CNCF WebAssembly artifact, always the same one.
+//! Pushing, and the OCI form of an image (manifest and blobs) shared with saving. A bare module is wrapped in
+//! a deterministic CNCF WebAssembly artifact.
 
 use std::collections::BTreeMap;
 
@@ -17,16 +17,16 @@ use crate::{Credentials, Digest, DiskError, ReadError, Reference, Store};
 /// An image was not pushed.
 #[derive(Debug, thiserror::Error)]
 pub enum PushError {
-    /// It is not here.
+    /// The image is not in the store.
     #[error("no image {0} on this node")]
     NoImage(String),
-    /// A name under a registry needs a tag.
+    /// The target must have a tag, not a digest.
     #[error("cannot push to the digest {0}: give it a name with a tag")]
     ByDigest(Reference),
     /// Its bytes cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The registry does not take it, or cannot be reached.
+    /// The registry rejected the push or is unreachable.
     #[error(transparent)]
     Registry(#[from] PullError),
 }
@@ -50,7 +50,7 @@ impl Payload {
 }
 
 impl OciImage {
-    /// Of the image with this id.
+    /// Loads the image with this id from the store.
     pub(crate) fn of(store: &Store, id: &Digest) -> Result<Self, ReadError> {
         match store.record(id) {
             Some(record) => Self::of_record(store, id, record),
@@ -77,10 +77,10 @@ impl OciImage {
     }
 }
 
-/// The artifact that a module is (CNCF TAG Runtime, "Wasm OCI Artifact").
+/// A module packaged as an OCI artifact (CNCF TAG Runtime, "Wasm OCI Artifact").
 #[derive(Debug)]
 pub struct ModuleArtifact {
-    /// That of the manifest.
+    /// The manifest's media type.
     pub media_type: String,
     /// The manifest's text.
     pub manifest: Bytes,
@@ -89,7 +89,7 @@ pub struct ModuleArtifact {
 }
 
 impl ModuleArtifact {
-    /// Always the same for the same bytes.
+    /// Packages a module. Deterministic.
     #[must_use]
     pub fn of(module: Bytes) -> Self {
         let report = ModuleReport::of(&module).unwrap_or_default();
@@ -128,8 +128,8 @@ impl ModuleArtifact {
 }
 
 impl Puller {
-    /// Pushes the image `source` of the store under the name `target`; the digest of its manifest.
-    /// Blobs that the registry has are not sent again.
+    /// Pushes the stored image `source` as `target`, and returns its manifest digest. Skips blobs that the
+    /// registry already has.
     ///
     /// # Errors
     /// See [`PushError`].
@@ -169,7 +169,7 @@ impl Puller {
         let Some(tag) = name.tag().filter(|_| name.digest().is_none()) else {
             return Err(PushError::ByDigest(name));
         };
-        // Only one server takes what is pushed: the first that may.
+        // Push only to the first server with the push capability.
         let mut sessions = self.inner().sessions(&name, credentials, Capability::Push)?;
         let session = sessions.swap_remove(0);
         progress.add_total(parts.blobs.iter().map(|(_, payload)| payload.len()).sum());

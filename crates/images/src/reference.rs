@@ -10,13 +10,13 @@ use crate::Digest;
 const NAME_BYTES_MAX: usize = 255;
 /// Longest tag, in bytes.
 const TAG_BYTES_MAX: usize = 128;
-/// What a name without a domain belongs to.
+/// The registry of a name without a domain.
 const DEFAULT_DOMAIN: &str = "docker.io";
-/// What a one-word name of the default domain lives under.
+/// The namespace of a single-component name in the default registry.
 const DEFAULT_NAMESPACE: &str = "library";
 const DEFAULT_TAG: &str = "latest";
 
-/// An image name with nothing left out: domain, path, and a tag, a digest or both.
+/// A fully qualified image reference: domain, path, and a tag, a digest or both.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Reference {
     domain: String,
@@ -25,7 +25,7 @@ pub struct Reference {
     digest: Option<Digest>,
 }
 
-/// Text that is no image name. Kubernetes reports it as `InvalidImageName`.
+/// An invalid image reference. Kubernetes reports it as `InvalidImageName`.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("invalid image name {text:?}: {problem}")]
 pub struct InvalidReference {
@@ -61,7 +61,7 @@ impl Reference {
         format!("{}/{}", self.domain, self.path)
     }
 
-    /// This name with `digest` in place of what it had after the repository.
+    /// Returns `repository@digest`, dropping any tag.
     pub fn with_digest(&self, digest: Digest) -> Self {
         Self { tag: None, digest: Some(digest), ..self.clone() }
     }

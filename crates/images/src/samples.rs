@@ -4,16 +4,16 @@
 use crate::store::Builtin;
 use crate::{Digest, InvalidReference, Store};
 
-/// What the samples' names begin with.
+/// The prefix of the samples' image names.
 pub const REPOSITORY: &str = "coracle.local/samples";
 
-/// Names that ordinary manifests give to the tools which the sample `toolbox` has. An image that is
-/// loaded under such a name goes before it.
+/// Common image names that are aliases of the `toolbox` sample. An image loaded under one of them takes
+/// precedence.
 const BUSYBOX: [&str; 3] = ["busybox:latest", "busybox:stable", "busybox:1.28"];
 
-/// The digests of all modules, so that no start has to compute them; a test does.
+/// The modules' precomputed digests, to avoid hashing at start-up. A test verifies them.
 const SOURCES: &str = include_str!("../../../wasm-samples/prebuilt/SOURCES");
-/// The tools that `toolbox` leaves to others: a module of their own, by the path at which it finds them.
+/// The separate module that `toolbox` delegates some tools to, and its path in the image.
 const COREUTILS: (&str, &str) = ("coreutils", "/usr/bin/coreutils");
 
 /// A guest program.
@@ -65,7 +65,7 @@ impl Sample {
             companion: None,
         };
         match self.name {
-            // Without a command the tools are a shell, as in busybox's image.
+            // The default command is a shell, as in the busybox image.
             "toolbox" => {
                 Builtin { cmd: &["sh"], companion: digest(COREUTILS.0).map(|id| (COREUTILS.1, id)), ..alone }
             }
@@ -102,10 +102,10 @@ mod tests {
 
     /// Largest module of a sample, in bytes.
     const SAMPLE_BYTES_MAX: usize = 400 << 10;
-    /// Most that the toolbox has, with the tools of others.
+    /// Size limit of the toolbox, including third-party tools.
     const TOOLBOX_BYTES_MAX: usize = 4 << 20;
-    /// Stands for an image of Kubernetes' conformance tests. Its module is in `wasm-samples/conformance`, and in no
-    /// binary.
+    /// A stand-in for a Kubernetes conformance test image. Its module is in `wasm-samples/conformance` and is
+    /// not embedded.
     const NOT_EMBEDDED: &str = "agnhost";
 
     fn root() -> PathBuf {

@@ -1,4 +1,4 @@
-//! The content store: images by digest, names that lead to them.
+//! The content store: images by digest, and the references that resolve to them.
 //!
 //! State: built-in modules (static bytes, never on disk), and loaded ones, on disk or, for
 //! a store without a directory, in memory. A loaded name hides a built-in one, so that a
@@ -34,21 +34,21 @@ struct Inner {
     builtins: RwLock<HashMap<Reference, Builtin>>,
     loaded: Mutex<Loaded>,
     dir: Option<PathBuf>,
-    /// Where a store without a directory keeps what it pulls; made when it first does.
+    /// Temporary directory for pulls into an in-memory store; created on first use.
     scratch: Mutex<Option<tempfile::TempDir>>,
     code: CodeCache,
 }
 
-/// A module that is part of the program.
+/// A module embedded in the binary.
 #[derive(Debug, Clone, Copy)]
 pub struct Builtin {
-    /// Of the module.
+    /// The module's digest.
     pub digest: Digest,
     /// Its bytes.
     pub module: &'static [u8],
-    /// What containers without a command do.
+    /// The image's default command.
     pub cmd: &'static [&'static str],
-    /// Another built-in module, by the path at which this one's image has it.
+    /// Another built-in module in this image, and its path.
     pub companion: Option<(&'static str, Digest)>,
 }
 
@@ -62,15 +62,15 @@ impl Builtin {
 
 #[derive(Debug, Default)]
 struct Loaded {
-    /// Whoever looks something up has it as it was then.
+    /// Copy-on-write, so readers keep a consistent snapshot.
     images: Arc<Images>,
-    /// Of the index file that `images` came from.
+    /// The stamp of the index file that `images` was read from.
     stamp: Option<Stamp>,
     /// Modules of a store without a directory.
     in_memory: HashMap<Digest, Bytes>,
 }
 
-/// One image and every name that leads to it.
+/// An image and all its references.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageInfo {
     /// SHA-256 of its manifest, or of a module that was loaded as it is.
@@ -79,15 +79,15 @@ pub struct ImageInfo {
     pub repo_tags: Vec<String>,
     /// Repositories with this digest, sorted.
     pub repo_digests: Vec<String>,
-    /// What it takes in a registry, in bytes.
+    /// Its size in a registry, in bytes.
     pub size: u64,
-    /// Part of the program: cannot be removed and never needs space.
+    /// Embedded in the binary: cannot be removed, and uses no disk space.
     pub builtin: bool,
     /// Whether it has a manifest. A module that was loaded as it is, or is built in, has none.
     pub has_manifest: bool,
 }
 
-/// What the store takes on disk.
+/// The store's disk usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Bytes in blobs and compiled code.
@@ -96,10 +96,10 @@ pub struct Usage {
     pub inodes: u64,
 }
 
-/// A module was not taken.
+/// A module could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// Its name is no image name.
+    /// The image reference is invalid.
     #[error(transparent)]
     Name(#[from] InvalidReference),
     /// A name to load under needs a tag; a digest is computed, not chosen.
@@ -108,31 +108,31 @@ pub enum LoadError {
     /// It is not WebAssembly.
     #[error("{name} is not a WebAssembly module: {problem}")]
     NotWasm {
-        /// The name it was to have.
+        /// The requested image name.
         name: String,
-        /// What the parser said.
+        /// The parser's error message.
         problem: String,
     },
     /// It is too large.
     #[error("{name} has {size} bytes, more than the {MODULE_BYTES_MAX} that a module may have")]
     TooLarge {
-        /// The name it was to have.
+        /// The requested image name.
         name: String,
         /// Its size in bytes.
         size: usize,
     },
-    /// It could not be kept.
+    /// The store could not be written.
     #[error(transparent)]
     Open(#[from] OpenError),
 }
 
-/// A module's bytes could not be had.
+/// A module could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// No image has it.
     #[error("no module {0} in the store")]
     Absent(Digest),
-    /// Its file's content is not what its name says.
+    /// The stored file is corrupt.
     #[error("module {0} is damaged on disk: remove the image and load it again")]
     Damaged(Digest),
     /// It could not be read.
@@ -143,7 +143,7 @@ pub enum ReadError {
 /// An image was not removed.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoveError {
-    /// It is part of the program.
+    /// The image is built in.
     #[error("{0} is built in and cannot be removed")]
     Builtin(String),
     /// The store cannot be changed.
@@ -164,8 +164,7 @@ impl From<DiskError> for RemoveError {
 }
 
 impl Store {
-    /// Opens, or begins, the store in `dir`; without one, all is in memory and gone with
-    /// the process.
+    /// Opens or creates the store in `dir`. Without one, the store is in memory and not persisted.
     ///
     /// # Errors
     /// When the directory cannot be used or was written by a newer version.
@@ -177,8 +176,9 @@ impl Store {
         Self::with_code(dir, CodeCache::open(dir.map(|dir| dir.join("code")).as_deref())?)
     }
 
-    /// A store that is gone with the process, in memory or in a new `dir` that other processes may load images into.
-    /// Only the code in `code` lasts, which others like it share. Where that directory cannot be used there is none.
+    /// Creates a non-persistent store, in memory or in a new `dir` that other processes may load images into.
+    /// Only the code cache in `code` persists, shared with other such stores; it is disabled if that
+    /// directory is unusable.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -210,17 +210,16 @@ impl Store {
         &self.inner.code
     }
 
-    /// Registers a module that is part of the program.
+    /// Registers a module embedded in the binary.
     ///
     /// # Errors
-    /// When `reference` is no image name.
+    /// If `reference` is invalid.
     pub fn add_builtin(&self, reference: &str, builtin: Builtin) -> Result<(), InvalidReference> {
         self.inner.builtins.write().insert(reference.parse()?, builtin);
         Ok(())
     }
 
-    /// Keeps a module under a name, which may have led elsewhere before. On disk when it
-    /// returns.
+    /// Stores a module under `reference`, retagging if that name exists. It is on disk on return.
     ///
     /// # Errors
     /// See [`LoadError`]; nothing has changed then.
@@ -255,17 +254,16 @@ impl Store {
             .ok_or_else(|| OpenError::Corrupt { path: PathBuf::from("index.json") }.into())
     }
 
-    /// The image that a name or an id (`sha256:…`) leads to, if it is here.
+    /// Looks up an image by reference or id (`sha256:…`).
     pub fn resolve(&self, reference: &str) -> Option<ImageInfo> {
         self.find(&self.loaded_images(), reference)
     }
 
-    /// The same, if a user brought the image here under this name, or it is built in: then no registry is
-    /// asked for it.
+    /// Like `resolve`, but only for locally loaded or built-in images, which are never pulled.
     pub fn resolve_local(&self, reference: &str) -> Option<ImageInfo> {
         let loaded = self.loaded_images();
         let image = self.find(&loaded, reference)?;
-        // An id reads like a name with a tag.
+        // An id would also parse as `name:tag`.
         let name = reference.parse::<Reference>().ok().filter(|_| reference.parse::<Digest>().is_err());
         let is_local = match name {
             None => true,
@@ -280,7 +278,7 @@ impl Store {
             return self.by_digest(loaded, digest);
         }
         let name: Reference = reference.parse().ok()?;
-        // A digest decides; a tag beside it is only a comment. It may be that of an index.
+        // A digest takes precedence over a tag. It may be the digest of an index.
         if let Some(digest) = name.digest() {
             let id = loaded.get(&name.with_digest(digest)).map_or(digest, |entry| entry.digest);
             return self.by_digest(loaded, id);
@@ -290,12 +288,12 @@ impl Store {
         self.by_digest(loaded, digest)
     }
 
-    /// Every image, by id.
+    /// Lists all images, sorted by id.
     pub fn list(&self) -> Vec<ImageInfo> {
         self.select(&self.loaded_images(), |_| true)
     }
 
-    /// The images whose digest is `wanted`, by id.
+    /// The images whose digest matches `predicate`, sorted by id.
     fn select(&self, loaded: &Images, predicate: impl Fn(&Digest) -> bool) -> Vec<ImageInfo> {
         let mut images: HashMap<Digest, ImageInfo> = HashMap::new();
         let builtins = self.inner.builtins.read();
@@ -366,8 +364,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Takes one name away from a loaded or pulled image; the image goes with its last tag. False
-    /// when none has that name.
+    /// Removes one reference of a loaded or pulled image, and the image with its last tag. Returns `false` if
+    /// the reference does not exist.
     ///
     /// # Errors
     /// When the name is built in, or the store cannot be written.
@@ -397,19 +395,19 @@ impl Store {
         self.inner.dir.as_deref()
     }
 
-    /// What images and compiled code take on disk.
+    /// The disk usage of images and compiled code.
     pub fn usage(&self) -> Usage {
         let Some(dir) = self.inner.existing_dir() else {
             return Usage::default();
         };
         let mut usage = Usage::default();
-        // A module lies among the blobs and, under another name, among its image's files.
+        // Count hard links once: a module is both a blob and a file of its image.
         let mut seen = HashSet::new();
         let mut rest: Vec<PathBuf> =
             ["blobs/sha256", "code", "roots", "ingest"].iter().map(|sub| dir.join(sub)).collect();
         while let Some(dir) = rest.pop() {
             for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-                // Of a link itself, never of what it leads to.
+                // Does not follow symlinks.
                 let Ok(meta) = entry.metadata() else { continue };
                 if meta.is_dir() {
                     rest.push(entry.path());
@@ -427,7 +425,7 @@ impl Store {
         self.select(loaded, |one| *one == digest).pop()
     }
 
-    /// The names as they are on disk now. When the file cannot be read, those last known.
+    /// Returns the current index, or the last known one if the file cannot be read.
     fn loaded_images(&self) -> Arc<Images> {
         let mut loaded = self.inner.loaded.lock();
         if let Err(error) = self.inner.refresh(&mut loaded) {

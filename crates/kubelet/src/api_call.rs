@@ -1,22 +1,22 @@
-//! Single requests to the API server, each with a time limit.
+//! Timeouts for single requests to the API server.
 
 use std::time::Duration;
 
 use coracle_client::api_message;
 
-/// A request that did not do what it should.
+/// A failed API request.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ApiError {
-    /// The API server said no, or is not there.
+    /// The API server returned an error or is unreachable.
     #[error("{}", api_message(.0))]
     Request(#[from] kube::Error),
-    /// It did not answer in time.
+    /// The request timed out.
     #[error("no answer within {limit_s} s")]
     Timeout { limit_s: u64 },
 }
 
 impl ApiError {
-    /// The HTTP status of an answer; `None` where there was none.
+    /// The HTTP status code; `None` if there was no response.
     pub(crate) fn code(&self) -> Option<u16> {
         match self {
             Self::Request(kube::Error::Api(status)) => Some(status.code),
@@ -25,7 +25,7 @@ impl ApiError {
     }
 }
 
-/// Waits for an answer, but no longer than `limit`.
+/// Awaits an API response for at most `timeout`.
 pub(crate) async fn with_timeout<T>(
     timeout: Duration,
     response: impl Future<Output = Result<T, kube::Error>>,

@@ -1,8 +1,8 @@
-//! What a node must know to run its pods again without an API server: the pods as they were last
-//! stored, the environments that their containers were given, and the addresses of the node's pods.
+//! Checkpoints that let a node restart its pods without an API server: the last known pods, their containers'
+//! resolved environments, and the node's pod CIDR.
 //!
-//! The files lie in the pods' own directories, closed to others, and go with them. They are replaced
-//! as a whole; one that was lost with the machine's power, or was only begun, is as if it had never been.
+//! A pod's files are private to this user, live in the pod's directory and are deleted with it. They are
+//! replaced atomically; a file that is incomplete, as after a power loss, counts as absent.
 
 use std::fs;
 use std::sync::Arc;
@@ -16,47 +16,47 @@ use crate::disk;
 const POD: &str = "pod.json";
 const POD_CIDR: &str = "pod-cidr.json";
 
-/// Keeps a pod, whose JSON this is, as the API server has it.
+/// Checkpoints a pod's JSON as the API server has it.
 pub(crate) fn save_pod(config: &Config, uid: &str, json: &str) {
     if config.has_machine() && is_inside(uid) {
         disk::save(&config.pod_dir(uid).join(POD), json.as_bytes());
     }
 }
 
-/// Every pod that was kept.
+/// Loads all checkpointed pods.
 pub(crate) fn pods(config: &Config) -> Vec<Arc<Pod>> {
     let dirs = fs::read_dir(config.pods_dir()).into_iter().flatten().flatten();
     dirs.filter_map(|dir| disk::load_json(&dir.path().join(POD))).map(Arc::new).collect()
 }
 
-/// Keeps what a container was given that others may not be able to tell again.
+/// Checkpoints a container's resolved environment, whose sources may be unavailable later.
 pub(crate) fn save_environment(
     config: &Config,
     uid: &str,
     container: &str,
     environment: &[(String, String)],
 ) {
-    // A container that restarts again and again must not wear the disk.
+    // Skip unchanged writes, so that a crash-looping container does not wear out the disk.
     let is_new = || self::environment(config, uid, container).is_none_or(|saved| saved != environment);
     if config.has_machine() && is_inside(uid) && is_inside(container) && is_new() {
         disk::save_json(&config.pod_dir(uid).join(environment_file(container)), &environment);
     }
 }
 
-/// What a container was given last.
+/// Loads a container's last checkpointed environment.
 pub(crate) fn environment(config: &Config, uid: &str, container: &str) -> Option<Vec<(String, String)>> {
     let is_plain = is_inside(uid) && is_inside(container);
     is_plain.then(|| disk::load_json(&config.pod_dir(uid).join(environment_file(container))))?
 }
 
-/// Keeps the range of the pods' addresses.
+/// Checkpoints the node's pod CIDR.
 pub(crate) fn save_pod_cidr(config: &Config, cidr: &str) {
     if config.has_machine() {
         disk::save_json(&config.state_dir.join(POD_CIDR), &cidr);
     }
 }
 
-/// The range of the pods' addresses, if this node ever had one.
+/// Loads the pod CIDR, if this node ever had one.
 pub(crate) fn pod_cidr(config: &Config) -> Option<String> {
     disk::load_json(&config.state_dir.join(POD_CIDR))
 }

@@ -1,4 +1,4 @@
-//! What a kubelet is told.
+//! Kubelet configuration.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +22,7 @@ use crate::fake_spec::NodeGroup;
 use crate::image_pulls::ImagePulls;
 use crate::informers::NodeInformers;
 
-/// The most pods that a node takes unless told otherwise.
+/// Default for the maximum number of pods on a node.
 const PODS_MAX_DEFAULT: u32 = 5000;
 
 /// The settings of one kubelet.
@@ -32,7 +32,7 @@ pub struct Config {
     pub node_name: String,
     /// The node's address: its InternalIP, and where the node API listens.
     pub node_ip: IpAddr,
-    /// Port of the node API; 0 to have one chosen, `None` to open none.
+    /// Port of the node API; 0 picks a free port, `None` disables the listener.
     pub node_api_port: Option<u16>,
     /// The node's connection to a master. The node API is served through it too, and while it lives that master
     /// renews the node's Lease.
@@ -42,34 +42,34 @@ pub struct Config {
     pub tls: Arc<ServerConfig>,
     /// The CRI socket, with or without `unix://`.
     pub runtime_endpoint: PathBuf,
-    /// The same runtime where it is in this process, so that nothing has to go over the socket.
+    /// The runtime's services if it runs in this process; calls then bypass the socket.
     pub runtime: Option<Services>,
-    /// What this process watches already, so that the kubelet does not watch it again.
+    /// Existing informers of this process, shared to avoid duplicate watches.
     pub informers: Option<NodeInformers>,
-    /// Whether the node may run without any master. It then keeps on disk the events that cannot be written, and the
-    /// environments of all containers.
+    /// Whether the node may run without any master. It then persists undelivered events and the environments
+    /// of all containers.
     pub outlives_masters: bool,
     /// Where volumes live. Made private to this user.
     pub state_dir: PathBuf,
     /// Where the runtime writes container logs, as `<ns>_<pod>_<uid>/<container>/<n>.log`.
     pub log_dir: PathBuf,
-    /// Where the node's network accepts tunnels, for the Node's annotation; empty where it opens no port.
+    /// Tunnel listen address, published as a Node annotation; empty if the node opens no port.
     pub tunnel_address: Option<String>,
     /// DNS suffix of the cluster.
     pub cluster_domain: String,
     /// Name servers for pods with `dnsPolicy: ClusterFirst`.
     pub cluster_dns: Vec<IpAddr>,
-    /// The most pods that the node takes.
+    /// Maximum number of pods on the node.
     pub pods_max: u32,
-    /// With which secrets images were pulled; shared by nodes that share a store of images.
+    /// Records which secrets each image was pulled with; shared by nodes that share an image store.
     pub image_pulls: ImagePulls,
-    /// What the administrator of the machine decides.
+    /// Settings chosen by the machine's administrator.
     pub settings: Settings,
-    /// More labels for the Node.
+    /// Extra labels for the Node.
     pub labels: BTreeMap<String, String>,
-    /// Appends to `/metrics` what the node's other components count.
+    /// Appends the metrics of the node's other components to `/metrics`.
     pub other_metrics: Option<OtherMetrics>,
-    /// The time of statuses, deadlines and back-offs. Logs, tokens and statistics have the machine's.
+    /// Clock for statuses, deadlines and back-offs. Logs, tokens and statistics use the system clock.
     pub clock: Clock,
     /// Set by [`FakeNodes`](crate::FakeNodes): the node has no machine, so no file is read or written for it.
     pub fake: Option<FakeNode>,
@@ -78,12 +78,12 @@ pub struct Config {
 /// Appends metrics in the text format of Prometheus.
 pub type OtherMetrics = Arc<dyn Fn(&mut String) + Send + Sync>;
 
-/// What the administrator of a machine decides about its node.
+/// Node settings chosen by the machine's administrator.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     /// Whether pods may mount directories of the host.
     pub allow_host_path: bool,
-    /// Whether pods may have the network of the host.
+    /// Whether pods may use `hostNetwork`.
     pub allow_host_network: bool,
     /// Whether the node is expected to lose its link; see `coracle_plan::autonomy`.
     pub autonomous: bool,
@@ -91,34 +91,34 @@ pub struct Settings {
     pub devices: Vec<Device>,
     /// TCP ports of the host's loopback that pods reach at `host.coracle.internal`.
     pub exposed_host_ports: Vec<u16>,
-    /// When images are removed.
+    /// Image garbage collection policy.
     pub image_gc: image_gc::Policy,
-    /// When containers' logs are rotated.
+    /// Container log rotation policy.
     pub log_rotation: log_rotation::Policy,
-    /// A directory whose files describe pods that run here whatever the API server says.
+    /// Directory of static pod manifests.
     pub static_pods: Option<PathBuf>,
-    /// When pods end because the node runs out of something.
+    /// Node-pressure eviction policy.
     pub eviction: eviction::Policy,
-    /// What is kept from pods for the machine and for Coracle itself.
+    /// Resources reserved for the system and for Coracle itself, not allocatable to pods.
     pub reserved: Reserved,
-    /// How long pods may take to end when the kubelet is told to stop; zero leaves them running.
+    /// Grace period for terminating pods when the kubelet shuts down; zero leaves them running.
     pub shutdown_grace: Duration,
-    /// How much of that is for critical pods, which end last.
+    /// The part of `shutdown_grace` reserved for critical pods, which terminate last.
     pub shutdown_grace_critical: Duration,
 }
 
-/// An amount of each of a node's resources.
+/// Reserved amounts of a node's resources.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Reserved {
-    /// Thousandths of a core.
+    /// CPU in millicores.
     pub cpu_milli: u64,
-    /// Bytes.
+    /// Memory in bytes.
     pub memory_bytes: u64,
-    /// Bytes of disk.
+    /// Ephemeral storage in bytes.
     pub disk_bytes: u64,
 }
 
-/// A part of a text that names no amount of a resource.
+/// An entry of a reservation list that is not a valid `resource=quantity` pair.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is no reservation such as memory=200Mi")]
 pub struct InvalidReservation(String);
@@ -126,7 +126,7 @@ pub struct InvalidReservation(String);
 impl FromStr for Reserved {
     type Err = InvalidReservation;
 
-    /// Reads `cpu=100m,memory=200Mi,ephemeral-storage=1Gi`.
+    /// Parses `cpu=100m,memory=200Mi,ephemeral-storage=1Gi`.
     fn from_str(text: &str) -> Result<Self, InvalidReservation> {
         let mut reserved = Self::default();
         for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -188,25 +188,25 @@ impl Default for Config {
     }
 }
 
-/// Of [`FakeNode::give_way`]. In a busy thread, tokio runs 61 other tasks for each.
+/// Yields per call of [`FakeNode::throttle`]. On a busy thread, tokio runs 61 other tasks per yield.
 const THROTTLE_YIELDS: usize = 8;
 
-/// What a kubelet is told about its fake node.
+/// Configuration of a fake node.
 #[derive(Clone)]
 pub struct FakeNode {
     pub(crate) group: Arc<NodeGroup>,
     pub(crate) pod_cidr: String,
     pub(crate) recorder: coracle_client::events::Recorder,
-    /// Its Lease is renewed whole periods after this.
+    /// The Lease is renewed at multiples of the renewal period after this instant.
     pub(crate) heartbeat_origin: tokio::time::Instant,
-    /// For [`FakeNode::give_way`]; all fake nodes share it.
+    /// Permits for [`FakeNode::throttle`], shared by all fake nodes.
     pub(crate) throttle_permits: Arc<tokio::sync::Semaphore>,
 }
 
 impl FakeNode {
-    /// Lets other tasks go first. Real kubelets have machines of their own; thousands of these would take half of the
-    /// processors from the control plane that they are to test. A turn lasts until its thread has nothing else to do, or
-    /// has done a few hundred things: so nobody waits in an idle process, and nobody starves in a busy one.
+    /// Yields to other tasks. Real kubelets have their own machines; thousands of fake ones would take half
+    /// the CPU from the control plane under test. The permit is held until the thread is idle or has polled a
+    /// few hundred tasks, so there is no delay in an idle process and no starvation in a busy one.
     pub(crate) async fn throttle(&self) {
         let _permit = self.throttle_permits.acquire().await;
         for _ in 0..THROTTLE_YIELDS {
@@ -221,17 +221,17 @@ impl Config {
         self.fake.is_none()
     }
 
-    /// Where the directories of all pods are.
+    /// The parent of all pod directories.
     pub(crate) fn pods_dir(&self) -> PathBuf {
         self.state_dir.join("pods")
     }
 
-    /// The directory of a pod: its volumes, and files that are made for it or kept about it. It goes with the pod.
+    /// A pod's directory, holding its volumes, generated files and checkpoints. Deleted with the pod.
     pub(crate) fn pod_dir(&self, uid: &str) -> PathBuf {
         self.pods_dir().join(uid)
     }
 
-    /// What `/configz` tells, in the words of `kubelet.config.k8s.io/v1beta1`.
+    /// The configuration served at `/configz`, as `kubelet.config.k8s.io/v1beta1`.
     pub(crate) fn configz(&self) -> Value {
         let Settings { image_gc, log_rotation, static_pods, eviction, .. } = &self.settings;
         let hard = eviction.thresholds.iter().filter(|threshold| threshold.grace_s == 0);

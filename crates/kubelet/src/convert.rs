@@ -1,8 +1,6 @@
-//! Between pods and CRI: the configurations that sandboxes and containers are made from,
-//! and what the runtime's answers say about a pod.
+//! Conversions between pods and CRI: builds sandbox and container configs, and parses their statuses.
 //!
-//! Labels and annotations are those that kubelets use, so that what one kubelet made
-//! another one, or `crictl`, can read.
+//! Labels and annotations match the upstream kubelet's, so that another kubelet or `crictl` can read them.
 
 use std::collections::HashMap;
 
@@ -23,13 +21,13 @@ const POD_NAME: &str = "io.kubernetes.pod.name";
 const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 const POD_UID: &str = "io.kubernetes.pod.uid";
 const CONTAINER_NAME: &str = "io.kubernetes.container.name";
-/// The annotation by which a container is known to be of an earlier specification.
+/// Annotation with the hash of the container's spec, used to detect outdated containers.
 pub(crate) const CONTAINER_HASH: &str = "io.kubernetes.container.hash";
 const RESTART_COUNT: &str = "io.kubernetes.container.restartCount";
 const CONTAINER_PORTS: &str = "io.kubernetes.container.ports";
 const TERMINATION_GRACE_PERIOD: &str = "io.kubernetes.pod.terminationGracePeriod";
 
-/// Microseconds over which processor time is counted.
+/// The CPU quota period, in microseconds.
 const CPU_PERIOD_US: i64 = 100_000;
 
 /// A label selector for one pod's sandboxes or containers.
@@ -37,17 +35,17 @@ pub(crate) fn uid_selector(uid: &str) -> HashMap<String, String> {
     HashMap::from([(POD_UID.to_owned(), uid.to_owned())])
 }
 
-/// The uid of the pod that labels belong to.
+/// The pod UID in a sandbox's or container's labels.
 pub(crate) fn uid_of(labels: &HashMap<String, String>) -> Option<&str> {
     labels.get(POD_UID).map(String::as_str)
 }
 
-/// The name of the container that labels belong to.
+/// The container name in a container's labels.
 pub(crate) fn container_name(labels: &HashMap<String, String>) -> Option<&str> {
     labels.get(CONTAINER_NAME).map(String::as_str)
 }
 
-/// What the pod's sandbox is made from.
+/// Builds the CRI config of a pod's sandbox.
 pub(crate) fn sandbox_config(
     config: &Config,
     id: &PodId,
@@ -99,7 +97,7 @@ pub(crate) fn sandbox_config(
     }
 }
 
-/// What is known of a container before it is made, besides its specification.
+/// Resolved inputs for creating a container, besides its spec.
 pub(crate) struct ContainerInput {
     pub(crate) attempt: u32,
     /// The runtime's reference of the image.
@@ -107,13 +105,13 @@ pub(crate) struct ContainerInput {
     pub(crate) environment: Vec<(String, String)>,
     pub(crate) command: Vec<String>,
     pub(crate) args: Vec<String>,
-    /// Those of its volumes.
+    /// Volume mounts.
     pub(crate) mounts: Vec<cri::Mount>,
-    /// Those of files that the kubelet has made for it, and never replaces by others.
+    /// Mounts of files that the kubelet generated for the container and never replaces.
     pub(crate) managed_files: Vec<cri::Mount>,
 }
 
-/// What a container is made from.
+/// Builds the CRI config of a container.
 pub(crate) fn container_config(
     id: &PodId,
     spec: &PodSpec,
@@ -165,7 +163,7 @@ pub(crate) fn container_config(
     }
 }
 
-/// The annotation that says that these mounts are of files which are never replaced.
+/// The annotation that marks these mounts as files that are never replaced.
 fn lasting_files(mounts: &[cri::Mount]) -> Option<(String, String)> {
     let paths: Vec<&str> = mounts.iter().map(|mount| mount.container_path.as_str()).collect();
     let json = serde_json::to_string(&paths).ok().filter(|_| !paths.is_empty())?;
@@ -177,7 +175,7 @@ pub(crate) fn log_path(container: &str, attempt: u32) -> String {
     format!("{container}/{attempt}.log")
 }
 
-/// What the runtime's status of a sandbox says.
+/// Converts a CRI sandbox status.
 pub(crate) fn sandbox(status: &cri::PodSandboxStatus, clock: &Clock) -> Sandbox {
     let network = status.network.as_ref();
     let main = network.map(|n| n.ip.clone()).filter(|ip| !ip.is_empty());
@@ -191,7 +189,7 @@ pub(crate) fn sandbox(status: &cri::PodSandboxStatus, clock: &Clock) -> Sandbox 
     }
 }
 
-/// What the runtime's status of a container in `sandbox_id` says.
+/// Converts the CRI status of a container in `sandbox_id`.
 pub(crate) fn record(status: &cri::ContainerStatus, sandbox_id: &str, clock: &Clock) -> ContainerRecord {
     let annotation = |key: &str| status.annotations.get(key).cloned();
     let image = status.image.as_ref();
@@ -227,7 +225,7 @@ pub(crate) fn record(status: &cri::ContainerStatus, sandbox_id: &str, clock: &Cl
     }
 }
 
-/// The runtime's container states as the plan names them.
+/// Maps a CRI container state to the planner's phase.
 pub(crate) fn phase(state: cri::ContainerState) -> ContainerPhase {
     match state {
         cri::ContainerState::ContainerCreated => ContainerPhase::Created,
@@ -245,14 +243,14 @@ fn pod_labels(id: &PodId) -> [(String, String); 3] {
     ]
 }
 
-/// The cluster's time for the machine's in nanoseconds since 1970; 0 means that it has not come.
+/// Converts system time in Unix nanoseconds to cluster time; `None` for 0, which means unset.
 fn from_nanos(value: i64, clock: &Clock) -> Option<Timestamp> {
     (value > 0).then(|| Timestamp::from_nanosecond(i128::from(value)).ok()).flatten().map(|at| clock.at(at))
 }
 
 fn port_mappings(spec: &PodSpec) -> Vec<cri::PortMapping> {
     if spec.host_network == Some(true) {
-        // Where it listens is where the host does.
+        // A host-network pod listens on the host's ports directly.
         return Vec::new();
     }
     let ports = spec.containers.iter().flat_map(|c| c.ports.iter().flatten());
@@ -271,7 +269,7 @@ fn port_mappings(spec: &PodSpec) -> Vec<cri::PortMapping> {
         .collect()
 }
 
-/// What the pod shares with its node. Containers of one pod share their network and IPC.
+/// The namespace modes of a pod. Its containers always share network and IPC.
 fn namespaces(spec: &PodSpec) -> cri::NamespaceOption {
     let or_host =
         |shares: Option<bool>, own| if shares == Some(true) { cri::NamespaceMode::Node } else { own };
@@ -287,7 +285,7 @@ fn namespaces(spec: &PodSpec) -> cri::NamespaceOption {
     }
 }
 
-/// What the pod may use as a whole, as its cgroup would have it (KEP-2837).
+/// Pod-level limits as cgroup v2 settings (KEP-2837).
 fn pod_limits(spec: &PodSpec) -> HashMap<String, String> {
     let limits = spec.resources.as_ref().and_then(|resources| resources.limits.as_ref());
     let limit = |name: &str| limits.and_then(|limits| limits.get(name));
@@ -299,7 +297,7 @@ fn pod_limits(spec: &PodSpec) -> HashMap<String, String> {
     memory.into_iter().chain(cpu).map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// What a container may use. Where it says nothing, it may use what its pod may as a whole.
+/// A container's CRI resources. Unset limits default to the pod-level limits.
 pub(crate) fn resources(spec: &PodSpec, container: &Container) -> cri::LinuxContainerResources {
     let resources = container.resources.as_ref();
     let pod_limit = |name: &str| spec.resources.as_ref()?.limits.as_ref()?.get(name);
@@ -311,7 +309,7 @@ pub(crate) fn resources(spec: &PodSpec, container: &Container) -> cri::LinuxCont
     cri::LinuxContainerResources {
         cpu_period: if cpu_limit.is_some() { CPU_PERIOD_US } else { 0 },
         cpu_quota: cpu_limit.map_or(0, |milli| milli.saturating_mul(CPU_PERIOD_US / 1000)),
-        // 1024 shares are one core; 2 is the least there is.
+        // 1024 shares are one core; 2 is the minimum.
         cpu_shares: cpu_request.map_or(2, |milli| (milli.saturating_mul(1024) / 1000).max(2)),
         memory_limit_in_bytes: limit("memory").and_then(quantity::units).map_or(0, saturate),
         ..Default::default()

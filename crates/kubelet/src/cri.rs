@@ -1,8 +1,7 @@
-//! The runtime's calls, each with a time limit and an error that a user can read.
+//! CRI client that gives each call a timeout and a readable error.
 //!
-//! A hung runtime must never hang the kubelet: every call ends. Calls that make things are
-//! also bounded in number, so that a thousand pods arriving at once queue here and not in
-//! the runtime.
+//! A hung runtime must never hang the kubelet. Concurrent create and start calls are also limited, so that a
+//! thousand pods arriving at once queue here and not in the runtime.
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -18,51 +17,51 @@ use tonic::codegen::BoxStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
 
-/// Limit of calls that only look.
+/// Timeout of queries and other quick calls.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Limit of calls that make, start or remove something. Compiling a large module is part
-/// of creating its container.
+/// Timeout of calls that create, start or remove something. Creating a container includes compiling its
+/// module, which may be large.
 const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Limit of pulls.
+/// Timeout of image pulls.
 const PULL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// What stopping a container may take beyond its grace.
+/// Added to the grace period to give the timeout of `StopContainer`.
 const STOP_MARGIN: Duration = Duration::from_secs(10);
-/// Calls that make something, at the same time; more wait their turn.
+/// Maximum concurrent create and start calls; further ones queue.
 const CONCURRENT_CREATES_MAX: usize = 16;
-/// Pulls at the same time; more wait their turn.
+/// Maximum concurrent image pulls; further ones queue.
 const CONCURRENT_PULLS_MAX: usize = 5;
 
-/// A call that did not do what it should.
+/// A failed CRI call.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum CallError {
-    /// The runtime said no, or is not there.
+    /// The runtime returned an error or is unreachable.
     #[error("{message}")]
     Rpc { code: Code, message: String },
-    /// It did not answer in time.
+    /// The call timed out.
     #[error("the container runtime did not answer {call} within {limit_s} s")]
     Timeout { call: &'static str, limit_s: u64 },
-    /// It answered without what it must answer.
+    /// The response lacks a required field.
     #[error("the container runtime answered {call} without {what}")]
     Incomplete { call: &'static str, what: &'static str },
 }
 
 impl CallError {
-    /// Whether time ran out.
+    /// Whether the call timed out, here or in the runtime.
     pub(crate) fn is_timeout(&self) -> bool {
         matches!(self, Self::Timeout { .. } | Self::Rpc { code: Code::DeadlineExceeded, .. })
     }
 
-    /// Whether the runtime does not have the call.
+    /// Whether the runtime does not implement the call.
     pub(crate) fn is_unimplemented(&self) -> bool {
         matches!(self, Self::Rpc { code: Code::Unimplemented, .. })
     }
 
-    /// Whether the runtime has to compile the container's program first, and is to be asked again.
+    /// Whether the runtime is still compiling the container's module, so the call should be retried.
     pub(crate) fn is_compiling(&self) -> bool {
         matches!(self, Self::Rpc { code: Code::Unavailable, message } if message.starts_with(COMPILING))
     }
 
-    /// Whether the thing asked about does not exist.
+    /// Whether the runtime returned `NotFound`.
     pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, Self::Rpc { code: Code::NotFound, .. })
     }
@@ -168,7 +167,7 @@ impl Runtime {
         reply.status.ok_or(CallError::Incomplete { call, what: "a status" })
     }
 
-    /// What the runtime says of the WebAssembly module that a container runs, if anything.
+    /// The runtime's information on a container's WebAssembly module, if it reports any.
     pub(crate) async fn container_module(
         &self,
         id: &str,
@@ -231,7 +230,7 @@ impl Runtime {
         Ok(())
     }
 
-    /// Gives a running container other resources.
+    /// Resizes a running container in place.
     pub(crate) async fn update_resources(&self, id: &str, linux: cri::LinuxContainerResources) -> Result<()> {
         let request = cri::UpdateContainerResourcesRequest {
             container_id: id.to_owned(),
@@ -252,7 +251,7 @@ impl Runtime {
         )
     }
 
-    /// Has a container go on in a new log file, after the old one was renamed.
+    /// Reopens a container's log file after rotation.
     pub(crate) async fn reopen_log(&self, id: &str) -> Result<()> {
         let request = cri::ReopenContainerLogRequest { container_id: id.to_owned() };
         let response = self.runtime.reopen_container_log(Request::new(request));
@@ -267,21 +266,21 @@ impl Runtime {
         ignore_not_found(call("RemoveContainer", LIFECYCLE_TIMEOUT, response).await)
     }
 
-    /// What each pod uses.
+    /// Resource usage of each sandbox.
     pub(crate) async fn sandbox_stats(&self) -> Result<Vec<cri::PodSandboxStats>> {
         let request = cri::ListPodSandboxStatsRequest::default();
         let response = self.runtime.list_pod_sandbox_stats(Request::new(request));
         Ok(call("ListPodSandboxStats", QUERY_TIMEOUT, response).await?.stats)
     }
 
-    /// What each running container uses.
+    /// Resource usage of each running container.
     pub(crate) async fn container_stats(&self) -> Result<Vec<cri::ContainerStats>> {
         let request = cri::ListContainerStatsRequest::default();
         let response = self.runtime.list_container_stats(Request::new(request));
         Ok(call("ListContainerStats", QUERY_TIMEOUT, response).await?.stats)
     }
 
-    /// How many requests each container has failed to answer, of those that answer any.
+    /// Failed request counts by container ID, for containers that serve requests.
     pub(crate) async fn failed_requests(&self) -> Result<HashMap<String, u64>> {
         let request = cri::ListPodSandboxMetricsRequest::default();
         let response = self.runtime.list_pod_sandbox_metrics(Request::new(request));
@@ -294,7 +293,7 @@ impl Runtime {
         Ok(failed.collect())
     }
 
-    /// Runs a command in a container to its end.
+    /// Runs a command in a container and waits for it to exit (CRI `ExecSync`).
     pub(crate) async fn exec(
         &self,
         id: &str,
@@ -310,22 +309,23 @@ impl Runtime {
         call("ExecSync", timeout, self.runtime.exec_sync(Request::new(request))).await
     }
 
-    /// Where a client executes a command.
+    /// Returns the streaming URL for executing a command (CRI `Exec`).
     pub(crate) async fn exec_url(&self, request: cri::ExecRequest) -> Result<String> {
         Ok(call("Exec", QUERY_TIMEOUT, self.runtime.exec(Request::new(request))).await?.url)
     }
 
-    /// Where a client meets a container's own program.
+    /// Returns the streaming URL for attaching to a container (CRI `Attach`).
     pub(crate) async fn attach_url(&self, request: cri::AttachRequest) -> Result<String> {
         Ok(call("Attach", QUERY_TIMEOUT, self.runtime.attach(Request::new(request))).await?.url)
     }
 
-    /// Where a client reaches a pod's ports.
+    /// Returns the streaming URL for forwarding a pod's ports (CRI `PortForward`).
     pub(crate) async fn port_forward_url(&self, request: cri::PortForwardRequest) -> Result<String> {
         Ok(call("PortForward", QUERY_TIMEOUT, self.runtime.port_forward(Request::new(request))).await?.url)
     }
 
-    /// What happens to containers from now on; perhaps only how they end, since kubelets start them.
+    /// Subscribes to container events. The runtime may send only exits, as the kubelet starts containers
+    /// itself.
     pub(crate) async fn events(&self) -> Result<BoxStream<cri::ContainerEventResponse>> {
         let mut request = Request::new(cri::GetEventsRequest::default());
         request.metadata_mut().insert(TERMINATION_EVENTS_ONLY, MetadataValue::from_static("true"));
@@ -340,7 +340,7 @@ impl Runtime {
         Ok(reply.image)
     }
 
-    /// Fetches an image; its reference in the runtime, and how long that took once it had its turn.
+    /// Pulls an image. Returns its reference and the pull's duration, excluding time spent queued.
     pub(crate) async fn pull_image(
         &self,
         image: cri::ImageSpec,
@@ -361,7 +361,7 @@ impl Runtime {
         ignore_not_found(call("RemoveImage", LIFECYCLE_TIMEOUT, response).await.map(drop))
     }
 
-    /// A directory on the file system that images are on.
+    /// The mount point of the image file system.
     pub(crate) async fn image_mountpoint(&self) -> Result<String> {
         let request = cri::ImageFsInfoRequest::default();
         let response = self.images.image_fs_info(Request::new(request));
@@ -394,7 +394,7 @@ async fn call<T>(
     timeout: Duration,
     response: impl Future<Output = std::result::Result<Response<T>, Status>>,
 ) -> Result<T> {
-    // A runtime of this process that panics fails in this call alone, as one behind a socket does.
+    // A panic in an in-process runtime fails only this call, as it would behind a socket.
     match tokio::time::timeout(timeout, AssertUnwindSafe(response).catch_unwind()).await {
         Ok(Ok(response)) => Ok(response?.into_inner()),
         Ok(Err(_)) => Err(Status::internal("the container runtime panicked").into()),

@@ -1,7 +1,8 @@
 //! Character devices that the machine's administrator offers by name, as extended resources.
 //!
-//! A name stands for one device, so there is nothing to allocate: whoever requests `devices.coracle.dev/NAME` finds it
-//! at `/dev/NAME`, and the capacity says how many containers may have it at once.
+//! Each name maps to one device, so there is nothing to allocate: a container that requests
+//! `devices.coracle.dev/NAME` gets it at `/dev/NAME`, and the capacity is the number of containers that may
+//! share it.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileTypeExt as _;
@@ -14,25 +15,25 @@ use coracle_plan::scheduler::resources::Resources;
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-/// How the names of their resources begin.
+/// Prefix of the devices' resource names.
 pub(crate) const PREFIX: &str = "devices.coracle.dev/";
-/// Bytes of a name: Kubernetes' limit for that part of a resource's.
+/// Kubernetes' length limit for the name part of a resource name.
 const NAME_BYTES_MAX: usize = 63;
 
 /// A device that pods may request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Device {
-    /// Of its resource, and below a container's `/dev`.
+    /// The name in the resource name and under a container's `/dev`.
     pub name: String,
-    /// Where the host has it.
+    /// Path on the host.
     pub path: PathBuf,
-    /// Whether writing is refused.
+    /// Whether containers get read-only access.
     pub is_read_only: bool,
-    /// Containers that may have it at a time.
+    /// How many containers may use it concurrently.
     pub shares: u16,
 }
 
-/// A text that describes no device.
+/// A malformed device specification.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected NAME=/PATH[,readonly][,shares=N], with a name of letters, digits and dashes")]
 pub struct InvalidDevice;
@@ -71,18 +72,18 @@ impl Device {
     }
 }
 
-/// For the Node's capacity.
+/// The devices' entries in the Node's `status.capacity`.
 pub(crate) fn capacity(devices: &[Device]) -> BTreeMap<String, Quantity> {
     devices.iter().map(|device| (device.resource(), Quantity(device.shares.to_string()))).collect()
 }
 
-/// For what is allocatable: nothing of a device that is unplugged.
+/// The devices' entries in `status.allocatable`; zero for an unplugged device.
 pub(crate) fn allocatable(devices: &[Device]) -> BTreeMap<String, Quantity> {
     let amount = |device: &Device| Quantity(if device.is_present() { device.shares } else { 0 }.to_string());
     devices.iter().map(|device| (device.resource(), amount(device))).collect()
 }
 
-/// Why a pod cannot have the devices that it asks for. One that names its node has not asked the scheduler.
+/// Rejects a pod whose device requests do not fit. Pods that set `nodeName` bypass the scheduler's check.
 pub(crate) fn rejection(devices: &[Device], requested: &Resources, in_use: &Resources) -> Option<Eviction> {
     requested.scalar.iter().filter(|(name, _)| name.starts_with(PREFIX)).find_map(|(name, requested)| {
         let shares =
@@ -96,7 +97,7 @@ pub(crate) fn rejection(devices: &[Device], requested: &Resources, in_use: &Reso
     })
 }
 
-/// Those that a container requests, for the runtime.
+/// The CRI devices that a container requests.
 pub(crate) fn for_container(devices: &[Device], container: &Container) -> Vec<cri::Device> {
     let Some(limits) = container.resources.as_ref().and_then(|resources| resources.limits.as_ref()) else {
         return Vec::new();

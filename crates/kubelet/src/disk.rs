@@ -1,5 +1,5 @@
-//! Files and directories of the kubelet: made with the modes that they need, replaced as a whole, and removed
-//! also where guests have closed them.
+//! File system helpers: creation with a mode, atomic replacement, and removal of directories that guests made
+//! inaccessible.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write as _};
@@ -9,7 +9,7 @@ use std::path::Path;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Removes a directory with everything in it, also what guests have closed to everybody by its mode.
+/// Removes a directory recursively, even if a guest revoked permissions inside it.
 pub(crate) fn remove_all(directory: &Path) -> io::Result<()> {
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -20,7 +20,7 @@ pub(crate) fn remove_all(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Lets this process into a directory and all below it. Links are not followed.
+/// Sets a directory and all its subdirectories to mode 0700. Does not follow symlinks.
 fn make_accessible(directory: &Path) -> io::Result<()> {
     fs::set_permissions(directory, Permissions::from_mode(0o700))?;
     for entry in fs::read_dir(directory)? {
@@ -32,7 +32,7 @@ fn make_accessible(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Begins a file anew. Its directory is made if it is missing, which is known only then: mostly it is there.
+/// Creates or truncates a file. The parent directory usually exists, so it is created only after a failure.
 pub(crate) fn create(path: &Path, mode: u32) -> io::Result<File> {
     let create = || OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path);
     match (create(), path.parent()) {
@@ -44,7 +44,7 @@ pub(crate) fn create(path: &Path, mode: u32) -> io::Result<File> {
     }
 }
 
-/// Keeps a value as JSON. A failure costs nothing today.
+/// Saves a value as JSON. Failures are only logged: the file matters only after a restart.
 pub(crate) fn save_json<T: Serialize>(path: &Path, value: &T) {
     match serde_json::to_vec(value) {
         Ok(json) => save(path, &json),
@@ -52,7 +52,7 @@ pub(crate) fn save_json<T: Serialize>(path: &Path, value: &T) {
     }
 }
 
-/// Writes a new file, or one beside its place that is moved there. A failure costs nothing today.
+/// Writes a file, replacing an existing one atomically by rename. Failures are only logged.
 pub(crate) fn save(path: &Path, bytes: &[u8]) {
     let written = || -> io::Result<()> {
         if !path.exists() {
@@ -67,7 +67,7 @@ pub(crate) fn save(path: &Path, bytes: &[u8]) {
     }
 }
 
-/// Reads what was kept; none where there is nothing, or nothing whole.
+/// Loads a saved value; `None` if the file is missing or invalid.
 pub(crate) fn load_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_str(&fs::read_to_string(path).ok()?).ok()
 }

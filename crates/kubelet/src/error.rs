@@ -1,28 +1,28 @@
-//! Why a kubelet cannot go on. Anything about one pod is in that pod's status and events,
-//! and anything that may heal is retried and shows in the Node's conditions.
+//! Fatal kubelet errors. Errors of one pod go to its status and events; transient errors are retried and show
+//! in the Node's conditions.
 
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// A kubelet that cannot start.
+/// A failure to start the kubelet.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A directory that it must own cannot be made.
+    /// A required directory cannot be created.
     #[error("cannot make the directory {path}")]
     Directory {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The node API's address is taken or not this machine's.
+    /// The node API's address is in use or not local.
     #[error("the node API cannot listen on {address}")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },

@@ -1,4 +1,4 @@
-//! Events about the node and its pods, in the form that kubelets give them.
+//! Records events about the node and its pods, in the upstream kubelet's format.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use crate::identity::PodId;
 use crate::node_state::NodeState;
 
-/// Records events in the name of this kubelet. Cheap to clone.
+/// Records events with this kubelet as their source. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct EventRecorder {
     recorder: Recorder,

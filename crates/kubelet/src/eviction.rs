@@ -1,5 +1,5 @@
-//! Ends pods that take more than they may, and pods for which the node has not enough. Which, is decided
-//! by `coracle_plan::kubelet::limits` and `eviction`; here the machine is asked.
+//! Evicts pods that exceed their limits, and pods on a node under pressure. This module measures;
+//! `coracle_plan::kubelet::limits` and `eviction` decide.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,10 +26,10 @@ use crate::pods::{PodEntry, PodManager};
 use crate::stats::{Stats, disk, memory, processes};
 use crate::volumes;
 
-/// How often pods and the machine are looked at (the real kubelet's figure).
+/// Monitoring interval, as upstream.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Ends pods where their limits or the node's thresholds are exceeded.
+/// Evicts pods when their limits or the node's eviction thresholds are exceeded.
 pub(crate) struct EvictionManager {
     pub(crate) config: Arc<Config>,
     pub(crate) runtime: Runtime,
@@ -41,7 +41,7 @@ pub(crate) struct EvictionManager {
 }
 
 impl EvictionManager {
-    /// Looks every few seconds; never ends.
+    /// Checks limits and thresholds periodically; never returns.
     pub(crate) async fn run(&self) {
         let mut watch = ThresholdTracker::default();
         let mut image_dir: Option<PathBuf> = None;
@@ -65,7 +65,7 @@ impl EvictionManager {
         }
     }
 
-    /// What a pod takes too much of, if anything.
+    /// Returns the eviction message if a running pod exceeds a storage limit.
     async fn exceeded_limit(&self, entry: &PodEntry) -> Option<String> {
         let observed = entry.observed();
         let is_running = observed.containers.iter().any(|c| c.state == ContainerPhase::Running);
@@ -90,7 +90,7 @@ impl EvictionManager {
         self.pods.evict(&entry.id.uid, eviction);
     }
 
-    /// How much the machine has left of everything.
+    /// Measures capacity and availability for each eviction signal.
     fn observe_signals(&self, image_dir: Option<&Path>) -> BTreeMap<Signal, Level> {
         let memory = memory();
         let mut levels = BTreeMap::from([
@@ -100,7 +100,7 @@ impl EvictionManager {
         let mut add = |dir: &Path, bytes: Signal, files: Signal| {
             let disk = disk(dir);
             levels.insert(bytes, Level { capacity: disk.capacity, available: disk.available });
-            // Some file systems do not count their files.
+            // Some file systems report no inode counts.
             if disk.inodes > 0 {
                 levels.insert(files, Level { capacity: disk.inodes, available: disk.inodes_free });
             }
@@ -112,7 +112,7 @@ impl EvictionManager {
         levels
     }
 
-    /// Has the node's conditions say so.
+    /// Publishes the pressures for the Node's conditions.
     fn publish_pressures(&self, pressures: Pressures) {
         let changed = self
             .node
@@ -123,7 +123,7 @@ impl EvictionManager {
         }
     }
 
-    /// Makes room, by removing what nobody uses, else by ending one pod.
+    /// Reclaims the starved resource: for disk by garbage collection first, otherwise by evicting one pod.
     async fn reclaim(&self, shortage: &Shortage) {
         let signal = shortage.threshold.signal;
         let event_message = format!("Attempting to reclaim {}", signal.resource());
@@ -161,7 +161,7 @@ impl EvictionManager {
         }
     }
 
-    /// Removes the containers of pods that have ended, with their logs; whether there were any.
+    /// Removes the containers and logs of terminated pods. Returns whether there were any.
     fn prune_terminated(&self) -> bool {
         let mut any = false;
         for entry in self.pods.all() {

@@ -1,4 +1,4 @@
-//! What a user states about fake nodes: how large they are, where they are, and what their containers do.
+//! User configuration of fake nodes: capacity, zones and container behaviour.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -10,56 +10,56 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-/// The most pods of one node: the addresses of its range.
+/// Maximum pods per node: the usable addresses of its pod CIDR.
 const PODS_MAX: u8 = 253;
 
 /// The file of `--fake-nodes-config`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FakeSpec {
-    /// Nodes are of these groups in turn.
+    /// Node groups, assigned round-robin.
     pub nodes: Vec<NodeGroup>,
-    /// Nodes are in these zones in turn.
+    /// Zones, assigned round-robin.
     pub zones: Vec<String>,
-    /// What containers do.
+    /// Simulated container behaviour.
     pub stages: Vec<Stage>,
 }
 
-/// Nodes of one sort.
+/// A group of identical nodes.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeGroup {
-    /// How many nodes of each round are of this group.
+    /// The group's weight in the round-robin assignment.
     pub weight: u8,
-    /// The most pods of a node.
+    /// Maximum pods per node.
     pub pods: u8,
     /// `cpu`, `memory`, `ephemeral-storage` and extended resources.
     #[serde(deserialize_with = "quantities")]
     pub capacity: BTreeMap<String, Quantity>,
-    /// More labels.
+    /// Extra labels.
     pub labels: BTreeMap<String, String>,
     /// The taints that nodes register with.
     pub taints: Vec<Taint>,
 }
 
-/// Why a text is no [`FakeSpec`].
+/// An error parsing or validating a [`FakeSpec`].
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidSpec {
-    /// It does not have the form.
+    /// The text is malformed or does not match the schema.
     #[error("{0}")]
     Syntax(String),
-    /// A stage cannot be played.
+    /// A stage is invalid.
     #[error(transparent)]
     Stage(#[from] StartTooSlow),
-    /// A node cannot have so many pods.
+    /// A group's pod limit is too high.
     #[error("a fake node has addresses for at most {PODS_MAX} pods")]
     Pods,
-    /// A capacity is none.
+    /// A capacity has an unknown resource name or an invalid quantity.
     #[error(
         "capacity {0} is neither cpu, memory, ephemeral-storage nor an extended resource, or has no valid amount"
     )]
     Capacity(String),
-    /// A taint has no effect that exists.
+    /// A taint has an unknown effect.
     #[error("the effect of a taint is NoSchedule, PreferNoSchedule or NoExecute, not {0:?}")]
     Effect(String),
 }
@@ -80,7 +80,7 @@ impl Default for NodeGroup {
 impl FromStr for FakeSpec {
     type Err = InvalidSpec;
 
-    /// Reads YAML or JSON.
+    /// Parses YAML or JSON.
     fn from_str(text: &str) -> Result<Self, InvalidSpec> {
         let spec: Self = parse(text)?;
         spec.stages.iter().try_for_each(Stage::validate)?;
@@ -104,21 +104,21 @@ impl FromStr for FakeSpec {
     }
 }
 
-/// The stages of a pod's annotation.
+/// Parses and validates the stages in a pod's annotation.
 pub(crate) fn stages(text: &str) -> Result<Vec<Stage>, InvalidSpec> {
     let stages: Vec<Stage> = parse(text)?;
     stages.iter().try_for_each(Stage::validate)?;
     Ok(stages)
 }
 
-/// By way of a `Value`, for which the YAML parser is compiled anyway.
+/// Parses via `Value`, for which the YAML parser is instantiated anyway.
 fn parse<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, InvalidSpec> {
     let value: Value =
         serde_saphyr::from_str(text).map_err(|error| InvalidSpec::Syntax(error.to_string()))?;
     serde_json::from_value(value).map_err(|error| InvalidSpec::Syntax(error.to_string()))
 }
 
-/// Amounts may be numbers, as in manifests.
+/// Accepts numbers as well as strings, as manifests do.
 fn quantities<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, Quantity>, D::Error> {
     let text = |amount: Value| amount.as_str().map_or_else(|| amount.to_string(), str::to_owned);
     let amounts = BTreeMap::<String, Value>::deserialize(from)?;

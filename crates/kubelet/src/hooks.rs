@@ -1,5 +1,4 @@
-//! Lifecycle hooks: what a pod wants to happen right after a container has started and before it is
-//! stopped. Whoever runs one waits for it.
+//! Container lifecycle hooks (`postStart` and `preStop`). The caller waits for the hook to finish.
 
 use std::time::Duration;
 
@@ -8,10 +7,10 @@ use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 use crate::cri::{CallError, Runtime};
 use crate::probes::{AddressError, Outcome, address, http_get};
 
-/// Bytes of a failed command's output that are told.
+/// Maximum bytes of a failed command's output included in the error.
 const OUTPUT_BYTES_MAX: usize = 1024;
 
-/// Why a hook failed or was given up.
+/// A hook that failed or timed out.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HookError {
     #[error("it says neither exec nor httpGet nor sleep")]
@@ -24,12 +23,12 @@ pub(crate) enum HookError {
     Exit { command: String, code: i32, output: String },
     #[error(transparent)]
     Address(#[from] AddressError),
-    /// There was no answer.
+    /// The HTTP request got no response.
     #[error("{0}")]
     Http(String),
 }
 
-/// Runs a hook of a container to its end.
+/// Runs a container's hook to completion.
 pub(crate) async fn run(
     runtime: &Runtime,
     container_id: &str,
@@ -38,7 +37,7 @@ pub(crate) async fn run(
     hook: &LifecycleHandler,
     timeout: Duration,
 ) -> Result<(), HookError> {
-    // Apart, so that pods without hooks, which most are, need no room for one.
+    // Boxed to keep the caller's future small: most pods have no hooks.
     let handler = Box::pin(async {
         if let Some(action) = &hook.exec {
             let command = action.command.clone().unwrap_or_default();
@@ -49,7 +48,7 @@ pub(crate) async fn run(
                 return Ok(());
             }
             let (host, port) = address(container, ip, action.host.as_deref(), &action.port)?;
-            // As with any kubelet, an answer is enough, whatever it says.
+            // As upstream, any response counts as success, whatever its status.
             return match http_get(runtime, action, &host, port).await {
                 Ok(_) | Err(Outcome::Success | Outcome::Warning(_)) => Ok(()),
                 Err(Outcome::Failure(message) | Outcome::Refused(message) | Outcome::Unknown(message)) => {

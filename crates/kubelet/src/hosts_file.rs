@@ -1,7 +1,7 @@
 //! `/etc/hosts`, which the containers of a pod share: the pod's own name and its `hostAliases`.
 //!
-//! Guests look names up in their pod's network, which reads no files: the sandbox tells it of both by
-//! [`coracle_cri::HOSTNAMES`] and [`coracle_cri::HOST_ALIASES`].
+//! Guests resolve names through their pod's network, which reads no files: it gets both from the sandbox
+//! annotations [`coracle_cri::HOSTNAMES`] and [`coracle_cri::HOST_ALIASES`].
 
 use std::fmt::Write as _;
 use std::fs;
@@ -15,7 +15,7 @@ use crate::disk;
 use crate::identity::{PodId, fqdn, hostname};
 
 const PATH: &str = "/etc/hosts";
-/// Begins the file of pods in the node's network, the rest of which is the node's own.
+/// Header for host-network pods, followed by the node's own hosts file.
 const HOST_NETWORK_HEADER: &str = "# Kubernetes-managed hosts file (host network).\n";
 const HEADER: &str = "# Kubernetes-managed hosts file.
 127.0.0.1\tlocalhost
@@ -26,7 +26,7 @@ fe00::1\tip6-allnodes
 fe00::2\tip6-allrouters
 ";
 
-/// What `hostAliases` add, a line for each address.
+/// Renders `hostAliases`, one line per address.
 pub(crate) fn aliases(spec: &PodSpec) -> String {
     let mut lines = String::new();
     for alias in spec.host_aliases.iter().flatten() {
@@ -37,7 +37,7 @@ pub(crate) fn aliases(spec: &PodSpec) -> String {
     lines
 }
 
-/// The mount of the file, unless the container has a volume there.
+/// Writes the file and returns its mount; `None` if a volume is mounted there or the pod has no address.
 pub(crate) fn mount(
     config: &Config,
     id: &PodId,
@@ -50,7 +50,7 @@ pub(crate) fn mount(
         return Ok(None);
     };
     let file = config.pod_dir(&id.uid).join("etc-hosts");
-    // In its place, so that containers which run already see the same.
+    // Written in place, so that running containers see the same content.
     disk::create(&file, 0o644)?.write_all(content(config, id, pod, spec, addresses).as_bytes())?;
     Ok(Some(cri::Mount {
         container_path: PATH.to_owned(),
@@ -63,7 +63,7 @@ fn content(config: &Config, id: &PodId, pod: &Pod, spec: &PodSpec, addresses: &[
     let aliases = aliases(spec);
     let title = if aliases.is_empty() { "" } else { "\n# Entries added by HostAliases.\n" };
     if spec.host_network == Some(true) {
-        // A node may do without the file.
+        // The node may have no hosts file.
         let node_hosts = fs::read_to_string(PATH).unwrap_or_default();
         return format!("{HOST_NETWORK_HEADER}{node_hosts}{title}{aliases}");
     }

@@ -1,4 +1,4 @@
-//! Who a pod is: its uid and name, and the host name that it has for itself and others.
+//! A pod's identity: UID, namespace, name and host name.
 
 use std::path::{Path, PathBuf};
 
@@ -6,12 +6,12 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::config::Config;
 
-/// Host names of pods are cut to this many bytes, as Linux's are.
+/// Pod host names are truncated to this length, to fit Linux's limit.
 const HOSTNAME_BYTES_MAX: usize = 63;
-/// Bytes that a host name with its domain may have.
+/// Maximum length of a fully qualified host name.
 pub(crate) const FQDN_BYTES_MAX: usize = 64;
 
-/// Identity of a pod as it travels in labels and paths.
+/// A pod's identity, as used in labels and paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PodId {
     pub(crate) uid: String,
@@ -20,13 +20,13 @@ pub(crate) struct PodId {
 }
 
 impl PodId {
-    /// The identity of `pod`; `None` when it lacks a part, as no stored pod does.
+    /// The identity of `pod`; `None` if a field is missing, which never happens for a stored pod.
     pub(crate) fn of(pod: &Pod) -> Option<Self> {
         let meta = &pod.metadata;
         Some(Self { uid: meta.uid.clone()?, namespace: meta.namespace.clone()?, name: meta.name.clone()? })
     }
 
-    /// Where the pod's logs are.
+    /// The pod's log directory under `root`.
     pub(crate) fn log_dir(&self, root: &Path) -> PathBuf {
         root.join(format!("{}_{}_{}", self.namespace, self.name, self.uid))
     }
@@ -44,13 +44,13 @@ pub(crate) fn hostname(pod: &Pod) -> String {
     name.get(..end).unwrap_or(name).trim_end_matches(['-', '.']).to_owned()
 }
 
-/// The host name of a pod with its domain, if it has one.
+/// The pod's FQDN; `None` if it has no subdomain.
 pub(crate) fn fqdn(config: &Config, id: &PodId, pod: &Pod) -> Option<String> {
     let subdomain = pod.spec.as_ref()?.subdomain.as_deref().filter(|subdomain| !subdomain.is_empty())?;
     Some(format!("{}.{subdomain}.{}.svc.{}", hostname(pod), id.namespace, config.cluster_domain))
 }
 
-/// The host name that the containers of a pod see: with its domain, if it has one and wants that.
+/// The host name that containers see: the FQDN if there is one and `setHostnameAsFQDN` is set.
 pub(crate) fn kernel_hostname(config: &Config, id: &PodId, pod: &Pod) -> String {
     let name = hostname(pod);
     let is_full = pod.spec.as_ref().is_some_and(|spec| spec.set_hostname_as_fqdn == Some(true));

@@ -1,5 +1,5 @@
-//! With which secrets images were pulled, in a file, so that the next kubelet knows it too. What follows from
-//! it is decided by `coracle_plan::kubelet::image_pulls`.
+//! Persists which credentials each image was pulled with, across kubelet restarts. The access decisions are
+//! in `coracle_plan::kubelet::image_pulls`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -10,28 +10,28 @@ use parking_lot::Mutex;
 
 use crate::disk;
 
-/// What is known of the images of one store. Clones know the same: kubelets that share a store share it.
+/// Pull records of one image store. Clones share state, for kubelets that share a store.
 #[derive(Debug, Clone, Default)]
 pub struct ImagePulls {
     pulls: Arc<Mutex<Pulls>>,
-    /// None to remember it only while this process runs.
+    /// `None` keeps the records in memory only.
     file: Option<PathBuf>,
 }
 
 impl ImagePulls {
-    /// What `file` tells, which keeps what comes to be known.
+    /// Loads the records from `file`, where later changes are also saved.
     #[must_use]
     pub fn open(file: PathBuf) -> Self {
         let pulls: Pulls = disk::load_json(&file).unwrap_or_default();
         Self { pulls: Arc::new(Mutex::new(pulls)), file: Some(file) }
     }
 
-    /// Whether a pod that shows these may use an image that is there.
+    /// Whether a pod with these credentials may use an image that is already present.
     pub(crate) fn admits(&self, id: &str, image: &str, credentials: &[HashedCredential]) -> bool {
         self.pulls.lock().is_accessible(id, image, credentials)
     }
 
-    /// Has something noted; `change` tells whether it was news.
+    /// Updates the records, and saves them if `change` returns `true`.
     pub(crate) fn update(&self, change: impl FnOnce(&mut Pulls) -> bool) {
         let mut pulls = self.pulls.lock();
         if change(&mut pulls)
@@ -41,7 +41,7 @@ impl ImagePulls {
         }
     }
 
-    /// Ids of the images of which something is known.
+    /// IDs of the images that have a record.
     pub(crate) fn ids(&self) -> BTreeSet<String> {
         self.pulls.lock().ids()
     }

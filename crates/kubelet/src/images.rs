@@ -1,5 +1,5 @@
-//! Removes images that nobody uses when their disk fills up. Which is decided by
-//! `coracle_plan::kubelet::image_gc`; here the runtime and the disk are asked.
+//! Image garbage collection. This module queries the runtime and the disk; `coracle_plan::kubelet::image_gc`
+//! decides what to remove.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::cri::{CallError, Runtime};
 use crate::events::EventRecorder;
 use crate::pods::PodManager;
 
-/// How often the disk is looked at (the real kubelet's figure).
+/// Collection interval, as upstream.
 const PERIOD: Duration = Duration::from_secs(300);
 
 /// Collects the node's unused images.
@@ -24,7 +24,7 @@ pub(crate) struct ImageGc {
     runtime: Runtime,
     events: EventRecorder,
     pods: Arc<PodManager>,
-    /// What was seen of the node's images.
+    /// Usage records of the node's images.
     records: Mutex<ImageRecords>,
 }
 
@@ -38,7 +38,7 @@ impl ImageGc {
         Self { config, runtime, events, pods, records: Mutex::default() }
     }
 
-    /// Looks every few minutes; never ends.
+    /// Collects periodically; never returns.
     pub(crate) async fn run(&self) {
         loop {
             tokio::time::sleep(PERIOD.min(self.shortest_age())).await;
@@ -48,13 +48,13 @@ impl ImageGc {
         }
     }
 
-    /// Removes every image that no container has, since the disk is full; whether there were any.
+    /// Removes all unused images, under disk pressure. Returns whether any were removed.
     pub(crate) async fn remove_unused(&self) -> bool {
         let policy = Policy { high_percent: 0, low_percent: 0, min_age_s: 0, max_age_s: 0 };
         self.collect_once(policy).await.unwrap_or(0) > 0
     }
 
-    /// A policy with a short life for images is also kept.
+    /// The policy's smallest non-zero age. It caps the interval, so that short ages are honoured.
     fn shortest_age(&self) -> Duration {
         let policy = self.config.settings.image_gc;
         let ages = [policy.min_age_s, policy.max_age_s];
@@ -62,7 +62,7 @@ impl ImageGc {
         Duration::from_secs(least.unsigned_abs())
     }
 
-    /// Removes what the policy says; how many images.
+    /// Runs one collection and returns the number of images removed.
     async fn collect_once(&self, policy: Policy) -> Result<usize, CallError> {
         let mut records = self.records.lock().await;
         let runtime = &self.runtime;
@@ -73,11 +73,11 @@ impl ImageGc {
             in_use.extend([container.image_id, container.image_ref]);
             in_use.extend(container.image.map(|image| image.image));
         }
-        // No container has these yet.
+        // Images being compiled are in use, although they have no container yet.
         for image in self.pods.all().iter().flat_map(|pod| pod.observed().compiling.clone()) {
             in_use.extend(runtime.image_status(&image).await?.map(|found| found.id));
         }
-        // Containers may name an image otherwise than by its id.
+        // Containers may refer to an image by tag or digest instead of its ID.
         let listed = images.into_iter().map(|image| {
             let names = image.repo_tags.iter().chain(&image.repo_digests);
             if names.into_iter().any(|name| in_use.contains(name)) {

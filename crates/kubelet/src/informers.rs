@@ -1,4 +1,4 @@
-//! What a kubelet follows of the cluster: its own Node, the pods that are bound to it, and Services.
+//! The kubelet's informers: its own Node, the pods bound to it, and Services.
 
 use coracle_client::{Informer, Informers};
 use coracle_plan::scheduler::pod_info::node_name;
@@ -13,8 +13,7 @@ pub struct NodeInformers {
 }
 
 impl NodeInformers {
-    /// A node's part of what this process watches for others anyway. Their informers must live at least as
-    /// long as the kubelet.
+    /// Per-node views of the process's shared informers, which must outlive the kubelet.
     #[must_use]
     pub fn shared(informers: &Informers, name: &str) -> Self {
         Self {
@@ -25,7 +24,7 @@ impl NodeInformers {
         }
     }
 
-    /// Watches of a kubelet's own, which ask for no more than a node may read.
+    /// Dedicated informers, filtered to what a node is authorized to read.
     pub(crate) fn node_scoped(informers: &Informers, name: &str) -> Self {
         Self {
             node: informers.get_filtered(None, Some(&format!("metadata.name={name}"))),

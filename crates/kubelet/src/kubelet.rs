@@ -1,4 +1,4 @@
-//! The parts of one kubelet, and who gets which of them.
+//! Wires the components of one kubelet together.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::stats::Stats;
 use crate::sync_loop::SyncLoop;
 use crate::{requests, server, static_pods, volumes};
 
-/// What the parts of a kubelet have in common.
+/// State shared by a kubelet's components.
 pub(crate) struct Kubelet {
     pub(crate) config: Arc<Config>,
     pub(crate) node: Arc<NodeState>,
@@ -44,7 +44,7 @@ pub(crate) struct Kubelet {
 }
 
 impl Kubelet {
-    /// Makes the parts, and the queue of pods that need a worker.
+    /// Builds the components and returns the queue of pods that need a worker.
     pub(crate) fn new(
         config: Config,
         client: Client,
@@ -120,7 +120,7 @@ impl Kubelet {
         }
     }
 
-    /// What the node API serves.
+    /// The state that the node API's handlers use.
     pub(crate) fn server_host(&self) -> Arc<server::Host> {
         Arc::new(server::Host {
             config: Arc::clone(&self.config),
@@ -139,7 +139,7 @@ impl Kubelet {
         }
     }
 
-    /// Runs whatever looks at the machine now and then; never ends.
+    /// Runs the periodic housekeeping tasks; never returns.
     pub(crate) async fn run_housekeeping(&self, informers: &Informers) {
         let Self { config, client, runtime, events, pods, .. } = self;
         let images = ImageGc::new(Arc::clone(config), runtime.clone(), events.clone(), Arc::clone(pods));

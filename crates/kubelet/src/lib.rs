@@ -1,5 +1,4 @@
-//! The node agent: takes the pods that are bound to its node and makes them run, through
-//! whatever container runtime answers on a CRI socket.
+//! The node agent: runs the pods bound to its node, through any CRI container runtime.
 //!
 //! | module | part |
 //! |---|---|
@@ -31,9 +30,9 @@
 //! | `stats` | what containers and the machine use |
 //! | `logs`, `server` | container logs, and the node API that serves them |
 //!
-//! Invariants: this crate knows the API server only through `kube::Client` and the runtime
-//! only through CRI; it decides nothing about pods that `plan` could decide; it never
-//! retries without a pause; and a pod that rests costs a map entry and no task.
+//! Invariants: this crate reaches the API server only through `kube::Client` and the runtime only through
+//! CRI; it decides nothing about pods that `plan` could decide; it never retries without a delay; and an idle
+//! pod costs a map entry and no task.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

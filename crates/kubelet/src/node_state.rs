@@ -1,4 +1,4 @@
-//! What is known of the node. The part that finds something out notes it here; others read it, or wait for it.
+//! Node state shared between the kubelet's components, which update, read and watch it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,17 +12,17 @@ use crate::config::Config;
 
 /// The state of one kubelet's node.
 pub(crate) struct NodeState {
-    /// The Node's uid; another after it was deleted behind our back, none before there is one.
+    /// The Node's UID: empty before registration, new after the Node was deleted and re-registered.
     pub(crate) uid: watch::Sender<String>,
-    /// Whether runtime and network can take sandboxes.
+    /// Whether the runtime and the network are ready for sandboxes.
     pub(crate) ready: watch::Sender<bool>,
-    /// Whether the stored Node says so, by this kubelet's own word.
+    /// Whether this kubelet has written Ready to the stored Node.
     pub(crate) reported_ready: watch::Sender<bool>,
-    /// What the node runs out of.
+    /// The node's pressure conditions.
     pub(crate) pressures: watch::Sender<Pressures>,
-    /// Whether the machine is about to stop.
+    /// Whether the node is shutting down.
     pub(crate) shutting_down: watch::Sender<bool>,
-    /// Whether it has started without an API server, and has not heard from one since.
+    /// Whether the kubelet started without an API server and has not reached one since.
     pub(crate) standalone: AtomicBool,
     facts: RwLock<Arc<NodeFacts>>,
 }
@@ -46,17 +46,17 @@ impl NodeState {
         }
     }
 
-    /// Whether nobody is there to ask, so that what is remembered is used without waiting.
+    /// Whether no API server has been reached yet, so that checkpoints are used without waiting.
     pub(crate) fn is_standalone(&self) -> bool {
         self.standalone.load(Ordering::Relaxed)
     }
 
-    /// What pods can learn of the node, and what they are admitted by.
+    /// Node information used for the downward API and for pod admission.
     pub(crate) fn facts(&self) -> Arc<NodeFacts> {
         Arc::clone(&self.facts.read())
     }
 
-    /// Changes what is known of the node.
+    /// Modifies the node information.
     pub(crate) fn update_facts(&self, change: impl FnOnce(&mut NodeFacts)) {
         let mut facts = self.facts.write();
         change(Arc::make_mut(&mut *facts));

@@ -1,8 +1,8 @@
-//! The ConfigMaps, Secrets and tokens that pods are made from, fetched when needed.
+//! Fetches and caches the ConfigMaps, Secrets and tokens that pods refer to.
 //!
-//! A fetched object serves every pod that this kubelet first saw before the fetch: so a pod
-//! never gets a ConfigMap older than itself, and many pods starting together share one
-//! request. Tokens belong to one pod and are kept until most of their life is over.
+//! A cached object serves every pod that this kubelet first saw before the fetch. So a pod never gets a copy
+//! older than itself, and pods starting together share one request. Tokens are cached per pod for most of
+//! their lifetime.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;
@@ -25,27 +25,25 @@ use tokio::time::Instant;
 
 use crate::identity::PodId;
 
-/// Limit of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The cluster's root certificates are the same in every namespace and hardly ever change:
-/// they may be this old.
+/// Maximum cache age of the root CA bundle, which is the same in every namespace and rarely changes.
 const ROOT_CA_AGE_MAX: Duration = Duration::from_secs(60);
 const ROOT_CA_NAME: &str = "kube-root-ca.crt";
-/// Cached objects; beyond, the oldest go.
+/// Cache capacity; the oldest entries are evicted.
 const CACHED_MAX: usize = 1024;
 
-/// Why an object could not be had, as the user will read it.
+/// A failure to fetch an object. The message is shown to users.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FetchError {
     #[error("failed to get {what}: {message}")]
     Api { what: String, message: String },
-    /// Nobody is there who could say.
+    /// The API server is unreachable or overloaded.
     #[error("failed to get {what}: no answer from the API server: {message}")]
     Outage { what: String, message: String },
 }
 
 impl FetchError {
-    /// Whether the API server cannot be asked; what was known before is then as good as ever.
+    /// Whether the API server is unavailable, in which case earlier data may still be used.
     pub(crate) fn is_outage(&self) -> bool {
         matches!(self, Self::Outage { .. })
     }
@@ -130,7 +128,7 @@ impl ObjectFetcher {
         Ok(self.secrets.put(key, found, requested_at))
     }
 
-    /// The volume that a claim of the pod's namespace has got.
+    /// Fetches the PersistentVolume bound to a claim in the pod's namespace.
     pub(crate) async fn bound_volume(
         &self,
         pod: &PodId,
@@ -202,7 +200,7 @@ fn token_request(pod: &PodId, token_ref: &TokenRef) -> TokenRequest {
     }
 }
 
-/// When four fifths of a token's life are over.
+/// The time at which 80% of a token's lifetime has passed.
 fn renewal_time(now: Timestamp, expires: Timestamp) -> Timestamp {
     let life_s = expires.as_second().saturating_sub(now.as_second()).max(0);
     now.checked_add(SignedDuration::from_secs(life_s / 5 * 4)).unwrap_or(now)
@@ -232,10 +230,10 @@ async fn fetch_with_timeout<T>(
 
 type Key = (String, String);
 
-/// When an object was asked for, and what was found.
+/// The time of the request, and the object if it existed.
 type Entry<K> = (Instant, Option<Arc<K>>);
 
-/// Objects by namespace and name, each with the time that it was asked for.
+/// Objects by namespace and name, each with the time of its request.
 struct Cache<K> {
     entries: Mutex<HashMap<Key, Entry<K>>>,
 }
@@ -262,7 +260,7 @@ impl<K> Cache<K> {
     }
 }
 
-/// Halves a cache that is full.
+/// Evicts the older half of the entries.
 fn drop_oldest<Q: Eq + Hash, V>(entries: &mut HashMap<Q, (Instant, V)>) {
     let mut ages: Vec<Instant> = entries.values().map(|(requested_at, _)| *requested_at).collect();
     ages.sort_unstable();

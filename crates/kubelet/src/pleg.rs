@@ -1,8 +1,7 @@
 //! The pod lifecycle event generator: follows the runtime's events, and lists everything
 //! once after each (re)connection and every minute, in case an event went missing.
 //!
-//! It also ends what belongs to no pod: sandboxes left by pods that were deleted while no
-//! kubelet ran.
+//! It also removes orphaned sandboxes, left by pods that were deleted while no kubelet ran.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,14 +16,15 @@ use crate::cri::{CallError, Runtime};
 use crate::node_state::NodeState;
 use crate::pods::{PodManager, RuntimePod};
 
-/// How often everything is listed although no event asked for it.
+/// Relist interval while the event stream works.
 const RELIST_PERIOD: Duration = Duration::from_secs(60);
-/// The same where the runtime tells no events, as containerd 1.6 (Kubernetes' kubelet: `genericPlegRelistPeriod`).
+/// Relist interval for runtimes without events, such as containerd 1.6 (upstream's
+/// `genericPlegRelistPeriod`).
 const POLL_PERIOD: Duration = Duration::from_secs(1);
-/// The pause before the runtime is asked again: from the first failure to the longest.
+/// Initial and maximum back-off after a failed call.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 
-/// Tells pods what happens to their containers.
+/// Notifies pod workers of container state changes.
 pub(crate) struct Pleg {
     pub(crate) runtime: Runtime,
     pub(crate) node: Arc<NodeState>,
@@ -32,7 +32,7 @@ pub(crate) struct Pleg {
 }
 
 impl Pleg {
-    /// Lists everything, as soon as the runtime answers at all.
+    /// Lists all sandboxes and containers by pod UID, retrying until the runtime responds.
     pub(crate) async fn first_list(&self) -> HashMap<String, RuntimePod> {
         let mut backoff = BACKOFF.0;
         loop {
@@ -51,7 +51,7 @@ impl Pleg {
         self.list().await
     }
 
-    /// Follows events, listing everything now and then; never ends.
+    /// Watches events and relists periodically; never returns.
     pub(crate) async fn run(&self) {
         let mut backoff = BACKOFF.0;
         loop {
@@ -66,13 +66,13 @@ impl Pleg {
         }
     }
 
-    /// Follows one stream of events to its end.
+    /// Consumes one event stream until it ends.
     async fn watch_events(&self) -> Result<(), CallError> {
         let mut events = match Box::pin(self.runtime.events()).await {
             Err(error) if error.is_unimplemented() => return Box::pin(self.poll()).await,
             events => events?,
         };
-        // Listed after the stream was opened, so that nothing falls between.
+        // List after opening the stream, so that no change is missed.
         Box::pin(self.relist()).await?;
         let mut timer = tokio::time::interval(RELIST_PERIOD);
         timer.reset();
@@ -87,7 +87,7 @@ impl Pleg {
         }
     }
 
-    /// Lists everything again and again, until the runtime does not answer.
+    /// Relists in a loop until a call fails.
     async fn poll(&self) -> Result<(), CallError> {
         tracing::info!("the container runtime tells no events, and is asked for its containers instead");
         loop {
@@ -101,7 +101,7 @@ impl Pleg {
             event.container_event_type(),
             cri::ContainerEventType::ContainerStoppedEvent | cri::ContainerEventType::ContainerDeletedEvent
         );
-        // The kubelet is the one who creates and starts: it has seen the outcome already.
+        // The kubelet creates and starts containers itself, so it already knows those outcomes.
         if !ended {
             return;
         }
@@ -113,7 +113,7 @@ impl Pleg {
         }
     }
 
-    /// The pod that is known to have this container.
+    /// The UID of the pod that has this container.
     fn owner(&self, container_id: &str) -> Option<String> {
         let entries = self.pods.all();
         let has = |c: &coracle_plan::kubelet::ContainerRecord| c.id == container_id;
@@ -121,7 +121,7 @@ impl Pleg {
         found.map(|e| e.id.uid.clone())
     }
 
-    /// Lists everything and hands each pod what is new about it.
+    /// Relists, notifies pods whose state differs, and removes orphaned sandboxes.
     async fn relist(&self) -> Result<(), CallError> {
         let found = self.list().await?;
         let sandboxes: HashMap<String, Vec<(String, bool)>> =

@@ -1,5 +1,5 @@
-//! Tells in events which containers keep failing to answer requests. Coracle's runtime counts them; such a container
-//! runs on, and nothing else would show it.
+//! Records events for containers whose requests keep failing. Coracle's runtime counts the failures; such a
+//! container keeps running, so nothing else would reveal them.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,20 +11,20 @@ use crate::cri::Runtime;
 use crate::events::EventRecorder;
 use crate::pods::PodManager;
 
-/// How often the counts are looked at.
+/// Poll interval.
 const PERIOD: Duration = Duration::from_secs(30);
 /// The reason of the events. Kubernetes has none for this.
 const REQUESTS_FAILED: &str = "RequestsFailed";
 
-/// What was known of a container at the last look.
+/// A container's failure count at the last poll.
 #[derive(Debug, Default, Clone, Copy)]
 struct FailedRequests {
     failed: u64,
-    /// Whether more had failed than at the look before.
+    /// Whether the count had grown since the poll before.
     grew: bool,
 }
 
-/// Looks again and again; never ends.
+/// Polls the failure counts; never returns.
 pub(crate) async fn watch(runtime: &Runtime, events: &EventRecorder, pods: &PodManager) {
     let mut observed = HashMap::new();
     loop {
@@ -49,7 +49,7 @@ pub(crate) async fn watch(runtime: &Runtime, events: &EventRecorder, pods: &PodM
     }
 }
 
-/// The containers of which more requests have failed at this look and at the one before.
+/// Returns the containers whose failure count grew in both this poll and the previous one.
 fn persistently_failing(
     observed: &mut HashMap<String, FailedRequests>,
     failed: HashMap<String, u64>,

@@ -1,4 +1,4 @@
-//! How a pod's names are looked up: its `dnsPolicy` and `dnsConfig`, as CRI tells a runtime.
+//! Translates a pod's `dnsPolicy` and `dnsConfig` into CRI's DNS config.
 
 use std::collections::HashSet;
 use std::fs;
@@ -8,16 +8,16 @@ use k8s_openapi::api::core::v1::{PodDNSConfig, PodSpec};
 
 use crate::config::Config;
 
-/// How the node itself looks names up, which pods have that share its network or ask for it.
+/// The node's resolver config, for host-network pods and `dnsPolicy: Default`.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// What a pod of `namespace` is to look names up by.
+/// The DNS config of a pod in `namespace`.
 pub(crate) fn dns_config(config: &Config, namespace: &str, spec: &PodSpec) -> cri::DnsConfig {
     let mut dns = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
         "None" => cri::DnsConfig::default(),
         "ClusterFirstWithHostNet" => cluster_dns_config(config, namespace),
         "ClusterFirst" if spec.host_network != Some(true) => cluster_dns_config(config, namespace),
-        // A node without the file has nothing to say.
+        // A missing file gives an empty config.
         _ => parse_resolv_conf(&fs::read_to_string(RESOLV_CONF).unwrap_or_default()),
     };
     if let Some(overrides) = &spec.dns_config {
@@ -35,7 +35,7 @@ fn cluster_dns_config(config: &Config, namespace: &str) -> cri::DnsConfig {
     }
 }
 
-/// What a file says, by resolv.conf(5). The last of its search lists counts.
+/// Parses resolv.conf(5). The last search list wins.
 fn parse_resolv_conf(text: &str) -> cri::DnsConfig {
     let mut dns = cri::DnsConfig::default();
     for line in text.lines() {
@@ -52,7 +52,7 @@ fn parse_resolv_conf(text: &str) -> cri::DnsConfig {
     dns
 }
 
-/// Adds what a pod says itself. Nothing comes twice, and the last option of a name wins.
+/// Merges a pod's `dnsConfig` in, without duplicates. The last option of each name wins.
 fn merge(dns: &mut cri::DnsConfig, overrides: &PodDNSConfig) {
     let more = |all: &mut Vec<String>, overrides: &Option<Vec<String>>| {
         for one in overrides.iter().flatten() {

@@ -1,4 +1,4 @@
-//! Who a container's programs are, and what they may: a container's own security context over its pod's.
+//! A container's effective security context: its own settings override its pod's.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use coracle_cri::runtime::v1 as cri;
 use coracle_cri::{NON_ROOT, VOLUME_GROUPS};
 use k8s_openapi::api::core::v1::{Container, PodSecurityContext, PodSpec, SecurityContext};
 
-/// The security context that a container is made with.
+/// Builds a container's CRI security context.
 pub(crate) fn security_context(spec: &PodSpec, container: &Container) -> cri::LinuxContainerSecurityContext {
     let (own, pod_level) = contexts(spec, container);
     let number =
@@ -33,7 +33,7 @@ pub(crate) fn lacks_user(context: &cri::LinuxContainerSecurityContext) -> bool {
     context.run_as_group.is_some() && context.run_as_user.is_none()
 }
 
-/// Fills in the user of the image: its number, else its name, else root.
+/// Sets the user from the image: its UID, else its user name, else root.
 pub(crate) fn set_image_user(context: &mut cri::LinuxContainerSecurityContext, image: cri::Image) {
     context.run_as_user = image.uid.or_else(|| image.username.is_empty().then(cri::Int64Value::default));
     if context.run_as_user.is_none() {
@@ -41,7 +41,7 @@ pub(crate) fn set_image_user(context: &mut cri::LinuxContainerSecurityContext, i
     }
 }
 
-/// What CRI has no fields for: that the programs are not to be root, and the group of the pod's volumes.
+/// Annotations for what CRI has no fields for: `runAsNonRoot`, and the `fsGroup` of volumes.
 pub(crate) fn annotations(spec: &PodSpec, container: &Container) -> Vec<(String, String)> {
     let (own, pod_level) = contexts(spec, container);
     let mut annotations = Vec::new();

@@ -27,15 +27,15 @@ pub struct Service {
     reported_ready: watch::Sender<bool>,
 }
 
-/// A view of a kubelet that runs. Cheap to clone.
+/// A handle to a running kubelet. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Handle {
     reported_ready: watch::Receiver<bool>,
 }
 
 impl Handle {
-    /// Waits until this kubelet has told the API server that its node is Ready. What an earlier
-    /// one has told does not count. For ever if the kubelet ends before.
+    /// Waits until this kubelet, not an earlier one, has reported its node as Ready. Never returns if the
+    /// kubelet stops first.
     pub async fn ready(mut self) {
         if self.reported_ready.wait_for(|ready| *ready).await.is_err() {
             std::future::pending::<()>().await;
@@ -44,46 +44,46 @@ impl Handle {
 }
 
 impl Service {
-    /// Checks the settings and makes the directories. `client` acts as
-    /// `system:node:<name>`.
+    /// Validates the config and creates the directories. `client` acts as `system:node:<name>`.
     ///
     /// # Errors
-    /// When the node has no name or a directory cannot be made.
+    /// If the node has no name or a directory cannot be created.
     pub fn new(config: Config, client: Client) -> Result<Self, Error> {
         if config.node_name.is_empty() {
             return Err(Error::NoName);
         }
         make_private(&config.state_dir)?;
         make_private(&config.log_dir)?;
-        // What is told to the API server must mean the same from everywhere.
+        // The path is published through the API server, so it must be absolute.
         let state_dir = std::path::absolute(&config.state_dir);
         let state_dir = state_dir.map_err(|source| Error::Directory { path: config.state_dir, source })?;
         Ok(Self::without_files(Config { state_dir, ..config }, client))
     }
 
-    /// A kubelet whose directories are there, or are not needed.
+    /// Creates a kubelet whose directories exist or are not needed.
     pub(crate) fn without_files(config: Config, client: Client) -> Self {
         Self { config, client, reported_ready: watch::Sender::new(false) }
     }
 
-    /// A view that stays valid while the kubelet runs.
+    /// A handle that stays valid while the kubelet runs.
     #[must_use]
     pub fn handle(&self) -> Handle {
         Handle { reported_ready: self.reported_ready.subscribe() }
     }
 
-    /// Runs until `shutdown`. Pods go on running: the next kubelet finds them.
+    /// Runs until `shutdown`. Without a shutdown grace period, pods keep running for the next kubelet to
+    /// find.
     ///
     /// # Errors
-    /// When the node API cannot listen. Whatever goes wrong later shows in the Node's and
-    /// the pods' statuses and is tried again.
+    /// If the node API cannot listen. Later failures show in the Node's and the pods' statuses and are
+    /// retried.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
         // Compiled here, not in each crate that awaits it.
         Box::pin(serve(Box::new(self), shutdown))
     }
 }
 
-/// What this future holds, thousands of fake nodes hold: so what only a machine needs is boxed.
+/// Thousands of fake nodes each hold this future, so the parts that only real nodes need are boxed.
 async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(), Error> {
     let server = if service.config.has_machine() {
         Some(Box::pin(Server::bind(&service.config)).await?)
@@ -93,7 +93,7 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
     let port = server.as_ref().map_or(service.config.node_api_port.unwrap_or(0), Server::port);
     let address = SocketAddr::new(service.config.node_ip, port);
 
-    // The parts go on while pods are given the time to end, and no longer than this future.
+    // Components keep running while pods drain, but stop when this future is dropped.
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
     let informers = Informers::new(service.client.clone(), stop.clone());

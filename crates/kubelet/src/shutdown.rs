@@ -1,7 +1,7 @@
-//! The machine is going down: pods are ended in good time, the critical ones last.
+//! Graceful node shutdown: terminates all pods, critical ones last.
 //!
-//! Only where the administrator has said how long that may take. Otherwise a kubelet that is told to
-//! stop leaves the pods to the runtime, since it may be started again at once.
+//! Enabled only if a shutdown grace period is configured. Otherwise a stopping kubelet leaves its pods
+//! running, since it may be restarted at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +16,12 @@ use crate::pods::{PodEntry, PodManager};
 
 const REASON: &str = "Terminated";
 const MESSAGE: &str = "Pod was terminated in response to imminent node shutdown.";
-/// How often the pods are looked at while they end.
+/// Poll interval while waiting for pods to terminate.
 const PERIOD: Duration = Duration::from_millis(50);
-/// What is added to the grace for statuses to be written.
+/// Extra time after the grace period for writing statuses.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// Ends all pods, if there is time to; then the node may go.
+/// Terminates all pods and waits for them, if a shutdown grace period is configured.
 pub(crate) async fn drain(settings: &Settings, node: &NodeState, pods: &PodManager) {
     if settings.shutdown_grace.is_zero() {
         return;
@@ -38,7 +38,7 @@ pub(crate) async fn drain(settings: &Settings, node: &NodeState, pods: &PodManag
 }
 
 async fn terminate(pods: &PodManager, entries: &[Arc<PodEntry>], grace: Duration) {
-    // Those that wait for an image or to run again end too, so that others are made for them elsewhere.
+    // Includes pods waiting for an image or a restart, so that they are replaced elsewhere.
     for entry in entries.iter().filter(|entry| !is_terminal(&entry.observed().pod)) {
         let own = entry.observed().pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
         let max_s = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);

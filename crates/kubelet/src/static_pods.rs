@@ -1,8 +1,8 @@
-//! Static pods: runs what the files of a directory describe, whether or not there is an API server,
-//! and shows each there as a mirror pod.
+//! Static pods: runs the manifests in a directory, with or without an API server, and publishes each as a
+//! mirror pod.
 //!
-//! A mirror pod is never run: it is what the status is written to. One that is deleted, or shows an
-//! older file, is made anew; one whose file is gone goes.
+//! A mirror pod is never run; it only receives the status. It is recreated if deleted or outdated, and
+//! deleted when its manifest is removed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -27,16 +27,15 @@ use crate::config::Config;
 use crate::node_state::NodeState;
 use crate::pods::PodManager;
 
-/// How often the directory is looked at.
+/// Poll interval of the directory.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Limit of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Files that are read; more are left out, and that is logged.
+/// Maximum manifests read; any excess is skipped and logged.
 const FILES_MAX: usize = 256;
 /// Largest manifest that is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The mirror pods that the API server has of this node.
+/// Manages this node's mirror pods.
 pub(crate) struct MirrorPods {
     config: Arc<Config>,
     client: Client,
@@ -44,7 +43,7 @@ pub(crate) struct MirrorPods {
     pods: Arc<PodManager>,
     /// By namespace and name.
     cache: Mutex<HashMap<(String, String), Arc<Pod>>>,
-    /// Whether the static pods are known that there were at the start.
+    /// Whether the initial scan of the manifests has finished.
     files_read: watch::Sender<bool>,
 }
 
@@ -65,7 +64,7 @@ impl MirrorPods {
         let _ = self.files_read.subscribe().wait_for(|read| *read).await;
     }
 
-    /// Applies a change of the node's pods; whether it was about a mirror pod.
+    /// Handles a pod change if it concerns a mirror pod, and returns whether it did.
     pub(crate) fn handle_change(self: &Arc<Self>, change: &Change<Pod>) -> bool {
         let pod = change.object();
         if !is_mirror(pod) {
@@ -87,7 +86,7 @@ impl MirrorPods {
         true
     }
 
-    /// The mirror pod of a static pod, made if need be.
+    /// Returns a static pod's mirror pod, creating or replacing it if needed.
     pub(crate) async fn ensure(&self, pod: &Pod) -> Result<Arc<Pod>, ApiError> {
         let key = key(pod);
         let known = self.cache.lock().get(&key).cloned();
@@ -110,12 +109,12 @@ impl MirrorPods {
         if let Some(mirror) = known
             && let Err(error) = self.delete(&mirror).await
         {
-            // The next start finds it without a pod.
+            // The next start deletes it as an orphan.
             tracing::warn!(name = ?mirror.metadata.name, %error, "a mirror pod stays");
         }
     }
 
-    /// A mirror pod that nothing runs for; files are given the time to be read first.
+    /// Deletes a mirror pod that has no static pod, after allowing time for the manifests to be read.
     async fn remove_orphan(&self, mirror: &Pod) {
         tokio::time::sleep(PERIOD * 2).await;
         let (namespace, name) = key(mirror);
@@ -135,7 +134,7 @@ impl MirrorPods {
             ..DeleteParams::default()
         };
         match with_timeout(REQUEST_TIMEOUT, api.delete(&name, &params)).await {
-            // Gone, or another has the name by now.
+            // 404: already deleted. 409: another pod has the name now.
             Err(error) if matches!(error.code(), Some(404 | 409)) => Ok(()),
             result => result.map(drop),
         }
@@ -147,7 +146,7 @@ fn key(pod: &Pod) -> (String, String) {
     (meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default())
 }
 
-/// Follows the directory of static pods, if there is to be one; never ends.
+/// Polls the static pod directory, if one is configured; never returns.
 pub(crate) async fn watch(config: &Config, pods: &PodManager, mirrors: &MirrorPods) {
     let Some(dir) = config.settings.static_pods.clone() else {
         mirrors.files_read.send_replace(true);
@@ -170,7 +169,7 @@ pub(crate) async fn watch(config: &Config, pods: &PodManager, mirrors: &MirrorPo
         running.retain(|uid, _| desired.contains_key(uid));
         for (uid, pod) in desired {
             let (namespace, name) = key(&pod);
-            // Where a file has changed, what it said before ends first.
+            // If a manifest changed, the old pod must terminate first.
             if !running.contains_key(&uid) && pods.find(&namespace, &name).is_none() {
                 pods.handle_change(&Change::Added(Arc::clone(&pod)), &mut HashMap::new());
                 running.insert(uid, pod);
@@ -181,11 +180,11 @@ pub(crate) async fn watch(config: &Config, pods: &PodManager, mirrors: &MirrorPo
     }
 }
 
-/// What a directory holds.
+/// The result of scanning the directory.
 struct Manifests {
     /// Pods by uid.
     pods: BTreeMap<String, Arc<Pod>>,
-    /// What is wrong with other files, by name.
+    /// Errors by file path.
     problems: BTreeMap<String, String>,
 }
 
@@ -222,7 +221,7 @@ fn read(dir: &Path, node: &str) -> Manifests {
     found
 }
 
-/// Why a file is no static pod.
+/// A failure to load a static pod manifest.
 #[derive(Debug, thiserror::Error)]
 enum FileError {
     #[error("it has {size} bytes; {FILE_BYTES_MAX} are read")]

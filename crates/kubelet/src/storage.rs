@@ -1,5 +1,5 @@
-//! Limits of storage that CRI has no field for, as annotations of a container. Coracle's runtime keeps them
-//! (`coracle-runtime` documents the form); others leave them to the kubelet.
+//! Storage limits that CRI has no field for, passed as container annotations. Coracle's runtime enforces them
+//! (`coracle-runtime` documents the format); other runtimes leave that to the kubelet.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub(crate) fn annotations(
     annotations
 }
 
-/// What is mounted, where it is an `emptyDir` of the medium `Memory`.
+/// The annotation entry for a mount, if it is an `emptyDir` with medium `Memory`.
 fn in_memory<'a>(
     spec: &PodSpec,
     mount: &'a VolumeMount,
@@ -39,7 +39,7 @@ fn in_memory<'a>(
     let bytes =
         empty.size_limit.as_ref().and_then(quantity::units).and_then(|bytes| u64::try_from(bytes).ok());
     let path = match (&mount.sub_path_expr, &mount.sub_path) {
-        // Where it is too long there is no mount, and no container.
+        // If the expansion is too long, the mount fails and the container is never created.
         (Some(expr), _) if !expr.is_empty() => expand_path(expr, environment).ok()?,
         (_, path) => path.clone().unwrap_or_default(),
     };

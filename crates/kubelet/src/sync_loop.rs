@@ -1,7 +1,7 @@
-//! The sync loop: receives what happens to the pods of this node, and hands it to their workers. Pods come from
-//! the API server, or from the last run where that does not answer; the PLEG tells of their containers.
+//! The sync loop: dispatches pod and container changes to the pod workers. Pods come from the API server, or
+//! from checkpoints if it is unreachable; container changes come from the PLEG.
 //!
-//! It also removes what pods have left on disk that were deleted while no kubelet ran.
+//! It also removes the directories of pods that were deleted while no kubelet ran.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -21,11 +21,11 @@ use crate::pods::{PodManager, RuntimePod};
 use crate::static_pods::MirrorPods;
 use crate::volumes;
 
-/// How long a kubelet that starts waits for the API server before it goes by what it remembers.
+/// How long a starting kubelet waits for the API server before falling back to its checkpoints.
 const API_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same on an autonomous node, whose pods nobody has replaced meanwhile.
 const AUTONOMOUS_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long pods that were here before wait at most until their node has said that it is ready.
+/// Maximum time that existing pods are held back until the node has reported Ready.
 const NODE_READY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Feeds the pod workers.
@@ -38,7 +38,7 @@ pub(crate) struct SyncLoop {
 }
 
 impl SyncLoop {
-    /// Hands whatever happens to the pods of this node to their workers, until shutdown.
+    /// Dispatches changes to the pod workers until shutdown.
     pub(crate) async fn run(self, pods: Informer<Pod>, shutdown: CancellationToken) {
         let mut changes = pods.subscribe();
         let mut initial_list = tokio::select! {
@@ -46,12 +46,12 @@ impl SyncLoop {
             found = Box::pin(self.pleg.first_list()) => found,
         };
         let restored = tokio::select! {
-            // At the kubelet's end its informers pretend to have read everything.
+            // Check shutdown first: stopped informers report themselves as synced.
             biased;
             () = shutdown.cancelled() => return,
             restored = Box::pin(self.wait_for_pods(&pods, &mut initial_list)) => restored,
         };
-        // Every pod has its entry before the first list may call a sandbox nobody's.
+        // Add every pod before the first relist, which would otherwise see their sandboxes as orphans.
         for pod in pods.list() {
             self.handle_change(&Change::Added(pod), &mut initial_list);
         }
@@ -68,7 +68,7 @@ impl SyncLoop {
             }
         };
         let follow = async {
-            // What was there before, and belongs to nobody, goes as soon as the pods are known.
+            // Remove orphaned directories as soon as all pods are known.
             if self.config.has_machine() {
                 self.mirrors.files_read().await;
                 self.remove_orphaned_dirs().await;
@@ -76,7 +76,7 @@ impl SyncLoop {
             self.pleg.run().await;
         };
         tokio::select! {
-            // In this order: where informers have ended, pods that they never read would be taken for gone.
+            // Check shutdown first: pods that stopped informers never listed would count as deleted.
             biased;
             () = shutdown.cancelled() => {}
             () = feed => tracing::error!("the informers have ended before the kubelet, which hears of no pod now"),
@@ -84,15 +84,15 @@ impl SyncLoop {
         }
     }
 
-    /// Hands a change of the API server's pods to whom it concerns.
+    /// Dispatches a change to the mirror pods or the pod manager.
     fn handle_change(&self, change: &Change<Pod>, initial_list: &mut HashMap<String, RuntimePod>) {
         if !self.mirrors.handle_change(change) {
             self.pods.handle_change(change, initial_list);
         }
     }
 
-    /// Waits for the API server's pods. Where it does not answer, the pods of the last run go on, or
-    /// start again; they are returned.
+    /// Waits for the pod informer to sync. On a timeout, runs the checkpointed pods meanwhile and returns
+    /// them.
     async fn wait_for_pods(
         &self,
         pods: &Informer<Pod>,
@@ -101,7 +101,7 @@ impl SyncLoop {
         let timeout =
             if self.config.settings.autonomous { AUTONOMOUS_SYNC_TIMEOUT } else { API_SYNC_TIMEOUT };
         if tokio::time::timeout(timeout, pods.synced()).await.is_ok() {
-            // Hundreds of pods that start again would keep the node from saying that it is back.
+            // Hundreds of restarting pods would delay the node's Ready report.
             let mut reported = self.node.reported_ready.subscribe();
             let _ = tokio::time::timeout(NODE_READY_TIMEOUT, reported.wait_for(|ready| *ready)).await;
             return Vec::new();
@@ -135,7 +135,7 @@ impl SyncLoop {
                 tracing::warn!(%error, "logs of pods that are gone cannot be removed");
             }
         });
-        // Only a panic or the end of the process keeps it from finishing.
+        // Fails only on a panic or at shutdown.
         let _ = task.await;
     }
 }

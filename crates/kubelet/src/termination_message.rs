@@ -20,16 +20,16 @@ use crate::disk;
 use crate::identity::PodId;
 use crate::logs::{LogOptions, LogSource, copy};
 
-/// Where a container leaves its message if its pod does not say.
+/// The default `terminationMessagePath`.
 const PATH_DEFAULT: &str = "/dev/termination-log";
-/// Bytes of the file that are read at most, from its end.
+/// Maximum bytes read from the end of the file.
 const MESSAGE_BYTES_MAX: u64 = 4096;
-/// Lines of the log that stand in for a message at most.
+/// Maximum log lines used as the fallback message.
 const LOG_LINES_MAX: u64 = 80;
-/// Bytes of the log that stand in for a message at most.
+/// Maximum log bytes used as the fallback message.
 const LOG_BYTES_MAX: usize = 2048;
 
-/// The mount of the file that a container may leave a message in.
+/// Creates the termination message file and returns its mount.
 pub(crate) fn mount(
     config: &Config,
     uid: &str,
@@ -42,7 +42,7 @@ pub(crate) fn mount(
         return Ok(None);
     }
     let file = file(config, uid, &container.name, attempt);
-    // For whichever user the container runs as; at a file's creation the umask takes from that.
+    // Writable by any user the container runs as; set again because the umask applies at creation.
     disk::create(&file, 0o666)?.set_permissions(fs::Permissions::from_mode(0o666))?;
     Ok(Some(cri::Mount {
         container_path: path.to_owned(),
@@ -51,7 +51,7 @@ pub(crate) fn mount(
     }))
 }
 
-/// What a container that has ended left to say; may be nothing.
+/// Reads an exited container's termination message, which may be empty.
 pub(crate) async fn read(
     config: &Config,
     id: &PodId,

@@ -1,5 +1,4 @@
-//! Wake-up calls by key: one task and one ordered set for any number of sleepers, so that
-//! what waits costs no task of its own.
+//! Keyed timers: one task and one ordered set serve any number of them, so waiting costs no task.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;
@@ -9,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// At most one pending call per key.
+/// A timer queue with at most one deadline per key.
 pub(crate) struct Timers<K> {
     queue: Mutex<Queue<K>>,
     changed: Notify,
@@ -26,7 +25,7 @@ impl<K: Ord + Hash + Clone> Timers<K> {
         Self { queue: Mutex::new(queue), changed: Notify::new() }
     }
 
-    /// Calls `key` after `delay`, in place of any call that was set before.
+    /// Schedules `key` to fire after `delay`, replacing any earlier deadline.
     pub(crate) fn set(&self, key: K, delay: Duration) {
         let at = Instant::now() + delay;
         let mut queue = self.queue.lock();
@@ -41,7 +40,7 @@ impl<K: Ord + Hash + Clone> Timers<K> {
         }
     }
 
-    /// Takes back the call of `key`.
+    /// Cancels the timer of `key`.
     pub(crate) fn clear(&self, key: &K) {
         let mut queue = self.queue.lock();
         if let Some(at) = queue.at.remove(key) {
@@ -49,7 +48,7 @@ impl<K: Ord + Hash + Clone> Timers<K> {
         }
     }
 
-    /// Makes every call due now: the clock has jumped.
+    /// Expires every timer now, after a clock jump.
     pub(crate) fn expire_all(&self) {
         let now = Instant::now();
         let mut queue = self.queue.lock();
@@ -57,7 +56,7 @@ impl<K: Ord + Hash + Clone> Timers<K> {
         queue.order = queue.at.keys().map(|key| (now, key.clone())).collect();
     }
 
-    /// Waits for the next call that is due.
+    /// Waits for the next timer to expire and returns its key.
     pub(crate) async fn next(&self) -> K {
         loop {
             let changed = self.changed.notified();

@@ -1,5 +1,5 @@
-//! What clients send, thrown at the code that reads it: for cargo-fuzz, and for the ordinary tests
-//! over a kept corpus. Nothing here may panic, whatever the bytes; a panic tells what was found.
+//! Fuzz functions for the code that parses client input. Used by cargo-fuzz, and by the ordinary tests over a
+//! saved corpus. No input may cause a panic: a panic is a finding.
 //!
 //! Where a function takes two documents, each is a line of JSON.
 
@@ -16,7 +16,7 @@ use coracle_machinery::{cel, defaults, kinds, patch, protobuf};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-/// The kinds as which bodies are read.
+/// The kinds that request bodies are decoded as.
 const KINDS: [(&str, &str, &str); 6] = [
     ("", "v1", "ConfigMap"),
     ("", "v1", "Pod"),
@@ -26,8 +26,8 @@ const KINDS: [(&str, &str, &str); 6] = [
     ("apiextensions.k8s.io", "v1", "CustomResourceDefinition"),
 ];
 
-/// A body of any form: the first byte says which. What is accepted has one written form, which is
-/// accepted as well; it can be defaulted and validated, and survives protobuf.
+/// Decodes a request body; the first byte selects the format. An accepted object must round-trip through JSON
+/// and protobuf, and go through defaulting and validation without a panic.
 pub fn body(data: &[u8]) {
     let Some((form, bytes)) = data.split_first() else { return };
     let format = [Format::Json, Format::Yaml, Format::Protobuf][usize::from(form % 3)];
@@ -43,7 +43,7 @@ pub fn body(data: &[u8]) {
     }
 }
 
-/// An object and a CEL expression about it, whose cost is bounded before it runs.
+/// Evaluates a CEL expression against an object. The cost is bounded before evaluation.
 pub fn expression(data: &[u8]) {
     let Some((object, source)) = lines(data) else { return };
     let (Ok(object), Ok(source)) = (serde_json::from_slice::<Value>(object), std::str::from_utf8(source))
@@ -57,14 +57,14 @@ pub fn expression(data: &[u8]) {
     let _ = program.evaluate(&values, &[("self", &object)], &mut cel::Budget::default());
 }
 
-/// An object and a JSON patch.
+/// Applies a JSON patch to an object.
 pub fn json_patch(data: &[u8]) {
     let Some((object, _, patch)) = object_and_rest(data) else { return };
     let _ = (patch::check_json(patch), patch::json(&object, patch));
 }
 
-/// An object and a merge patch: doing it again changes nothing, once what is `null` inside of lists has gone. A
-/// list that takes the place of an object keeps that the first time, as with kube-apiserver.
+/// Checks that a merge patch is idempotent from the second application on. The first may keep `null`s inside
+/// a list that replaces an object, as in kube-apiserver.
 pub fn merge_patch(data: &[u8]) {
     let Some((object, _, patch)) = object_and_rest(data) else { return };
     let Ok((patch, _)) = patch::parse(patch) else { return };
@@ -74,10 +74,10 @@ pub fn merge_patch(data: &[u8]) {
     assert_eq!(again(&settled), settled);
 }
 
-/// An object and a strategic merge patch: doing it again changes nothing, unless the patch wants a
-/// scalar both in a list and out of it, or two items with one key, as a port for TCP and UDP: those are kept
-/// where the list is new, and merged where it is there. An item whose key is null is a new one each time. It
-/// may be refused where it has made a list that is none: that is found out by who reads the object.
+/// Checks that a strategic merge patch is idempotent. Exempt are patches that both add and delete a scalar
+/// list item, repeat a merge key (such as a port for TCP and UDP: kept in a new list, merged in an existing
+/// one), or have a null merge key (a new item each time). The second application may fail if the first
+/// produced a malformed list; decoding catches that.
 pub fn strategic_patch(data: &[u8]) {
     let Some((object, kind, patch)) = object_and_rest(data) else { return };
     let Ok((patch, _)) = patch::parse(patch) else { return };
@@ -86,7 +86,7 @@ pub fn strategic_patch(data: &[u8]) {
         return;
     }
     let Ok(again) = patch::strategic(&once, patch.clone(), kind.schema) else { return };
-    // Lists that do not merge hold what the patch has, directives and all, until somebody reads the object.
+    // Lists that are not merged keep the patch's directives until the object is decoded.
     let bare = |object: &Value| patch::strategic(&json!({}), object.clone(), kind.schema);
     assert_eq!(bare(&again), bare(&once), "a second time, {patch} does more");
 }
@@ -113,7 +113,7 @@ fn is_contradictory(patch: &Value, schema: Option<&Schema>) -> bool {
     }
 }
 
-/// Two objects of a kind: a strategic merge of what makes one into the other gives the other.
+/// Checks that applying the strategic merge diff of two objects to the first yields the second.
 pub fn difference(data: &[u8]) {
     let Some((old, new, kind)) = pair(data) else { return };
     let (Some(from), Some(to)) = (old.as_object(), new.as_object()) else { return };
@@ -122,8 +122,8 @@ pub fn difference(data: &[u8]) {
     assert_eq!(patch::strategic(&old, patch.clone(), kind.schema).as_ref(), Ok(&new), "by {patch}");
 }
 
-/// Two objects of a kind, applied by two managers and written by a third: what one manager applies
-/// is the object; doing it again changes nothing; managers own fields that are there.
+/// Checks server-side apply with two appliers and one updater: a first apply yields the applied object, apply
+/// is idempotent, and every owned field exists.
 pub fn apply(data: &[u8]) {
     let Some((one, two, kind)) = pair(data) else { return };
     let apply = |live: Option<&Value>, applied: &Value, manager: &str| {
@@ -148,7 +148,7 @@ pub fn apply(data: &[u8]) {
     assert_owned_fields_exist(&written, &kind);
 }
 
-/// A label selector and a field selector: their text means the same again.
+/// Parses label and field selectors, and checks that a label selector round-trips through text.
 pub fn selector(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let labels = Map::from_iter([("a".to_owned(), json!("1")), ("b".to_owned(), json!("x"))]);
@@ -163,8 +163,7 @@ pub fn selector(data: &[u8]) {
     }
 }
 
-/// Quantities, separated by spaces: each keeps its amount and its canonical text, and sums are
-/// sound.
+/// Checks that space-separated quantities round-trip through text and add up consistently.
 pub fn quantity(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let mut sum = Quantity::ZERO;
@@ -177,7 +176,7 @@ pub fn quantity(data: &[u8]) {
     }
 }
 
-/// A continue token: what is accepted is written so that it is accepted.
+/// Checks that an accepted continue token round-trips.
 pub fn token(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let Ok(page) = Continue::decode(text) else { return };
@@ -215,7 +214,7 @@ impl Kind {
         }
     }
 
-    /// Brings an object into the form that is stored, as the server does after a patch.
+    /// Normalises an object to its stored form, as the server does after a patch.
     fn normalize(&self, object: &mut Value) -> Option<()> {
         let managers = object.get_mut("metadata")?.as_object_mut()?.remove("managedFields");
         decode::merged(object, self.schema).ok()?;
@@ -247,12 +246,12 @@ impl Kind {
     }
 }
 
-/// A line of JSON as an object of its kind, as it is stored.
+/// Decodes a line of JSON into the stored form of its kind.
 fn object(line: &[u8]) -> Option<(Value, Kind)> {
     let value: Value = serde_json::from_slice(line).ok()?;
     let kind = Kind::find(&Gvk::parse(meta::api_version(&value), meta::kind(&value))?)?;
     let mut object = decode::object(line, Format::Json, kind.schema, FieldValidation::Ignore).ok()?.value;
-    // An empty one stays, as for every object that is stored.
+    // Every stored object has `metadata`, even if it is empty.
     let metadata = object.as_object_mut()?.entry("metadata").or_insert_with(|| json!({})).as_object_mut()?;
     metadata.remove("managedFields");
     metadata.insert("name".to_owned(), json!("n"));
@@ -284,7 +283,7 @@ fn without_managers(object: &Value) -> Value {
     object
 }
 
-/// Checks that every field that has an owner is there.
+/// Asserts that every field in `managedFields` exists in the object.
 fn assert_owned_fields_exist(object: &Value, kind: &Kind) {
     let mut object = object.clone();
     managed::parse_fields_v1(&mut object);
@@ -323,7 +322,7 @@ fn assert_fields_exist(fields: &Value, value: &Value, schema: Option<&Schema>, p
             }
             other => panic!("an element of form {other}"),
         };
-        // Go has these also when they are empty, so that they have owners.
+        // In Go these fields exist even when empty, so they can have owners.
         let field = schema.filter(|_| form == "f").and_then(|schema| schema.field(text));
         let is_value = |field: &schema::Field| {
             field.required || field.zero_is_absent || !field.schema().fields.is_empty()
@@ -342,8 +341,8 @@ fn assert_fields_exist(fields: &Value, value: &Value, schema: Option<&Schema>, p
 
 type Object = Map<String, Value>;
 
-/// The strategic merge patch that makes `old` into `new`; `None` where there is none, because items
-/// lack keys or have them twice.
+/// Computes the strategic merge patch from `old` to `new`. `None` if there is none, for example because merge
+/// keys are missing or duplicated.
 fn diff_objects(old: &Object, new: &Object, schema: Option<&Schema>) -> Option<Object> {
     let mut patch = Object::new();
     if old.keys().chain(new.keys()).any(|name| name.starts_with('$')) {
@@ -363,7 +362,7 @@ fn diff_objects(old: &Object, new: &Object, schema: Option<&Schema>) -> Option<O
                 let before = before.and_then(Value::as_object).unwrap_or(&nothing);
                 patch.insert(name.clone(), Value::Object(diff_objects(before, after, child)?));
             }
-            // A list that is new is stated whole, also when it is empty.
+            // A new list goes into the patch whole, even if it is empty.
             (Some(before), Value::Array(after)) if strategy.merge => {
                 let before = before.as_array().map(Vec::as_slice).unwrap_or_default();
                 diff_lists(name, key, before, after, child.and_then(Schema::item), &mut patch)?;
@@ -376,7 +375,7 @@ fn diff_objects(old: &Object, new: &Object, schema: Option<&Schema>) -> Option<O
     Some(patch)
 }
 
-/// A value that is no directive anywhere.
+/// Clones a value, unless it contains something that a patch would treat as a directive.
 fn plain(value: &Value) -> Option<Value> {
     let fine = match value {
         Value::Object(map) => map

@@ -1,4 +1,4 @@
-//! The rules that fields of many kinds share.
+//! Field validation helpers shared by many kinds.
 
 use std::collections::HashSet;
 use std::hash::Hash;
@@ -9,18 +9,18 @@ use serde_json::Value;
 
 use crate::view::{at, int, text};
 
-/// How kube-apiserver says that a field may not change.
+/// kube-apiserver's message for a changed immutable field.
 pub(crate) const IMMUTABLE: &str = "field is immutable";
 const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
-/// How often a fault is told that shows a whole list, or what is as large. One for each of a hundred
-/// thousand items would fill the memory with copies of them all.
+/// Maximum number of errors that each embed a whole list, or a similarly large value. One for each of a
+/// hundred thousand items would exhaust memory.
 pub(crate) const LARGE_ERRORS_MAX: usize = 16;
-/// The shortest and the longest life of a token, in seconds.
+/// The minimum and maximum token lifetime, in seconds.
 const TOKEN_S_MIN: i64 = 600;
 const TOKEN_S_MAX: i64 = 1 << 32;
 
-/// The text `object[name]`, if it is there, must be one of `allowed`; an empty one is none. Where Go
-/// takes an empty text for an absent one, decoding has removed it.
+/// The string `object[name]`, if set, must be one of `allowed`; an empty string counts as set. Where Go
+/// treats an empty string as unset, decoding has already removed it.
 pub(crate) fn one_of(
     object: &Value,
     name: &str,
@@ -35,7 +35,7 @@ pub(crate) fn one_of(
     }
 }
 
-/// The text `object[name]` must be there and be one of `allowed`.
+/// The string `object[name]` is required and must be one of `allowed`.
 pub(crate) fn required_one_of(
     object: &Value,
     name: &str,
@@ -50,7 +50,7 @@ pub(crate) fn required_one_of(
     }
 }
 
-/// The text `object[name]` must be there. Answers it.
+/// The string `object[name]` is required. Returns it.
 pub(crate) fn required<'a>(
     object: &'a Value,
     name: &str,
@@ -95,7 +95,7 @@ pub(crate) fn immutable(new: &Value, old: &Value, path: &str, errors: &mut Field
     }
 }
 
-/// Every message of a check of a text becomes an error.
+/// Reports each of `messages` as an `Invalid` error for `value`.
 pub(crate) fn report_invalid(
     value: &str,
     messages: Vec<String>,
@@ -107,8 +107,8 @@ pub(crate) fn report_invalid(
     }
 }
 
-/// The address `ip` of an endpoint must be one that may get traffic. A pod in the network of its node has the
-/// node's, which is a loopback address where nodes share a machine.
+/// An endpoint's `ip` must be able to receive traffic. Loopback is allowed for pods: a host-network pod has
+/// its node's IP, which is loopback when nodes share a machine.
 pub(crate) fn endpoint_ip(ip: &str, endpoint: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let is_loopback = names::parse_ip(ip).is_some_and(|ip| ip.to_canonical().is_loopback());
     if !is_loopback || text(endpoint, "targetRef.kind") != "Pod" {
@@ -116,21 +116,21 @@ pub(crate) fn endpoint_ip(ip: &str, endpoint: &Value, path: &FieldPath<'_>, erro
     }
 }
 
-/// An IP address must be valid, unless it was there before.
+/// An IP address must be valid, unless it is among the `existing` ones.
 pub(crate) fn ip(ip: &str, existing: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !existing.contains(ip) {
         report_invalid(ip, names::ip(ip), path, errors);
     }
 }
 
-/// A range of addresses must be valid, unless it was there before.
+/// A CIDR must be valid, unless it is among the `existing` ones.
 pub(crate) fn cidr(cidr: &str, existing: &HashSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !existing.contains(cidr) {
         report_invalid(cidr, names::cidr(cidr), path, errors);
     }
 }
 
-/// The name of a host may not be an address.
+/// A host name must not be an IP address.
 pub(crate) fn not_an_ip(host: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if names::parse_ip(host).is_some() {
         errors.push(FieldError::invalid(path, host, "must be a DNS name, not an IP address"));
@@ -164,14 +164,14 @@ pub(crate) fn count_or_percent(value: &Value, path: &FieldPath<'_>, errors: &mut
     }
 }
 
-/// A path may not lead upwards.
+/// A path must not contain `..`.
 pub(crate) fn no_backsteps(target: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if target.split('/').any(|part| part == "..") {
         errors.push(FieldError::invalid(path, target, "must not contain '..'"));
     }
 }
 
-/// A path must lead down from where it begins.
+/// A path must be relative and must not contain `..`.
 pub(crate) fn descending_path(target: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if target.starts_with('/') {
         errors.push(FieldError::invalid(path, target, "must be a relative path"));
@@ -179,7 +179,7 @@ pub(crate) fn descending_path(target: &str, path: &FieldPath<'_>, errors: &mut F
     no_backsteps(target, path, errors);
 }
 
-/// A path must lead down, and not to a name that is reserved.
+/// Like `descending_path`, and the path must not start with the reserved prefix `..`.
 pub(crate) fn unreserved_path(target: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     descending_path(target, path, errors);
     let upwards = target.split('/').any(|part| part == "..");
@@ -188,7 +188,7 @@ pub(crate) fn unreserved_path(target: &str, path: &FieldPath<'_>, errors: &mut F
     }
 }
 
-/// The permissions `object[name]`, if they are there, must be those of a file.
+/// The file mode `object[name]`, if set, must be between 0 and 0777.
 pub(crate) fn file_mode(object: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(mode) = int(object, name).filter(|m| !(0..=0o777).contains(m)) {
         let message = "must be a number between 0 and 0777 (octal), both inclusive";
@@ -196,7 +196,7 @@ pub(crate) fn file_mode(object: &Value, name: &str, path: &FieldPath<'_>, errors
     }
 }
 
-/// The user or group `object[name]`, if it is there, must be one that a kernel knows.
+/// The UID or GID `object[name]`, if set, must be between 0 and `i32::MAX`.
 pub(crate) fn user_or_group(object: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(id) = int(object, name) {
         for message in names::in_range(id, 0, i64::from(i32::MAX)) {
@@ -205,7 +205,7 @@ pub(crate) fn user_or_group(object: &Value, name: &str, path: &FieldPath<'_>, er
     }
 }
 
-/// A token must live neither too short nor too long.
+/// A token's lifetime must be between 10 minutes and 2^32 seconds.
 pub(crate) fn token_lifetime(seconds: i64, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let message = match seconds {
         ..TOKEN_S_MIN => "may not specify a duration less than 10 minutes",
@@ -215,7 +215,7 @@ pub(crate) fn token_lifetime(seconds: i64, path: &FieldPath<'_>, errors: &mut Fi
     errors.push(FieldError::invalid(path, seconds, message));
 }
 
-/// A quantity must not be negative. Answers it, if it is one.
+/// A quantity must not be negative. Returns it, if it parses.
 pub(crate) fn quantity(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) -> Option<Quantity> {
     let quantity = Quantity::from_value(value).ok()?;
     if quantity.is_negative() {
@@ -224,7 +224,7 @@ pub(crate) fn quantity(value: &Value, path: &FieldPath<'_>, errors: &mut FieldEr
     Some(quantity)
 }
 
-/// A count, or how many percent; what is neither is none.
+/// Returns the number in an int-or-percent value; 0 if it is neither.
 pub(crate) fn int_or_percent(value: &Value) -> i64 {
     match value {
         Value::String(text) => text.strip_suffix('%').unwrap_or(text).parse().unwrap_or_default(),
@@ -232,7 +232,7 @@ pub(crate) fn int_or_percent(value: &Value) -> i64 {
     }
 }
 
-/// The places of keys that were there before, in order.
+/// Returns the indices of keys that duplicate an earlier one, in order.
 pub(crate) fn duplicate_indices<K: Eq + Hash>(keys: impl IntoIterator<Item = K>) -> Vec<usize> {
     let mut seen = HashSet::new();
     keys.into_iter().enumerate().filter_map(|(i, key)| (!seen.insert(key)).then_some(i)).collect()

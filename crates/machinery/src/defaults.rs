@@ -1,7 +1,7 @@
-//! Static defaults: what an absent field becomes, wherever its type is used.
+//! Static defaults, which apply wherever a field's type is used.
 //!
-//! The walk only visits what is there: an absent object is not made unless it has a default of
-//! its own. Defaults that depend on other fields are in [`crate::kinds`].
+//! Only existing values are visited: an absent object is not created unless it has its own default. Defaults
+//! that depend on other fields are in [`crate::kinds`].
 
 use coracle_api::schema::{Schema, Type};
 use serde_json::{Map, Value};
@@ -41,7 +41,7 @@ fn apply_to_object(map: &mut Map<String, Value>, schema: &Schema) {
     }
 }
 
-/// Makes the field `name` of an object what an absent one becomes.
+/// Resets the field `name` to its default, or removes it if it has none.
 pub(crate) fn reset_field(object: &mut Value, name: &str, schema: &Schema) {
     let Some(object) = object.as_object_mut() else { return };
     object.remove(name);
@@ -53,10 +53,10 @@ pub(crate) fn reset_field(object: &mut Value, name: &str, schema: &Schema) {
     }
 }
 
-/// Makes an empty list `null` where that is what an absent one becomes. Go does not tell the two apart in
-/// what it has stored, but it does in what clients write, so that this comes after their fields are tracked.
+/// Turns empty lists into `null` where that is the field's default. Go distinguishes the two in requests but
+/// not in storage, so this runs after managed fields are tracked.
 pub(crate) fn nullify_empty_lists(value: &mut Value, schema: &Schema) {
-    // Few objects have one, and it takes no schema to find that out.
+    // Few objects have an empty list, and checking needs no schema lookups.
     if !schema.from_crd && has_empty_list(value) {
         nullify(value, schema);
     }

@@ -1,5 +1,5 @@
-//! Making a parsed value fit its schema: one walk that checks types, removes unknown fields and
-//! values that mean "not given", and brings scalars into their one form.
+//! Fits a parsed value to its schema in one pass: checks types, prunes unknown fields and values that mean
+//! "unset", and canonicalises scalars.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,23 +8,23 @@ use coracle_api::schema::{Field, Format, Schema, Type};
 use coracle_api::{FieldPath, time};
 use serde_json::{Map, Number, Value};
 
-/// Removes what the schema does not know from a stored object, passing over what does not fit.
+/// Prunes unknown fields from a stored object, ignoring type errors.
 pub fn prune(value: &mut Value, schema: &Schema) {
-    // What was stored fitted once; if a CRD changed since, the rest is served as it is.
+    // The object was valid when stored; if its CRD has changed since, the rest is served as it is.
     let _ = fit(value, schema);
 }
 
-/// Unknown fields that are told; beyond that they are only removed.
+/// Maximum number of unknown fields reported; further ones are only pruned.
 const UNKNOWN_MAX: usize = 100;
-/// Objects that the lists of a built-in kind may hold in all; a body with more is refused. Each may break a
-/// few rules, and all are told: a body of the size that is allowed has room for a million empty ones, and
-/// no real object has a tenth of these.
+/// Maximum total number of objects in the lists of a built-in object; a body with more is rejected. Each may
+/// cause several errors, and all are reported. A body of the maximum size holds a million empty objects, and
+/// no real object has a tenth as many.
 const LIST_OBJECTS_MAX: usize = 100_000;
-/// How the definition of a schema in a CustomResourceDefinition ends.
+/// The suffix of the definition name of a CRD's schema type.
 const SCHEMA_PROPS_SUFFIX: &str = ".JSONSchemaProps";
 
-/// Fits `value` to `schema`. Answers the unknown fields that were removed, or the first value
-/// that does not fit, in the words of Go's decoder.
+/// Fits `value` to `schema`. Returns messages for the unknown fields that were pruned, or the first type
+/// error, worded as by Go's decoder.
 pub(crate) fn fit(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String> {
     if schema.from_crd {
         normalize_numbers(value);
@@ -40,10 +40,10 @@ pub(crate) fn fit(value: &mut Value, schema: &Schema) -> Result<Vec<String>, Str
     Ok(walk.unknown)
 }
 
-/// The largest of the integers that floats tell from their neighbours.
+/// The largest integer that an `f64` distinguishes from its neighbours: 2^53 - 1.
 const EXACT_MAX: f64 = 9_007_199_254_740_991.0;
 
-/// Takes the fraction from numbers that have an empty one, as Go writes them.
+/// Turns whole floats into integers at every depth, as Go serialises them.
 pub fn normalize_numbers(value: &mut Value) {
     match value {
         Value::Object(members) => members.values_mut().for_each(normalize_numbers),
@@ -57,8 +57,7 @@ pub fn normalize_numbers(value: &mut Value) {
     }
 }
 
-/// The integer that a number counts as: one with a fraction or an exponent only as far as every integer
-/// has a float of its own.
+/// Returns a number as an integer. A float qualifies only if it is whole and within `EXACT_MAX`.
 pub(crate) fn exact_integer(number: &Number) -> Option<i64> {
     let is_exact = |float: &f64| float.fract() == 0.0 && float.abs() <= EXACT_MAX;
     number.as_i64().or_else(|| number.as_f64().filter(is_exact).map(|float| float as i64))
@@ -142,7 +141,7 @@ impl Walk {
             }
             _ => {}
         }
-        // What a custom resource's values must be is a matter of validation, with all errors told.
+        // For custom resources, validation checks the types and reports all errors.
         if schema.from_crd { Ok(()) } else { Err(context.type_error(value, schema)) }
     }
 
@@ -229,8 +228,8 @@ impl Walk {
     }
 }
 
-/// Where a schema or something else may stand, Go reads it with a decoder of its own: what that finds wrong
-/// has no path, and unknown fields go without a word.
+/// Fits a keyword that holds a schema or something else, such as `items`. Go decodes these separately: errors
+/// have no path, and unknown fields are dropped silently.
 fn fit_schema_union(name: &str, value: &mut Value, schema_props: &Schema) -> Result<(), String> {
     match (name, value) {
         ("items", Value::Array(schemas)) => {
@@ -246,7 +245,7 @@ fn fit_schema_union(name: &str, value: &mut Value, schema_props: &Schema) -> Res
     }
 }
 
-/// The bytes that a list of numbers is, which Go takes as well as their base64.
+/// Converts an array of numbers to bytes; Go accepts this as well as base64.
 fn bytes_from_array(items: &[Value]) -> Option<Vec<u8>> {
     let byte = |item: &Value| if item.is_null() { Some(0) } else { u8::try_from(item.as_u64()?).ok() };
     items.iter().map(byte).collect()
@@ -256,7 +255,7 @@ fn is_int32(number: &Number) -> bool {
     number.as_i64().is_some_and(|n| i32::try_from(n).is_ok())
 }
 
-/// Amounts of resources are kept to the thousandth.
+/// Rounds a resource quantity to milli precision.
 fn round_to_milli(amount: &mut Value) {
     let may_be_fine = |text: &&str| text.ends_with(['n', 'u']) || text.contains(['.', '-']);
     if let Some(Ok(given)) = amount.as_str().filter(may_be_fine).map(str::parse::<Quantity>)
@@ -266,8 +265,8 @@ fn round_to_milli(amount: &mut Value) {
     }
 }
 
-/// Removes from a custom resource the members that are `null` where that is no value and no default
-/// comes instead. Items of lists stay, and are found wrong.
+/// Removes `null` fields from a custom resource unless they are nullable or have a default. `null` list items
+/// stay, and fail validation.
 pub(crate) fn drop_nulls(value: &mut Value, schema: &Schema) {
     match value {
         Value::Object(members) => members.retain(|name, member| {
@@ -286,7 +285,7 @@ pub(crate) fn drop_nulls(value: &mut Value, schema: &Schema) {
     }
 }
 
-/// What a `null` in a list or map stands for.
+/// The zero value that replaces a `null` in a list or map.
 fn zero(schema: &Schema) -> Value {
     match schema.ty {
         Type::Object if !schema.is_map() => Value::Object(Map::new()),
@@ -299,8 +298,8 @@ fn zero(schema: &Schema) -> Value {
     }
 }
 
-/// Whether a field's value is one that Go does not write. Custom resources keep what they are
-/// given: only Go structs have zero values.
+/// Whether Go omits this field value when serialising. Never for custom resources: only Go structs have zero
+/// values.
 fn is_omitted(value: &Value, field: &Field) -> bool {
     let schema = field.schema();
     if schema.from_crd {
@@ -319,7 +318,7 @@ fn is_omitted(value: &Value, field: &Field) -> bool {
 /// Where the fraction of a second begins.
 const MICRO_AT: usize = "2006-01-02T15:04:05".len();
 
-/// Whether a time has exactly the six digits of a microsecond, without which Go does not read it.
+/// Whether a time has exactly six fractional digits, as Go's `MicroTime` requires.
 fn is_micro_time(text: &str) -> bool {
     let digits = text.get(MICRO_AT + 1..).unwrap_or_default();
     let count = digits.bytes().take_while(u8::is_ascii_digit).count();

@@ -1,9 +1,8 @@
-//! What happens to an object as a value, from the bytes of a request to the columns of a table.
+//! API machinery: operations on objects as JSON values, from request decoding to table output.
 //!
-//! One engine over one schema model ([`coracle_api::schema`]): built-in kinds and custom
-//! resources are decoded, pruned, defaulted, converted and patched by the same code. What a
-//! schema cannot say is one file per kind under [`kinds`]. Everything here is a function of its
-//! arguments: no I/O, no clock, no randomness.
+//! One engine over one schema model ([`coracle_api::schema`]): built-in kinds and custom resources are
+//! decoded, pruned, defaulted, converted and patched by the same code. What a schema cannot express is in one
+//! file per kind under [`kinds`]. All functions are pure: no I/O, no clock, no randomness.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

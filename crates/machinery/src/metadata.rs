@@ -1,4 +1,4 @@
-//! The rules of `metadata`, which every kind shares.
+//! Preparation and validation of `metadata`, for all kinds.
 
 use std::collections::HashSet;
 
@@ -9,14 +9,14 @@ use serde_json::Value;
 use crate::check::{self, IMMUTABLE};
 use crate::view::{at, entries, flag, has, list, restore_field, text};
 
-/// Bytes that all annotations of an object may have, keys and values together.
+/// Maximum total size of an object's annotations, keys and values together.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 static METADATA: FieldPath<'static> = FieldPath::new("metadata");
 /// Fields that the server sets and clients do not.
 const SERVER_SET: [&str; 6] =
     ["creationTimestamp", "deletionGracePeriodSeconds", "deletionTimestamp", "generation", "selfLink", "uid"];
 
-/// Removes from a new object what the server sets.
+/// Removes the server-set fields from a new object.
 pub(crate) fn reset(object: &mut Value) {
     if let Some(metadata) = meta::metadata_mut(object) {
         for name in SERVER_SET {
@@ -26,8 +26,8 @@ pub(crate) fn reset(object: &mut Value) {
     }
 }
 
-/// Restores in an updated object what the server sets. A uid stays as sent, if one was, and so does what
-/// is said of a deletion that nobody asked for: [`validate_update`] refuses both.
+/// Restores the server-set fields of an updated object. A UID or deletion fields that the client made up stay
+/// as sent, so that [`validate_update`] rejects them.
 pub(crate) fn restore(new: &mut Value, old: &Value) {
     if meta::metadata_mut(new).is_none() {
         return;
@@ -49,7 +49,7 @@ pub(crate) fn restore(new: &mut Value, old: &Value) {
     }
 }
 
-/// Finds what is wrong with the metadata of an object; `name_errors` is the rule for its name.
+/// Validates an object's metadata; `name_errors` validates its name.
 pub(crate) fn validate(
     name_errors: &dyn Fn(&str) -> Vec<String>,
     resource: &Resource,
@@ -77,7 +77,7 @@ pub(crate) fn validate(
     finalizers(object, errors);
 }
 
-/// Finds what is wrong with the name of an object, or with what it is to begin with.
+/// Validates `name` and `generateName`.
 pub(crate) fn validate_name(
     name_errors: &dyn Fn(&str) -> Vec<String>,
     object: &Value,
@@ -95,11 +95,11 @@ pub(crate) fn validate_name(
     }
 }
 
-/// Tells what is wrong with a text.
+/// Returns the validation messages for a string.
 type Rule = fn(&str) -> Vec<String>;
 
-/// Finds what is wrong with the metadata of an object inside another one, which needs no name. Paths begin
-/// at the inner object.
+/// Validates the metadata of an embedded resource, which needs no name. Error paths are relative to that
+/// resource.
 pub(crate) fn validate_embedded(object: &Value, errors: &mut FieldErrors) {
     let rules: [(&str, Rule); 3] = [
         ("generateName", names::path_segment),
@@ -116,8 +116,7 @@ pub(crate) fn validate_embedded(object: &Value, errors: &mut FieldErrors) {
     finalizers(object, errors);
 }
 
-/// Finds what an update changes in the metadata that may not change, and what is wrong with that
-/// which may.
+/// Rejects changes to immutable metadata, and validates the mutable fields.
 pub(crate) fn validate_update(resource: &Resource, new: &Value, old: &Value, errors: &mut FieldErrors) {
     if meta::is_deleting(old) {
         let stored: HashSet<&str> = meta::finalizers(old).into_iter().collect();
@@ -146,7 +145,7 @@ pub(crate) fn validate_update(resource: &Resource, new: &Value, old: &Value, err
     common(new, errors);
 }
 
-/// The rules that new and updated metadata share.
+/// Validation common to create and update.
 fn common(object: &Value, errors: &mut FieldErrors) {
     let metadata = at(object, "metadata");
     labels(metadata, &METADATA, errors);
@@ -154,12 +153,12 @@ fn common(object: &Value, errors: &mut FieldErrors) {
     owners(metadata, errors);
 }
 
-/// The rules of the labels of `metadata`, which is at `path`.
+/// Validates the labels of the `metadata` at `path`.
 pub(crate) fn labels(metadata: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     label_map(at(metadata, "labels"), &path.child("labels"), errors);
 }
 
-/// The rules of a map of labels.
+/// Validates a map of labels.
 pub(crate) fn label_map(labels: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (key, value) in labels.as_object().into_iter().flatten() {
         check::report_invalid(key, names::qualified_name(key), path, errors);
@@ -168,7 +167,7 @@ pub(crate) fn label_map(labels: &Value, path: &FieldPath<'_>, errors: &mut Field
     }
 }
 
-/// The rules of the annotations of `metadata`, which is at `path`.
+/// Validates the annotations of the `metadata` at `path`.
 pub(crate) fn annotations(metadata: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("annotations");
     let mut size = 0;
@@ -193,7 +192,7 @@ fn finalizers(object: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// The finalizers of built-in kinds belong to somebody; those of custom resources may be any.
+/// Finalizers of built-in kinds must be standard or fully qualified; custom resources are exempt.
 pub(crate) fn qualified_finalizers(resource: &Resource, object: &Value, errors: &mut FieldErrors) {
     if resource.schema.is_empty() {
         return;
@@ -204,7 +203,7 @@ pub(crate) fn qualified_finalizers(resource: &Resource, object: &Value, errors: 
     }
 }
 
-/// The rule of a finalizer that belongs to somebody.
+/// A finalizer must be a standard one or have a domain prefix.
 pub(crate) fn qualified_finalizer(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !name.contains('/') && !matches!(name, "kubernetes" | "orphan" | "foregroundDeletion") {
         let detail = "name is neither a standard finalizer name nor is it fully qualified";
@@ -212,7 +211,7 @@ pub(crate) fn qualified_finalizer(name: &str, path: &FieldPath<'_>, errors: &mut
     }
 }
 
-/// Owners are told without their place in the list, as by kube-apiserver.
+/// Validates `ownerReferences`. Error paths have no index, as in kube-apiserver.
 fn owners(metadata: &Value, errors: &mut FieldErrors) {
     let path = METADATA.child("ownerReferences");
     let (mut first, mut others): (Option<String>, usize) = (None, 0);

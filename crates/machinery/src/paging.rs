@@ -1,26 +1,25 @@
-//! Continue tokens: where a list goes on, and at which revision.
+//! Continue tokens for paginated lists.
 //!
-//! A token is base64 of a small JSON object, opaque to clients and bounded. It names the
-//! revision of the first page, so that all pages show one state. Once that revision is
-//! compacted away it is refused with 410, beside a token that goes on at the newest state;
-//! the pages after that one show its state.
+//! A token is base64 of a small JSON object, opaque to clients and of bounded size. It carries the first
+//! page's revision, so all pages come from one snapshot. Once that revision is compacted, the response is 410
+//! with a token that continues at the latest revision; later pages then use that one.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use coracle_api::Status;
 use serde::{Deserialize, Serialize};
 
-/// Longest token that is read, in bytes: a key's longest namespace and name, with room.
+/// Maximum token length: enough for the longest namespace and name, with a margin.
 const TOKEN_BYTES_MAX: usize = 4 * 1024;
-/// What the version field says.
+/// The value of a token's `v` field.
 const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 
-/// Where a list goes on.
+/// The position at which a paginated list continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Continue {
-    /// The revision to read at; `None`: the newest, after the first one was lost.
+    /// The revision to read at; `None` for the latest, after the original one was compacted.
     pub revision: Option<i64>,
-    /// The first tail that belongs to the page.
+    /// The key suffix at which the page starts, inclusive.
     pub start: String,
 }
 
@@ -32,12 +31,12 @@ struct Token {
 }
 
 impl Continue {
-    /// The page after the object at `tail`, of the list at `revision`.
+    /// Continues after the key suffix `tail`, at `revision`.
     pub fn after(revision: i64, tail: &str) -> Self {
         Self { revision: Some(revision), start: format!("{tail}\0") }
     }
 
-    /// The token.
+    /// Encodes the position as a token.
     pub fn encode(&self) -> String {
         let token =
             Token { v: TOKEN_VERSION.to_owned(), rv: self.revision.unwrap_or(-1), start: self.start.clone() };
@@ -47,7 +46,7 @@ impl Continue {
     /// Reads a token.
     ///
     /// # Errors
-    /// 400 when it is none of ours.
+    /// 400 if the token is invalid.
     pub fn decode(text: &str) -> Result<Self, Status> {
         let bad = |reason: &str| {
             Status::bad_request(format!("invalid continue token: continue key is not valid: {reason}"))
@@ -66,7 +65,7 @@ impl Continue {
         Ok(Self { revision: (token.rv > 0).then_some(token.rv), start: token.start })
     }
 
-    /// 410 for a revision that is compacted away, with a token to go on regardless.
+    /// The 410 for a compacted revision, with a token that continues at the latest one.
     pub fn expired(&self) -> Status {
         let mut status = Status::expired(
             "The provided continue parameter is too old to display a consistent list result. You can start a new \

@@ -1,25 +1,25 @@
-//! Regular expressions as Go writes them: what Rust would read otherwise is escaped.
+//! Regular expressions in Go's syntax, translated for the `regex` crate.
 
 use regex::{Regex, RegexBuilder};
 
-/// Bytes in which a class (`:alpha:]`), a count (`3,5}`) or the braces of an escape end; what is longer is none.
-/// So a pattern is read once, whatever it opens and does not close.
+/// How far to look ahead for the end of a class (`:alpha:]`), a count (`3,5}`) or an escape's braces. This
+/// keeps translation linear even if they are never closed.
 const LOOKAHEAD_BYTES_MAX: usize = 64;
 
-/// Most bytes that a pattern may remember of the texts that it was tried on.
+/// The size limit of a pattern's lazy DFA cache.
 const DFA_BYTES_MAX: usize = 1 << 16;
 
-/// Compiles a pattern, which may take `bytes_max` then.
+/// Compiles a pattern, limiting its compiled size to `bytes_max`.
 ///
 /// # Errors
-/// [`regex::Error::Syntax`] when it is none, another one when it takes more.
+/// [`regex::Error::Syntax`] if it is invalid, another error if it is too large.
 pub(crate) fn compile(pattern: &str, bytes_max: usize) -> Result<Regex, regex::Error> {
     let pattern = translate(pattern);
     RegexBuilder::new(&pattern).size_limit(bytes_max).dfa_size_limit(DFA_BYTES_MAX).build()
 }
 
-/// In Go a `[` within a class stands for itself, and so does a `{` that begins no count. Nobody asks what a
-/// group matched, and one that remembers it takes far more.
+/// Escapes what is literal in Go: a `[` inside a class, and a `{` that starts no count. Also makes groups
+/// non-capturing: captures are never used and take far more memory.
 fn translate(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len());
     let mut chars = pattern.chars();
@@ -33,7 +33,7 @@ fn translate(pattern: &str) -> String {
             chars.next();
             continue;
         }
-        // How many bytes after it belong to it, and are taken over as they are.
+        // `length` is how many following bytes belong to this token and are copied verbatim.
         let (is_literal, length) = match one {
             '\\' => (false, escape_length(rest)),
             '[' if !in_class => {
@@ -67,8 +67,8 @@ fn translate(pattern: &str) -> String {
     out
 }
 
-/// What `\d`, `\s`, `\w` and their opposites stand for in Go, which means ASCII by them. Those of all scripts
-/// take so much that a repeated one would be too large.
+/// Expands `\d`, `\s`, `\w` and their negations, which are ASCII-only in Go. The Unicode classes are so large
+/// that repeating one would exceed the size limit.
 fn ascii_class(rest: &str) -> Option<&'static str> {
     Some(match rest.chars().next()? {
         'd' => "[0-9]",
@@ -81,7 +81,7 @@ fn ascii_class(rest: &str) -> Option<&'static str> {
     })
 }
 
-/// The beginning of a text.
+/// The first `LOOKAHEAD_BYTES_MAX` bytes of `text`.
 fn lookahead(text: &str) -> &str {
     &text[..text.floor_char_boundary(LOOKAHEAD_BYTES_MAX)]
 }

@@ -1,7 +1,7 @@
-//! Type checking of validating admission policies: what is wrong with their expressions where the
-//! object is of a kind that they are for.
+//! Type checking of validating admission policies: compiles their expressions against the schemas of the
+//! kinds that they match.
 //!
-//! It can only warn: a policy may be for kinds that differ, and look before it reads a field.
+//! It only warns: a policy may match different kinds, and test for a field before reading it.
 
 use coracle_api::{Resource, resource, schema};
 use serde_json::Value;
@@ -9,19 +9,19 @@ use serde_json::Value;
 use crate::cel::{Program, Type};
 use crate::view::{at, list, text};
 
-/// Kinds that one policy is tried on (kube-controller-manager's figure); the others go unchecked.
+/// Maximum number of kinds checked per policy (kube-controller-manager's figure).
 const KINDS_MAX: usize = 10;
 
-/// What is wrong with an expression.
+/// A type checking warning about one expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Warning {
-    /// Which one, as `spec.validations[0].expression`.
+    /// The expression's path, such as `spec.validations[0].expression`.
     pub field: String,
-    /// For each kind that it fails on, what begins with the kind.
+    /// The error for each failing kind, prefixed with that kind.
     pub text: String,
 }
 
-/// Tries every validation of a policy on the built-in kinds that it names. Wildcards name none.
+/// Type-checks every validation of a policy against the built-in kinds that it names. Wildcards are skipped.
 #[must_use]
 pub fn warnings(policy: &Value) -> Vec<Warning> {
     let spec = at(policy, "spec");
@@ -59,8 +59,8 @@ fn rule_matches(rule: &Value, kind: &Resource) -> bool {
         && has("resources", &kind.plural)
 }
 
-/// Why an expression does not compile for objects of a kind, if so. What else it may know was found out
-/// when the policy was written.
+/// Returns the error of compiling an expression with `object` typed as `kind`. The other variables were
+/// checked when the policy was written.
 fn type_error(source: &str, kind: &Resource) -> Option<String> {
     let object = schema::builtin(&kind.schema).map(Type::from_schema).unwrap_or_default();
     let mut variables = vec![("object", object.clone()), ("oldObject", object)];

@@ -1,12 +1,11 @@
-//! Looking into JSON values without unwrapping at each step: what is not there, or has another
-//! type, reads as nothing.
+//! Accessors for JSON values by dotted path. A value that is missing or of the wrong type reads as empty.
 
 use serde_json::{Map, Value};
 
 static NULL: Value = Value::Null;
 
-/// The names in a dotted path. They are short, and looked for hundreds of times per object: a plain
-/// loop takes a third of the time of [`str::split`].
+/// Splits a dotted path. Paths are short and looked up hundreds of times per object: a plain loop takes a
+/// third of the time of [`str::split`].
 fn segments(path: &str) -> impl Iterator<Item = &str> {
     let mut rest = Some(path);
     std::iter::from_fn(move || {
@@ -22,12 +21,12 @@ pub(crate) fn at<'a>(value: &'a Value, path: &str) -> &'a Value {
     segments(path).try_fold(value, |v, name| v.get(name)).unwrap_or(&NULL)
 }
 
-/// The text at a dotted path, or `""`.
+/// The string at a dotted path, or `""`.
 pub(crate) fn text<'a>(value: &'a Value, path: &str) -> &'a str {
     at(value, path).as_str().unwrap_or_default()
 }
 
-/// The whole number at a dotted path.
+/// The integer at a dotted path.
 pub(crate) fn int(value: &Value, path: &str) -> Option<i64> {
     at(value, path).as_i64()
 }
@@ -57,8 +56,8 @@ pub(crate) fn has(value: &Value, path: &str) -> bool {
     !at(value, path).is_null()
 }
 
-/// Those of `names` that an object has, in their order. Most have few fields, so that it takes less to find
-/// these among the names than the names among them.
+/// Returns those of `names` that are set in `object`, in the order of `names`. Most objects have few fields,
+/// so iterating over them is cheaper than looking up each name.
 pub(crate) fn present_fields<'a>(object: &Value, names: &[&'a str]) -> Vec<&'a str> {
     let fields = object.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
     let mut given: Vec<&str> =
@@ -67,8 +66,8 @@ pub(crate) fn present_fields<'a>(object: &Value, names: &[&'a str]) -> Vec<&'a s
     given
 }
 
-/// The object at a dotted path for writing; objects on the way are made. `None` where something
-/// that is no object is in the way.
+/// Returns the object at a dotted path mutably, creating missing ones. `None` if the path crosses a
+/// non-object.
 pub(crate) fn object_mut<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut Map<String, Value>> {
     let mut at = value;
     for name in segments(path).filter(|n| !n.is_empty()) {
@@ -100,7 +99,7 @@ pub(crate) fn set_default(object: &mut Map<String, Value>, name: &str, default: 
     }
 }
 
-/// Makes the field `name` of `new` what it is in `old`, absent or not.
+/// Restores the field `name` of `new` from `old`, removing it if `old` lacks it.
 pub(crate) fn restore_field(new: &mut Value, old: &Value, name: &str) {
     let Some(object) = new.as_object_mut() else { return };
     match old.get(name) {

@@ -1,7 +1,6 @@
-//! The fuzz functions over the kept corpus, and over changed copies of its files.
+//! Runs the fuzz functions over the saved corpus and over mutations of it.
 //!
-//! `FUZZ_SECONDS=60 cargo test --test fuzz` goes on for a minute with each; what it finds is told
-//! with the input.
+//! `FUZZ_SECONDS=60 cargo test --test fuzz` runs each for a minute. A failure prints its input.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 #[path = "../fuzz/functions.rs"]
@@ -10,10 +9,10 @@ mod functions;
 use coracle_corpus::Random;
 use serde_json::{Value, json};
 
-/// Bytes that mean something somewhere.
+/// Bytes that are significant to one of the parsers.
 const SPECIAL_BYTES: &[u8] = b"0129eE+-.,:!=()\"{}[]$ \0\xff";
 
-/// Damages bytes.
+/// Corrupts the input at a random offset.
 fn corrupt(data: &mut Vec<u8>, random: &mut Random) {
     let at = random.next(data.len());
     match random.next(5) {
@@ -41,7 +40,7 @@ fn pointers(value: &Value, at: &str, out: &mut Vec<String>) {
     }
 }
 
-/// Some value of a document.
+/// A random value of a document, with its JSON pointer.
 fn random_value(document: &Value, random: &mut Random) -> (String, Value) {
     let mut all = Vec::new();
     pointers(document, "", &mut all);
@@ -50,7 +49,7 @@ fn random_value(document: &Value, random: &mut Random) -> (String, Value) {
     (pointer, value)
 }
 
-/// Puts into a document what is elsewhere, in it or in another, or what is strange anywhere.
+/// Inserts a value from this or another document, or an unusual one.
 fn transplant(document: &mut Value, other: &Value, random: &mut Random) {
     let (from, value) = random_value(other, random);
     let name = from.rsplit('/').next().unwrap_or_default().to_owned();
@@ -91,7 +90,7 @@ fn transplant(document: &mut Value, other: &Value, random: &mut Random) {
     }
 }
 
-/// Changes an input: its JSON where it is some, or its bytes.
+/// Mutates an input: structurally if it is JSON, otherwise its bytes.
 fn mutate(data: &mut Vec<u8>, corpus: &[Vec<u8>], random: &mut Random) {
     for _ in 0..=random.next(4) {
         let mut lines: Vec<Vec<u8>> = data.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect();

@@ -1,5 +1,6 @@
-//! Traffic between the pods of two nodes, direct and relayed by a master, beside plain TLS: throughput of one
-//! connection, and the time of a round trip. All ends are in this process; the three take turns, five times.
+//! Compares cross-node pod traffic, direct and relayed by a master, with plain TLS: single-connection
+//! throughput and round-trip time. Everything runs in this process; the three variants are interleaved over
+//! five runs.
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
 
 use std::net::SocketAddr;
@@ -15,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
 
-/// That of the program.
+/// The same allocator as in the main binary.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -51,7 +52,7 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// Megabytes a second, and milliseconds of a round trip.
+/// Returns the throughput in MB/s and the round-trip time in ms.
 async fn measure((mut near, mut far): (BoxIo, BoxIo)) -> (f64, f64) {
     let receiving = tokio::spawn(async move {
         for _ in 0..ROUND_TRIPS {
@@ -121,7 +122,7 @@ async fn master(pki: &Pki) -> SocketAddr {
     address
 }
 
-/// A pod on each of two nodes, which have either a master or ports.
+/// Creates two nodes with one pod each, connected through `master` or else directly.
 async fn pods(pki: &Pki, master: Option<SocketAddr>) -> Vec<PodNet> {
     let (mut fabrics, mut nodes) = (Vec::new(), Vec::new());
     for (name, cidr) in [("a", "10.128.0.0/18"), ("b", "10.128.64.0/18")] {

@@ -1,6 +1,6 @@
-//! Pod addresses of a node: hands out the addresses of its pod range, round after round,
-//! so that a freed address rests as long as possible. The first address is the node's own
-//! (the source of probes and node ports); the network and broadcast addresses are unused.
+//! Pod IP allocation (IPAM) from a node's pod CIDR. Allocation is round-robin, so a released address is
+//! reused as late as possible. The first address is the node's own (the source of probes and node port
+//! traffic); the network and broadcast addresses are unused.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -9,14 +9,14 @@ use ipnet::IpNet;
 
 use crate::error::Error;
 
-/// Offsets considered in a large (IPv6) range: beyond any number of pods of one node.
+/// Caps the usable part of a large (IPv6) CIDR, far above any node's pod count.
 const OFFSETS_MAX: u128 = 1 << 24;
 /// Offset of the node's own address.
 const NODE_OFFSET: u128 = 1;
 /// Offset of the first pod address.
 const FIRST_OFFSET: u128 = 2;
 
-/// The addresses of one range and who has them.
+/// Allocates the addresses of one CIDR.
 #[derive(Debug)]
 pub(crate) struct IpAllocator {
     cidr: IpNet,
@@ -43,7 +43,7 @@ impl IpAllocator {
         self.address_at(NODE_OFFSET)
     }
 
-    /// Takes the requested address, or the next free one.
+    /// Allocates the requested address, or else the next free one.
     pub(crate) fn allocate(&mut self, requested: Option<IpAddr>) -> Result<IpAddr, Error> {
         match requested {
             Some(address) => self.take(address),
@@ -51,7 +51,7 @@ impl IpAllocator {
         }
     }
 
-    /// Gives an address back; one of another range is none of ours.
+    /// Releases an address. Addresses outside the CIDR are ignored.
     pub(crate) fn release(&mut self, address: IpAddr) {
         if let Some(offset) = self.offset(address) {
             self.used.remove(&offset);

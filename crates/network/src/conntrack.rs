@@ -1,5 +1,5 @@
-//! Tracks a pod's UDP flows, so that replies pass whatever its NetworkPolicies say. Only pods that a policy selects
-//! have entries.
+//! Tracks a pod's UDP flows, so that replies are allowed regardless of its NetworkPolicies. Only pods
+//! selected by a policy have entries.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// How long an idle flow is kept, and with it the endpoint of a Service (Linux's `nf_conntrack_udp_timeout_stream`).
+/// Idle timeout of a flow and of its chosen Service endpoint (Linux's `nf_conntrack_udp_timeout_stream`).
 pub(crate) const UDP_FLOW_TIMEOUT: Duration = Duration::from_secs(120);
-/// Flows of one pod. Beyond it the half that is idle for longest is evicted, whose replies then need a rule. Evicting
-/// one at a time would scan the table for every new flow.
+/// Maximum flows per pod. At the limit the least recently used half is evicted, and replies on those flows
+/// then need a policy rule. Evicting one at a time would scan the table for every new flow.
 const FLOWS_MAX: usize = 4096;
 
 /// The pod's port and the peer's address.
@@ -23,7 +23,7 @@ pub(crate) struct ConntrackTable {
 }
 
 impl ConntrackTable {
-    /// Whether the flow exists; if so, its timeout starts again.
+    /// Resets the flow's idle timeout. Returns `false` if the flow is unknown or expired.
     pub(crate) fn refresh(&self, key: FlowKey, now: Instant) -> bool {
         let mut flows = self.flows.lock();
         let Some(last_seen) = flows.get_mut(&key).filter(|last_seen| is_alive(last_seen, now)) else {

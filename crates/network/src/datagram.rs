@@ -1,17 +1,17 @@
-//! A datagram within the fabric, as pods and nodes hand it to each other.
+//! A UDP datagram as passed between pods and nodes inside the fabric.
 
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 
-/// Bytes of the longest datagram.
+/// Maximum payload size of a datagram.
 pub const DATAGRAM_BYTES_MAX: usize = 65_507;
 
-/// What was sent, and by whom.
+/// A UDP payload and its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Datagram {
-    /// As its receiver may answer it.
+    /// The source address, to which the receiver can reply.
     pub from: SocketAddr,
-    /// At most [`DATAGRAM_BYTES_MAX`].
+    /// The payload, at most [`DATAGRAM_BYTES_MAX`] long.
     pub bytes: Bytes,
 }

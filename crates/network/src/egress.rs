@@ -1,6 +1,6 @@
-//! Which addresses outside of the cluster a guest may reach over the host's network.
-//! Whatever the setting says, the host's own loopback and link-local addresses are never
-//! among them: what listens there trusts its neighbours. Ports that the node's owner lists are at [`HOST_ADDRESS`].
+//! Egress policy: which addresses outside the cluster a guest may reach over the host network. The host's
+//! loopback and link-local addresses are always denied, because services there trust local clients. Ports
+//! that the administrator exposes are reachable at [`HOST_ADDRESS`].
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -10,7 +10,7 @@ use crate::error::Error;
 
 /// The name by which pods reach ports of their host's loopback.
 pub(crate) const HOST_NAME: &str = "host.coracle.internal";
-/// Its address: link-local, so that it means each node's own host and never leaves the node.
+/// The address of that name. It is link-local, so it means each node's own host and never leaves the node.
 pub(crate) const HOST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 1, 2));
 
 /// The policy for addresses in no cluster range.
@@ -24,7 +24,7 @@ pub enum Egress {
 }
 
 impl Egress {
-    /// Whether a guest may be connected to `to`, which no route of the fabric covers.
+    /// Checks that a guest may connect to `to`, for which the fabric has no route.
     pub(crate) fn check(self, to: SocketAddr, cluster: &[IpNet]) -> Result<(), Error> {
         let denied = |reason| Err(Error::AccessDenied { to, reason });
         if let Some(reason) = forbidden_reason(to.ip()) {
@@ -45,7 +45,7 @@ impl Egress {
     }
 }
 
-/// Why an address is out of bounds for every guest, if it is.
+/// Returns the reason if `address` is forbidden to all guests.
 pub fn forbidden_reason(address: IpAddr) -> Option<&'static str> {
     match address.to_canonical() {
         IpAddr::V4(v4) => {

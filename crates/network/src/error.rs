@@ -1,6 +1,5 @@
-//! What can go wrong in the fabric, in terms a socket user knows. One enum serves all
-//! operations because a guest's socket call can meet any of them; the variants are the
-//! distinctions that `wasi:sockets` error codes make.
+//! The fabric's errors, in socket terms. All operations share one enum because a guest's socket call can hit
+//! any of them; the variants follow the `wasi:sockets` error codes.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -10,24 +9,24 @@ use ipnet::IpNet;
 /// An operation of the fabric failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Nobody listens there, or a Service has no usable endpoint (`connection-refused`).
+    /// There is no listener, or the Service has no usable endpoint (`connection-refused`).
     #[error("connect to {0}: connection refused")]
     ConnectionRefused(SocketAddr),
-    /// The other side did not take the connection in time (`timeout`).
+    /// The peer did not accept the connection in time (`timeout`).
     #[error("connect to {0}: timed out")]
     TimedOut(SocketAddr),
-    /// No way leads there (`remote-unreachable`).
+    /// There is no route to the destination (`remote-unreachable`).
     #[error("connect to {to}: unreachable: {reason}")]
     Unreachable {
-        /// The address that was asked for.
+        /// The destination.
         to: SocketAddr,
-        /// What is missing.
+        /// Why it is unreachable.
         reason: String,
     },
     /// The address is one that guests may not reach (`access-denied`).
     #[error("connect to {to}: denied: {reason}")]
     AccessDenied {
-        /// The address that was asked for.
+        /// The destination.
         to: SocketAddr,
         /// The rule that forbids it.
         reason: &'static str,
@@ -61,42 +60,42 @@ pub enum Error {
     /// No sandbox with this id is attached.
     #[error("sandbox {0} is not attached")]
     SandboxUnknown(String),
-    /// The pod has left the network.
+    /// The pod was detached from the network.
     #[error("the pod is detached from the network")]
     Detached,
     /// The name does not exist (`name-unresolvable`).
     #[error("{0}: no such host")]
     NameNotFound(String),
-    /// A sync request is older than what is in force.
+    /// A sync request is older than the applied one.
     #[error("generation {offered} is older than {current}, which is in force")]
     StaleGeneration {
-        /// Generation of the refused request.
+        /// Generation of the rejected request.
         offered: u64,
-        /// Generation in force.
+        /// The applied generation.
         current: u64,
     },
-    /// A sync request holds something that the fabric cannot mean.
+    /// A sync request failed validation.
     #[error("invalid sync request: {0}")]
     InvalidRequest(String),
-    /// A port of the host that a pod asks for cannot be had.
+    /// A pod's host port could not be bound.
     #[error("host port {address} cannot be opened: {reason}")]
     HostPort {
-        /// The address of the host network.
+        /// The host address to bind.
         address: SocketAddr,
-        /// The system's answer.
+        /// The OS error.
         reason: String,
     },
-    /// The node does not give pods the host's network.
+    /// The node does not allow `hostNetwork` pods.
     #[error(
         "this node does not let pods have the host's network: its administrator must start it with --allow-host-network"
     )]
     HostNetwork,
-    /// A socket of the host could not be opened at start.
+    /// A host socket could not be bound at startup.
     #[error("cannot listen on {address}")]
     Listen {
-        /// The address of the host network.
+        /// The host address to bind.
         address: SocketAddr,
-        /// The system's answer.
+        /// The OS error.
         source: io::Error,
     },
     /// The fabric was created outside of a Tokio runtime, or its runtime is gone.
@@ -105,7 +104,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The nearest `io::ErrorKind`, for callers that speak `std::io`.
+    /// The closest `io::ErrorKind`, for callers that use `std::io`.
     pub fn io_kind(&self) -> io::ErrorKind {
         match self {
             Self::ConnectionRefused(_) => io::ErrorKind::ConnectionRefused,

@@ -1,7 +1,6 @@
-//! The fabric: who is attached, and what a sync replaces. A connect, whose way `connect` finds,
-//! reads one routing snapshot and takes no lock but the pod table's read lock; bytes then
-//! flow without the fabric. Tasks of the fabric run on the Tokio runtime in which it was
-//! created, whatever thread calls it.
+//! The fabric, a node's virtual network: the attached pods and the routing snapshot that each sync replaces.
+//! A connect (routed in `connect`) reads one snapshot and takes only the pod table's read lock; data then
+//! bypasses the fabric. Its tasks run on the Tokio runtime it was created in, whichever thread calls it.
 
 mod activation;
 mod admission;
@@ -50,32 +49,32 @@ use node_ports::NodePorts;
 /// How long a connect waits for the other side before it times out.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a fabric needs to know from the start.
+/// Static configuration of a fabric.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Name of this node, as its Node object and certificate have it.
+    /// The node's name, as in its Node object and certificate.
     pub node_name: String,
     /// The address of the host network on which node ports listen.
     pub node_ip: IpAddr,
-    /// How nodes reach each other; `None` for a node that stands alone.
+    /// Node-to-node tunnel settings; `None` for a standalone node.
     pub tunnel: Option<TunnelConfig>,
     /// What guests may reach outside of the cluster.
     pub egress: Egress,
-    /// Whether pods may share the host's network.
+    /// Whether `hostNetwork` pods are allowed.
     pub allow_host_network: bool,
     /// TCP ports of the host's loopback that pods reach at `host.coracle.internal`.
     pub exposed_host_ports: Vec<u16>,
-    /// Addresses that belong to the cluster: never looked for outside, routed or not.
+    /// The cluster's CIDRs. Traffic to them never leaves the cluster, even without a route.
     pub cluster_ranges: Vec<IpNet>,
-    /// Whom pods' queries for names outside of the cluster go to. Empty: to the name servers in the node's
-    /// `/etc/resolv.conf`.
+    /// Upstream name servers for names outside the cluster. If empty, those in the node's `/etc/resolv.conf`
+    /// are used.
     pub name_servers: Vec<SocketAddr>,
 }
 
-/// A place in a listener's backlog, for one connection.
+/// A slot reserved for one connection in a listener's backlog.
 pub(crate) type BacklogPermit = OwnedPermit<Box<Stream>>;
 
-/// A node's network. Clones are the same network.
+/// A node's virtual network. Clones share the same state.
 #[derive(Clone)]
 pub struct Fabric {
     inner: Arc<Inner>,
@@ -89,16 +88,16 @@ struct Inner {
     routes: ArcSwap<Routes>,
     node_ports: NodePorts,
     tunnels: Option<Arc<Tunnels>>,
-    /// One sync at a time.
+    /// Serialises syncs.
     sync_lock: Mutex<()>,
-    /// Tells the generation of each.
+    /// Publishes the generation of each sync.
     syncs: watch::Sender<u64>,
-    /// Places for datagrams that wait for one.
+    /// Limits the datagrams that wait for a sync.
     held_datagrams: Arc<Semaphore>,
-    /// Places for connections that wait for an endpoint.
+    /// Limits the connections that wait for an endpoint.
     held_connections: Semaphore,
     loads: Arc<Loads>,
-    /// Places for questions that other name servers are asked.
+    /// Limits in-flight upstream DNS queries.
     upstream_queries: Semaphore,
     upstream: Upstream,
     next_source_port: AtomicU16,
@@ -107,7 +106,7 @@ struct Inner {
 #[derive(Default)]
 struct PodTable {
     allocator: Option<IpAllocator>,
-    /// The node itself, which answers for its ports.
+    /// A pseudo-pod that owns the node's own sockets.
     node: Option<Arc<Pod>>,
     by_address: HashMap<IpAddr, Arc<Pod>>,
     by_sandbox: HashMap<String, Arc<Pod>>,
@@ -138,8 +137,8 @@ impl fmt::Debug for Fabric {
 }
 
 impl Fabric {
-    /// Makes a node's network and binds its tunnel port, so that its address is known; the
-    /// tunnel accepts once [`Fabric::run`] runs.
+    /// Creates a node's network and binds its tunnel port, so that the address is known. Connections are
+    /// accepted once [`Fabric::run`] runs.
     ///
     /// # Errors
     /// [`Error::NoRuntime`] outside of a Tokio runtime, [`Error::Listen`].
@@ -177,12 +176,12 @@ impl Fabric {
         Ok(Self { inner })
     }
 
-    /// Serves other nodes until `shutdown`; then node ports and tunnels close.
+    /// Accepts tunnels from other nodes until `shutdown`, then closes node ports and tunnels.
     ///
     /// # Errors
     /// [`Error::Listen`] when the tunnel's socket cannot be used.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-        // Compiled here, not in each crate that awaits it.
+        // Boxed so that it is compiled here, not in each crate that awaits it.
         Box::pin(self.serve(shutdown))
     }
 
@@ -199,7 +198,7 @@ impl Fabric {
         served
     }
 
-    /// Where other nodes reach this one, if it has a port for tunnels.
+    /// The address of the tunnel listener, if there is one.
     pub fn tunnel_address(&self) -> Option<SocketAddr> {
         self.inner.tunnels.as_ref().and_then(|tunnels| tunnels.address())
     }
@@ -213,7 +212,7 @@ impl Fabric {
         }
         let mut allocator = IpAllocator::new(cidr);
         for address in pods.by_address.keys() {
-            // One of another range needs no reservation in this one.
+            // An address outside the new CIDR needs no reservation.
             let _ = allocator.allocate(Some(*address));
         }
         let node = Pod::new(AttachSpec::default(), allocator.node_ip());
@@ -223,11 +222,11 @@ impl Fabric {
         pods.allocator = Some(allocator);
     }
 
-    /// Replaces all routing. Node ports open and close with it; those that could not be
-    /// opened are reported, and tried again by every later sync.
+    /// Replaces all routes and reconciles node ports. Ports that fail to open are reported, and retried on
+    /// every later sync.
     ///
     /// # Errors
-    /// [`Error::StaleGeneration`], [`Error::InvalidRequest`]; nothing has changed then.
+    /// [`Error::StaleGeneration`] or [`Error::InvalidRequest`]; the routes are then unchanged.
     pub fn sync(&self, request: &SyncRequest) -> Result<SyncResponse, Error> {
         let inner = &self.inner;
         let _guard = inner.sync_lock.lock();
@@ -248,8 +247,9 @@ impl Fabric {
         Ok(SyncResponse { generation: routes.generation, problems })
     }
 
-    /// Replaces the endpoints of one Service that scales to zero, whatever the number of Services, and lets its waiting
-    /// connections go on. False where the last sync had no such Service. Names follow with the next sync.
+    /// Replaces the endpoints of one scale-to-zero Service, at a cost independent of the number of Services,
+    /// and wakes its held connections. Returns `false` if the last sync had no such Service. DNS is updated
+    /// by the next sync.
     ///
     /// # Errors
     /// [`Error::InvalidRequest`].
@@ -260,7 +260,7 @@ impl Fabric {
         replaced
     }
 
-    /// Follows the load of Services that scale to zero. This ends the watch before it.
+    /// Watches the load of scale-to-zero Services. Ends any previous watch.
     pub fn watch_load(&self) -> LoadWatch {
         self.inner.loads.watch(&self.inner.stop)
     }
@@ -276,9 +276,9 @@ impl Fabric {
         Ok(Stream::new(io, from, to, None).with_load(load))
     }
 
-    /// Connects to an address or an absolute name for a client outside of the cluster, as a gateway does. The source is
-    /// the node, and NetworkPolicies judge by the client, as at a node port. A socket of the host belongs to the
-    /// caller's runtime afterwards.
+    /// Connects to an address or fully qualified name on behalf of an external client, as a gateway does. The
+    /// source is the node, but NetworkPolicies see the client's address, as at a node port. A host socket is
+    /// moved to the caller's runtime.
     ///
     /// # Errors
     /// As [`PodNet::connect`](crate::PodNet::connect), and [`Error::NameNotFound`].
@@ -311,13 +311,13 @@ impl Fabric {
         self.inner.node_ports.states()
     }
 
-    /// The generation in force; 0 before the first sync.
+    /// The applied generation; 0 before the first sync.
     pub fn generation(&self) -> u64 {
         self.inner.routes.load().generation
     }
 }
 
-/// What the modules of this crate ask of the fabric.
+/// Crate-internal operations.
 impl Fabric {
     /// Gives a sandbox an address and opens its host ports.
     pub(crate) fn add_pod(&self, spec: AttachSpec) -> Result<Arc<Pod>, Error> {
@@ -347,14 +347,14 @@ impl Fabric {
         &self.inner.runtime
     }
 
-    /// The pod attached here, or the node itself, that has the address.
+    /// Finds the local pod, or the node's pseudo-pod, with this address.
     pub(crate) fn local_pod(&self, address: IpAddr) -> Option<Arc<Pod>> {
         let pods = self.inner.pods.read();
         let node = || pods.node.as_ref().filter(|node| node.ip == address);
         pods.by_address.get(&address).or_else(node).cloned()
     }
 
-    /// A socket of the node itself, for datagrams to pods.
+    /// Binds a UDP socket at the node's own address, for sending to pods.
     pub(crate) fn node_socket(&self) -> Result<DatagramSocket, Error> {
         let node = self.inner.pods.read().node.clone().ok_or(Error::NoPodCidr)?;
         let lease = node.datagram_ports.bind(node.ip, 0)?;
@@ -380,7 +380,7 @@ impl Fabric {
         }
     }
 
-    /// Hands a connection to whoever listens at an address of an attached pod.
+    /// Queues a connection on the pod's listener at `to` and returns the client's end.
     pub(crate) async fn deliver(
         &self,
         pod: &Pod,
@@ -393,7 +393,7 @@ impl Fabric {
         Ok(near)
     }
 
-    /// A place in the backlog of whoever listens at an address of an attached pod.
+    /// Reserves a backlog slot of the pod's listener at `to`.
     pub(crate) async fn reserve_backlog(&self, pod: &Pod, to: SocketAddr) -> Result<BacklogPermit, Error> {
         let refused = || Error::ConnectionRefused(to);
         let queue = pod.ports.listener(to.ip(), to.port()).ok_or_else(refused)?;
@@ -407,7 +407,7 @@ impl Fabric {
         }
     }
 
-    /// Has a pod that shares the host's network listen there as well.
+    /// Opens the matching host port for a listener of a `hostNetwork` pod.
     pub(crate) fn listen_on_host(&self, pod: &Pod, listening: SocketAddr) -> Result<DropGuard, Error> {
         self.inner.node_ports.open_for_host_network(self, pod, listening)
     }

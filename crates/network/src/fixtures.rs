@@ -1,4 +1,4 @@
-//! What tests of several modules of this crate begin with.
+//! Fixtures shared by this crate's unit tests.
 
 use std::net::IpAddr;
 
@@ -7,12 +7,12 @@ use coracle_cri::network::v1::Protocol;
 use crate::names::{NamedEndpoint, Names, PortNames, ServiceNames};
 use crate::{AttachSpec, Config, Fabric, PodNet};
 
-/// Reads an address.
+/// Parses an IP address.
 pub(crate) fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-/// `node-a`, and a pod there.
+/// Creates `node-a` with one pod.
 pub(crate) fn node_and_pod() -> (Fabric, PodNet) {
     let fabric = Fabric::new(Config::new("node-a", ip("127.0.0.1"))).unwrap();
     fabric.set_pod_cidr("10.128.0.0/18".parse().unwrap());

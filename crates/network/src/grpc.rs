@@ -23,16 +23,16 @@ use crate::error::Error;
 use crate::fabric::Fabric;
 use crate::stream::Stream;
 
-/// Bytes of the largest sync request: some 100,000 endpoints. A larger one is refused with
-/// OUT_OF_RANGE, and the fabric keeps what it has.
+/// Maximum size of a sync request: about 100,000 endpoints. A larger one is rejected with OUT_OF_RANGE, and
+/// the routes stay unchanged.
 pub const SYNC_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Bytes of one `data` frame to a client.
+/// Maximum size of a `data` frame sent to a client.
 const FRAME_BYTES: usize = 16 * 1024;
-/// Frames that wait for a slow client before the stream is not read further.
+/// Frames buffered for a slow client before backpressure applies.
 const FRAMES_MAX: usize = 4;
-/// Bytes of a line that are answered at most.
+/// Maximum length of the line that `Ask` returns.
 const LINE_BYTES_MAX: usize = 4 * 1024;
-/// How long a client may take to say where it wants to be connected.
+/// How long a client may take to send its `open` frame.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Frames = mpsc::Sender<Result<DialResponse, Status>>;
@@ -139,8 +139,7 @@ impl NodeNetworkService {
     }
 }
 
-/// Carries a dialled stream until both sides have finished, one has failed, or the client
-/// has gone.
+/// Relays a dialled stream until both sides finish, one fails, or the client disconnects.
 async fn relay(stream: Stream, requests: Streaming<DialRequest>, frames: Frames) {
     let opened = DialResponse { frame: Some(ResponseFrame::Opened(true)) };
     if frames.send(Ok(opened)).await.is_err() {
@@ -158,12 +157,11 @@ async fn relay(stream: Stream, requests: Streaming<DialRequest>, frames: Frames)
     };
     if let Err(status) = result {
         reader.unsplit(writer).abort();
-        // Where the client has gone nobody is left to be told.
+        // The client may have disconnected.
         let _ = frames.send(Err(status)).await;
     }
 }
 
-/// From the fabric to the client.
 async fn copy_to_client(reader: &mut ReadHalf<Stream>, frames: &Frames) -> Result<(), Status> {
     let mut buffer = vec![0; FRAME_BYTES];
     loop {
@@ -180,7 +178,7 @@ async fn copy_to_client(reader: &mut ReadHalf<Stream>, frames: &Frames) -> Resul
     }
 }
 
-/// From the client to the fabric; the end of the requests is a half-close too.
+/// The end of the request stream also counts as a half-close.
 async fn copy_from_client(
     mut requests: Streaming<DialRequest>,
     writer: &mut WriteHalf<Stream>,
@@ -203,7 +201,7 @@ fn io_status(error: &std::io::Error) -> Status {
     Status::aborted(error.to_string())
 }
 
-/// The gRPC code that tells a client what to do about an error.
+/// Maps a fabric error to a gRPC status.
 fn status(error: &Error) -> Status {
     let code = match error {
         Error::ConnectionRefused(_) | Error::Unreachable { .. } => Code::Unavailable,

@@ -7,9 +7,9 @@
 //! - A ClusterIP is an endpoint chosen at connect time from a routing snapshot that
 //!   [`Fabric::sync`] replaces as a whole.
 //! - A connection to a Service that scales to zero waits for an endpoint, and counts as load ([`Fabric::watch_load`]).
-//! - NetworkPolicies are held to where a connection or datagram leaves a pod of this node, and where it comes
-//!   to one: each node judges by the rules of its own pods. What they refuse is a refused connection. The
-//!   address judged is the pod's, or the client's where it came by a node port or host port.
+//! - NetworkPolicies are enforced on egress from and ingress to this node's pods: each node applies the rules
+//!   of its own pods. A denial shows as a refused connection. Policies see the pod's address, or the client's
+//!   for traffic through a node port or host port.
 //! - The host reaches in through node ports and load balancers ([`Fabric::sync`] opens them), host ports
 //!   ([`AttachSpec::host_ports`]) and [`Fabric::dial`]; guests reach out through host routes and, where
 //!   [`Config::egress`] allows it, to addresses outside the cluster, never to the host's
@@ -20,7 +20,7 @@
 //! listening sockets of node ports and the tunnel. It starts no timer and no task while
 //! nothing is connected.
 //!
-//! Modules use those of their own row and of the rows below, never the other way round:
+//! A module may depend only on its own row and the rows below:
 //!
 //! | layer | modules |
 //! |---|---|
@@ -32,8 +32,8 @@
 //! | pods | `pod`, `conntrack`, `resolver`, `address`, `egress` |
 //! | bytes | `stream`, `datagram`, `ports`, `pipe`, `traffic`, `load`, `error` |
 //!
-//! Datagrams ([`DatagramSocket`]) reach pods, Services and, where egress is allowed, the world. Node ports of
-//! SCTP are reported as problems, and policies for it have nothing to hold.
+//! UDP ([`DatagramSocket`]) reaches pods, Services and, if egress is allowed, external hosts. SCTP is
+//! unsupported: its node ports are reported as problems, and policies for it have no effect.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod address;

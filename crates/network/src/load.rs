@@ -17,11 +17,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 /// The window over which a peak is taken.
 const WINDOW: Duration = Duration::from_millis(500);
 
-/// The counters of a node that have load.
+/// A node's counters that currently have load.
 #[derive(Debug, Default)]
 pub(crate) struct Loads {
     active: Mutex<Vec<Arc<LoadCounter>>>,
-    /// Asks for a sample before the window ends.
+    /// Requests a sample before the window ends.
     urgent: Notify,
     /// Ends the watch when it is replaced.
     watch: Mutex<Option<DropGuard>>,
@@ -34,26 +34,26 @@ pub(crate) struct LoadCounter {
     name: String,
     loads: Weak<Loads>,
     connections: AtomicU32,
-    /// The most since the window began.
+    /// The peak number of connections in the current window.
     peak: AtomicU32,
-    /// That of the window before.
+    /// The previous window's peak.
     last_peak: AtomicU32,
     /// More connections than this are reported at once.
     threshold: AtomicU32,
     /// Whether it is in [`Loads::active`].
     is_active: AtomicBool,
-    /// Those that wait for an endpoint.
+    /// Connections waiting for an endpoint.
     held: AtomicU32,
 }
 
-/// A connection, which counts until this is dropped.
+/// Counts one connection until dropped.
 #[derive(Debug)]
 pub(crate) struct ConnectionGuard(Arc<LoadCounter>);
 
-/// A place among the connections that wait for an endpoint of one Service.
+/// Counts one connection as waiting for an endpoint until dropped.
 pub(crate) struct WaiterGuard<'a>(&'a AtomicU32);
 
-/// Follows the load of a node's Services.
+/// Watches the load of a node's Services.
 #[derive(Debug)]
 pub struct LoadWatch {
     loads: Arc<Loads>,
@@ -77,7 +77,8 @@ impl Loads {
         })
     }
 
-    /// A watch that lasts until `stop`, or until there is another: sampling resets the peaks.
+    /// Starts a watch that lasts until `stop` or the next watch. There can be only one, because sampling
+    /// resets the peaks.
     pub(crate) fn watch(self: &Arc<Self>, stop: &CancellationToken) -> LoadWatch {
         let ended = stop.child_token();
         *self.watch.lock() = Some(ended.clone().drop_guard());
@@ -112,7 +113,7 @@ impl LoadCounter {
         ConnectionGuard(Arc::clone(self))
     }
 
-    /// The peak of the last full window and since then. `None` takes the counter off the list.
+    /// The peak over the previous and current windows. `None` removes the counter from the active list.
     fn sample(&self, ends_window: bool) -> Option<u32> {
         let peak = if ends_window { self.peak.swap(0, SeqCst) } else { self.peak.load(SeqCst) };
         let connections = self.connections.load(SeqCst);
@@ -126,14 +127,14 @@ impl LoadCounter {
             return Some(peak.max(1));
         }
         self.is_active.store(false, SeqCst);
-        // A connection that began just now may still have found the counter active.
+        // A concurrent new connection may still have seen the counter as active.
         let has_raced = self.peak.load(SeqCst) > 0 && !self.is_active.swap(true, SeqCst);
         has_raced.then_some(1)
     }
 }
 
 impl ConnectionGuard {
-    /// `None` where `held_max` connections of the Service wait already.
+    /// Marks the connection as waiting; `None` if the Service already has `held_max` waiting.
     pub(crate) fn hold(&self, held_max: u32) -> Option<WaiterGuard<'_>> {
         let held = WaiterGuard(&self.0.held);
         (held.0.fetch_add(1, SeqCst) < held_max).then_some(held)
@@ -153,8 +154,9 @@ impl Drop for WaiterGuard<'_> {
 }
 
 impl LoadWatch {
-    /// The load when it differs from the last, which at first is none: at once for a Service that had none or whose load
-    /// doubles, otherwise twice a second. `None` when the watch has ended. Cancel safe.
+    /// Waits for the load, initially empty, to change. It is reported immediately when a Service gets its
+    /// first connection or its load doubles, otherwise twice a second. Returns `None` once the watch has
+    /// ended. Cancel safe.
     pub async fn next(&mut self) -> Option<Load> {
         while !self.ended.is_cancelled() {
             let ends_window = Instant::now() >= self.window_end;
@@ -170,7 +172,7 @@ impl LoadWatch {
             if load.services.is_empty() {
                 urgent.await;
             } else {
-                // Either ends the wait.
+                // Sample again when notified or when the window ends.
                 let _ = timeout_at(self.window_end, urgent).await;
             }
         }

@@ -1,6 +1,6 @@
-//! Names of the cluster, as cluster DNS has them: Services, headless Services, the hostnames of their endpoints,
-//! named ports and ExternalName aliases. A table of the routing snapshot, which answers lookups of guests
-//! (`fabric::lookup`) and queries (`dns`) alike. Names are absolute here: completing them is up to a pod's resolver.
+//! The cluster DNS table: Services, headless Services, endpoint hostnames, named ports and ExternalName
+//! aliases. It is part of the routing snapshot and backs both guest lookups (`fabric::lookup`) and wire
+//! queries (`dns`). Names are fully qualified; search domains are applied by the pod's resolver.
 //!
 //! They follow the [specification](https://github.com/kubernetes/dns/blob/master/docs/specification.md) of
 //! Kubernetes, version 1.1.0.
@@ -10,104 +10,104 @@ use std::net::IpAddr;
 
 use coracle_cri::network::v1::Protocol;
 
-/// ExternalName Services that are followed, so that a cycle of them ends.
+/// Maximum length of an ExternalName chain, which breaks cycles.
 const ALIASES_MAX: usize = 8;
-/// Below the cluster's domain, the name of a text that tells the version of the specification.
+/// The label, under the cluster domain, of the TXT record with the specification's version.
 pub(crate) const VERSION_LABEL: &[u8] = b"dns-version";
 
 /// The cluster's names.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
-    /// Lower case, without dots at its ends.
+    /// Lower case, without leading or trailing dots.
     domain: String,
-    /// Grows with every change, as far as 32 bits go.
+    /// The SOA serial, derived from the sync generation and truncated to 32 bits.
     serial: u32,
     namespaces: HashMap<String, HashMap<String, ServiceNames>>,
-    /// Namespace and name of the Service at which nodes answer queries, if there is one.
+    /// Namespace and name of the built-in DNS Service, if any.
     server: Option<(String, String)>,
 }
 
-/// What one Service's names mean.
+/// The DNS data of one Service.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct ServiceNames {
-    /// Empty: headless, and its endpoints answer.
+    /// Empty for a headless Service, which resolves to its endpoints.
     pub(crate) cluster_ips: Vec<IpAddr>,
     pub(crate) external_name: Option<String>,
     pub(crate) ports: Vec<PortNames>,
 }
 
-/// A port of a Service, and who has it.
+/// A Service port and its endpoints.
 #[derive(Debug, Clone)]
 pub(crate) struct PortNames {
     /// Lower case; may be empty.
     pub(crate) name: String,
     pub(crate) protocol: Protocol,
-    /// The port at the cluster addresses. 0: this only lists endpoints.
+    /// The port at the cluster IPs; 0 if this entry only lists endpoints.
     pub(crate) port: u16,
     pub(crate) endpoints: Vec<NamedEndpoint>,
 }
 
-/// An endpoint that names lead to.
+/// An endpoint as published in DNS.
 #[derive(Debug, Clone)]
 pub(crate) struct NamedEndpoint {
     pub(crate) address: IpAddr,
-    /// 0 where it has none.
+    /// 0 if it has no port.
     pub(crate) port: u16,
-    /// Lower case. Empty: its name is its address.
+    /// Lower case. If empty, the dashed address is the label.
     pub(crate) hostname: Box<str>,
 }
 
-/// What a name means.
+/// The result of looking up a name.
 #[derive(Debug)]
 pub(crate) enum Answer<'a> {
-    /// The cluster has the name, and it leads to these; to nobody, where there are only names below it.
+    /// The name exists and resolves to these hosts. Empty if it only has names below it.
     Hosts(Vec<Host<'a>>),
-    /// The cluster is responsible, and there is no such name.
+    /// The name is in the cluster zone but does not exist.
     NxDomain,
-    /// Not a name of the cluster: others have to be asked.
+    /// The name is outside the cluster zone and must be resolved upstream.
     External,
 }
 
-/// Somebody that a name leads to.
+/// An address and port that a name resolves to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Host<'a> {
     pub(crate) address: IpAddr,
-    /// 0 where it has none that could be told.
+    /// 0 if there is no known port.
     pub(crate) port: u16,
     /// `None` for a Service's own address.
     endpoint: Option<&'a NamedEndpoint>,
 }
 
-/// A name after its aliases.
+/// The result of a lookup after following aliases.
 #[derive(Debug)]
 pub(crate) struct Resolution<'a> {
-    /// What each ExternalName Service on the way says, in lower case and without a final dot.
+    /// The chain of ExternalName targets, in lower case and without trailing dots.
     pub(crate) aliases: Vec<String>,
-    /// Of the last alias, if there are any.
+    /// The answer for the last alias, or for the name itself if there is none.
     pub(crate) answer: Answer<'a>,
 }
 
-/// What one name is in the table.
+/// The table's entry for one name.
 enum Entry<'a> {
     Answer(Answer<'a>),
     Alias(&'a str),
 }
 
-/// Which endpoints or ports of a Service a name means.
+/// Which endpoints or ports of a Service a name selects.
 #[derive(Clone, Copy)]
 enum Selector<'a> {
     All,
-    /// One with this name.
+    /// The endpoint with this label.
     Endpoint(&'a str),
-    /// Those with a port of this name and protocol.
+    /// The port with this name and protocol.
     Port(&'a str, Protocol),
 }
 
 impl Names {
-    /// No names yet, of a sync's generation.
+    /// Creates an empty table for a sync generation.
     pub(crate) fn new(domain: &str, generation: u64) -> Self {
         let domain = domain.trim_matches('.').to_ascii_lowercase();
-        // Generations follow the clock in microseconds, serial numbers of DNS do in seconds.
+        // Generations are timestamps in microseconds, DNS serials in seconds.
         let serial = (generation / 1_000_000) as u32;
         Self { domain, serial, ..Self::default() }
     }
@@ -116,34 +116,34 @@ impl Names {
         self.namespaces.entry(namespace.to_owned()).or_default().insert(service.to_owned(), names);
     }
 
-    /// Says at which Service nodes answer queries.
+    /// Sets the built-in DNS Service.
     pub(crate) fn set_server(&mut self, namespace: &str, service: &str) {
         self.server = Some((namespace.to_owned(), service.to_owned()));
     }
 
-    /// The suffix of the cluster's names, without dots at its ends; empty before there is one.
+    /// The cluster domain, without leading or trailing dots; empty until it is set.
     pub(crate) fn domain(&self) -> &str {
         &self.domain
     }
 
-    /// The version of the table, as secondary name servers would ask for it.
+    /// The zone's SOA serial.
     pub(crate) fn serial(&self) -> u32 {
         self.serial
     }
 
-    /// The absolute name of the Service at which nodes answer queries.
+    /// The fully qualified name of the built-in DNS Service.
     pub(crate) fn server(&self) -> Option<String> {
         let (namespace, service) = self.server.as_ref()?;
         Some(format!("{service}.{namespace}.svc.{}", self.domain))
     }
 
-    /// Where pods send queries; nowhere, where users run name servers of their own.
+    /// The cluster IP of the built-in DNS Service; `None` if users run their own name servers.
     pub(crate) fn server_address(&self) -> Option<IpAddr> {
         let (namespace, service) = self.server.as_ref()?;
         self.service(namespace, service)?.cluster_ips.first().copied()
     }
 
-    /// What an absolute name means, given without its final dot and in lower case.
+    /// Resolves a fully qualified name, given in lower case and without its trailing dot.
     pub(crate) fn resolve(&self, name: &str) -> Resolution<'_> {
         let mut aliases: Vec<String> = Vec::new();
         loop {
@@ -159,8 +159,8 @@ impl Names {
         }
     }
 
-    /// The absolute names of whoever has an address: of its Service, or else of each endpoint. This looks at the
-    /// whole table, a millisecond's work for some 100,000 endpoints.
+    /// Reverse lookup: the name of the Service with this address, or else of each endpoint. Scans the whole
+    /// table, which takes a millisecond for about 100,000 endpoints.
     pub(crate) fn reverse(&self, address: IpAddr) -> Vec<String> {
         let mut names = Vec::new();
         for (namespace, services) in &self.namespaces {
@@ -199,16 +199,16 @@ impl Names {
         }
     }
 
-    /// A name relative to the cluster's domain.
+    /// Looks up a name relative to the cluster domain.
     fn relative_entry(&self, name: &str) -> Entry<'_> {
         let labels: Vec<&str> = name.split('.').collect();
         let (selector, service, namespace) = match labels.as_slice() {
-            // There are only names below these, but for a text that `dns` knows.
+            // These have no records of their own, except the TXT record that `dns` adds.
             ["svc" | "pod" | "dns-version"] | [_, "pod"] => return Entry::Answer(Answer::Hosts(Vec::new())),
             [namespace, "svc"] if self.namespaces.contains_key(*namespace) => {
                 return Entry::Answer(Answer::Hosts(Vec::new()));
             }
-            // Of any address, whoever has it.
+            // Any address resolves, whether or not a pod has it (`pods insecure`).
             [address, _, "pod"] => {
                 let host = parse_dashed_ip(address).map(|address| Host { address, port: 0, endpoint: None });
                 return Entry::Answer(host.map_or(Answer::NxDomain, |host| Answer::Hosts(vec![host])));
@@ -239,7 +239,7 @@ impl Names {
 }
 
 impl ServiceNames {
-    /// Each of them once for each port that it has.
+    /// The selected hosts, one entry per address and port.
     fn hosts(&self, selector: Selector<'_>) -> Vec<Host<'_>> {
         let is_selected = |port: &&PortNames| match selector {
             Selector::Port(name, protocol) => port.name == name && port.protocol == protocol,
@@ -258,19 +258,19 @@ impl ServiceNames {
             self.cluster_ips.iter().map(move |address| Host { address: *address, port, endpoint: None })
         };
         let hosts: Vec<Host<'_>> = ports.flat_map(|port| own(port.port)).collect();
-        // Nothing is known of the ports of a Service that another proxy serves.
+        // The ports of a Service handled by another proxy are unknown.
         if hosts.is_empty() && matches!(selector, Selector::All) { own(0).collect() } else { hosts }
     }
 }
 
 impl NamedEndpoint {
-    /// What it is called below its Service.
+    /// The endpoint's DNS label under its Service.
     fn label(&self) -> String {
         if !self.hostname.is_empty() {
             return self.hostname.to_string();
         }
         let dashed = self.address.to_string().replace(['.', ':'], "-");
-        // No label may end so.
+        // A label must not end with a dash.
         if dashed.ends_with('-') { dashed + "0" } else { dashed }
     }
 
@@ -287,13 +287,13 @@ impl<'a> Host<'a> {
         Self { address: endpoint.address, port: endpoint.port, endpoint: Some(endpoint) }
     }
 
-    /// What it is called below the Service; `None` where the Service itself is meant.
+    /// The host's DNS label under the Service; `None` for the Service's own address.
     pub(crate) fn label(&self) -> Option<String> {
         self.endpoint.map(NamedEndpoint::label)
     }
 }
 
-/// The address that a label stands for, with dashes for its dots or colons.
+/// Parses an address written with dashes in place of dots or colons.
 fn parse_dashed_ip(label: &str) -> Option<IpAddr> {
     label.replace('-', ".").parse().or_else(|_| label.replace('-', ":").parse()).ok()
 }
@@ -313,7 +313,7 @@ mod tests {
     use crate::fixtures::{ip, names};
     use crate::resolver::Resolver;
 
-    /// What a pod of the namespace finds.
+    /// Resolves `name` as a pod in `namespace` would.
     fn look_up(names: &Names, name: &str, namespace: &str) -> String {
         let candidates = Resolver::for_namespace(namespace, names.domain()).candidates(name);
         let mut found = candidates.iter().map(|name| text(&names.resolve(name)));

@@ -1,6 +1,5 @@
-//! An in-memory connection: two bounded byte queues with the manners of TCP. Each side
-//! may half-close; dropping a side with unread input, or aborting it, resets the other.
-//! An idle pipe holds no buffer.
+//! An in-memory connection: two bounded byte queues with TCP semantics. Each side may half-close; dropping a
+//! side with unread input, or aborting it, resets the other. An idle pipe holds no buffer.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -10,11 +9,10 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 use tokio::io::ReadBuf;
 
-/// Bytes that one direction of a pipe holds before the writer waits. As much as a usual
-/// socket buffer, so that a guest can neither be starved nor make the host hoard.
+/// Capacity of one direction, beyond which the writer waits. The size of a typical socket buffer, so a guest
+/// is neither starved nor able to tie up much host memory.
 pub(crate) const PIPE_BYTES_MAX: usize = 64 * 1024;
-/// A drained buffer larger than this is given back; a smaller one is kept for the next
-/// message.
+/// A drained buffer larger than this is freed; a smaller one is reused.
 const KEPT_BYTES_MAX: usize = 4 * 1024;
 
 /// Makes a connected pair.
@@ -57,12 +55,12 @@ struct Direction {
 enum Ended {
     /// The writer finished: end of file after the bytes.
     Finished,
-    /// The writer broke off: an error after the bytes.
+    /// The writer aborted: an error after the bytes.
     Reset,
 }
 
 impl PipeEnd {
-    /// Reads what is there; at the end of the stream, nothing.
+    /// Reads the available bytes; none at EOF.
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if buf.remaining() == 0 {
             return Poll::Ready(Ok(()));
@@ -85,7 +83,7 @@ impl PipeEnd {
         }
     }
 
-    /// Writes as much as there is room for; waits where there is none.
+    /// Writes as much as fits; pending while the buffer is full.
     pub(crate) fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
@@ -108,7 +106,7 @@ impl PipeEnd {
             return Poll::Pending;
         }
         let count = available.min(length);
-        // A power of two, as the limit is: the write that fills the pipe up then moves nothing.
+        // Grow to a power of two, like the limit, so the write that fills the pipe does not reallocate.
         let buffered = direction.bytes.len();
         direction.bytes.reserve_exact((buffered + count).next_power_of_two() - buffered);
         let mut remaining = count;
@@ -128,7 +126,7 @@ impl PipeEnd {
         self.end_outgoing(Ended::Finished);
     }
 
-    /// Breaks the connection off: the other side's reads and writes fail.
+    /// Resets the connection: the other side's reads and writes fail.
     pub(crate) fn abort(self) {
         self.end_outgoing(Ended::Reset);
     }

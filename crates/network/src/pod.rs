@@ -1,4 +1,4 @@
-//! An attached sandbox: what is known of it, its address, its ports.
+//! An attached sandbox: its spec, address and ports.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use crate::ports::Ports;
 use crate::resolver::Resolver;
 use crate::stream::Stream;
 
-/// Connections of a pod to the name server, and questions that it has that one ask others, at a time. Beyond it both
-/// are refused, so that other pods find room.
+/// Per-pod limit on name server connections and in-flight upstream queries combined. Further ones are
+/// refused, so that other pods are not starved.
 pub(crate) const DNS_CONCURRENCY_MAX: usize = 64;
 
-/// A sandbox that joins the network.
+/// Describes a sandbox to attach to the network.
 #[derive(Debug, Clone, Default)]
 pub struct AttachSpec {
     /// Unique among the attached sandboxes.
@@ -26,26 +26,26 @@ pub struct AttachSpec {
     pub namespace: String,
     /// Name of the pod.
     pub pod_name: String,
-    /// Uid of the pod. With namespace and name it is what NetworkPolicies know the pod by.
+    /// UID of the pod. With namespace and name, it identifies the pod for NetworkPolicies.
     pub pod_uid: String,
     /// The pod's host name.
     pub hostname: String,
-    /// Further names of its own address, such as the host name with its domain.
+    /// Other names that resolve to the pod's address, such as its FQDN.
     pub other_hostnames: Vec<String>,
-    /// How it completes names; `None` for the way of its namespace.
+    /// Search domains and `ndots`; `None` for the namespace's defaults.
     pub resolver: Option<Resolver>,
-    /// What further names mean to the pod, whatever they mean in the cluster.
+    /// Host aliases, which take precedence over cluster DNS.
     pub aliases: Vec<(String, IpAddr)>,
-    /// The address to take, as a restarted runtime does; `None` for a fresh one.
+    /// A specific address, as after a runtime restart; `None` allocates a new one.
     pub address: Option<IpAddr>,
-    /// Ports of the host network that lead to the pod.
+    /// Host ports that forward to the pod.
     pub host_ports: Vec<HostPort>,
-    /// Whether the pod has the host's network: where it listens on TCP the host does, and it may connect to
-    /// whatever the host may, loopback too.
+    /// Whether the pod uses `hostNetwork`: its TCP listeners are also opened on the host, and it may connect
+    /// to anything the host can, including loopback.
     pub host_network: bool,
 }
 
-/// A port of the host network that leads to a pod.
+/// A port on the host network that forwards to a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HostPort {
     /// The address to listen at; the node's own where it is `None` or unspecified, so that nodes
@@ -55,12 +55,12 @@ pub struct HostPort {
     pub port: u16,
     /// The pod's port.
     pub pod_port: u16,
-    /// Whether it is for UDP, and not for TCP.
+    /// UDP if `true`, otherwise TCP.
     pub is_udp: bool,
 }
 
 impl HostPort {
-    /// The address that a node with `node_ip` listens at for it.
+    /// The address to bind on the node with `node_ip`.
     pub(crate) fn bind_address(&self, node_ip: IpAddr) -> IpAddr {
         self.address.filter(|address| !address.is_unspecified()).unwrap_or(node_ip)
     }
@@ -72,13 +72,13 @@ pub(crate) struct Pod {
     pub(crate) spec: AttachSpec,
     pub(crate) ip: IpAddr,
     pub(crate) ports: Arc<Ports<Box<Stream>>>,
-    /// Those for datagrams, which are others.
+    /// UDP ports, a separate space from TCP's.
     pub(crate) datagram_ports: Arc<Ports<Datagram>>,
-    /// Empty where no policy concerns the pod.
+    /// Empty if no policy applies to the pod.
     pub(crate) conntrack: ConntrackTable,
-    /// Places for what the pod has the name server ask others, and for its connections to it.
+    /// Limits the pod's upstream DNS queries and name server connections.
     pub(crate) dns_permits: Arc<Semaphore>,
-    /// Keep its host ports open.
+    /// Guards that keep the host ports open.
     pub(crate) host_ports: Mutex<Vec<DropGuard>>,
 }
 
@@ -90,7 +90,7 @@ impl Pod {
         Self { spec, ip, ports, datagram_ports, conntrack, dns_permits, host_ports: Mutex::default() }
     }
 
-    /// Whether somebody in the pod has a socket at an address: for datagrams, or for connections.
+    /// Whether the pod has a UDP socket (`is_udp`) or a TCP listener at `to`.
     pub(crate) fn listens(&self, to: SocketAddr, is_udp: bool) -> bool {
         match is_udp {
             true => self.datagram_ports.listener(to.ip(), to.port()).is_some(),
@@ -98,13 +98,12 @@ impl Pod {
         }
     }
 
-    /// Whether the address means the pod itself when the pod uses it.
+    /// Whether `address` refers to the pod itself, from inside the pod.
     pub(crate) fn owns(&self, address: IpAddr) -> bool {
         address == self.ip || address.is_loopback() || address.is_unspecified()
     }
 
-    /// The address under which the pod itself is met at `to`, one of its own: connecting
-    /// to the unspecified address is connecting to loopback.
+    /// Maps the unspecified address to loopback, as connecting to it does. Other addresses are unchanged.
     pub(crate) fn loopback_if_unspecified(to: IpAddr) -> IpAddr {
         match to {
             IpAddr::V4(v4) if v4.is_unspecified() => Ipv4Addr::LOCALHOST.into(),

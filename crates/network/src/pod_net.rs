@@ -16,10 +16,10 @@ use crate::ports::{BACKLOG_DEFAULT, PortLease};
 use crate::stream::Stream;
 use crate::traffic::Traffic;
 
-/// How often another port is chosen for a pod that shares the host's network, since somebody there has the last.
+/// Retries when the ephemeral port chosen for a `hostNetwork` pod is already in use on the host.
 const HOST_BIND_RETRIES_MAX: usize = 16;
 
-/// The network as one sandbox has it. Clones are the same sandbox.
+/// One sandbox's handle to the network. Clones refer to the same sandbox.
 #[derive(Clone)]
 pub struct PodNet {
     fabric: Fabric,
@@ -28,12 +28,12 @@ pub struct PodNet {
 }
 
 impl Fabric {
-    /// Gives a sandbox an address.
+    /// Attaches a sandbox and allocates its address.
     ///
     /// # Errors
-    /// [`Error::SandboxExists`], [`Error::NoPodCidr`], [`Error::AddressesExhausted`], and for
-    /// a requested address [`Error::AddressInUse`], [`Error::AddressOutOfRange`]; for a host
-    /// port that cannot be had [`Error::HostPort`], and for its network [`Error::HostNetwork`].
+    /// [`Error::SandboxExists`], [`Error::NoPodCidr`], [`Error::AddressesExhausted`]; for a requested address
+    /// [`Error::AddressInUse`] or [`Error::AddressOutOfRange`]; [`Error::HostPort`] if a host port cannot be
+    /// bound; [`Error::HostNetwork`] if `hostNetwork` is not allowed.
     pub fn attach(&self, spec: AttachSpec) -> Result<PodNet, Error> {
         Ok(PodNet::new(self.clone(), self.add_pod(spec)?))
     }
@@ -44,13 +44,13 @@ impl PodNet {
         Self { fabric, pod, traffic: None }
     }
 
-    /// The same network, with the bytes counted that go through this handle and what is made of it.
+    /// Counts the bytes of all sockets created from this handle in `traffic`.
     #[must_use]
     pub fn counted(self, traffic: Arc<Traffic>) -> Self {
         Self { traffic: Some(traffic), ..self }
     }
 
-    /// The network of a guest that has none: it can neither listen nor connect.
+    /// A handle for a guest without networking: it can neither listen nor connect.
     ///
     /// # Errors
     /// [`Error::NoRuntime`] outside of a Tokio runtime.
@@ -87,11 +87,10 @@ impl PodNet {
         Ok(BoundSocket { net: self.clone(), lease })
     }
 
-    /// A socket for datagrams at one of the pod's own addresses, as [`PodNet::bind`] has them.
+    /// Binds a UDP socket at one of the pod's own addresses; see [`PodNet::bind`].
     ///
     /// # Errors
-    /// As [`PodNet::bind`]; [`Error::HostPort`] where the pod shares the host's network and somebody else has
-    /// the port there.
+    /// As [`PodNet::bind`]; [`Error::HostPort`] if a `hostNetwork` pod's port is in use on the host.
     pub fn bind_datagrams(&self, address: IpAddr, port: u16) -> Result<DatagramSocket, Error> {
         if !self.pod.owns(address) {
             return Err(Error::AddressNotAvailable(address));
@@ -110,8 +109,8 @@ impl PodNet {
         opened
     }
 
-    /// Waits until NetworkPolicies are known for the pod, a few seconds at most. What sends datagrams waits first:
-    /// those of a new pod are lost before.
+    /// Waits up to a few seconds for the pod's NetworkPolicies to be known. Call this before sending
+    /// datagrams: until then, a new pod's are dropped.
     pub async fn wait_for_policies(&self) {
         self.fabric.wait_for_policies(&self.pod).await;
     }
@@ -148,8 +147,8 @@ impl PodNet {
         self.fabric.lookup_from(&self.pod, name).await
     }
 
-    /// Leaves the network: the address becomes free, listeners end, and nothing can be
-    /// bound or dialled any more. Established streams end with whoever holds them.
+    /// Detaches the pod: its address is released, listeners close, and further binds and connects fail.
+    /// Established streams live until their owners drop them.
     pub fn detach(&self) {
         self.fabric.detach(&self.pod);
     }
@@ -177,8 +176,7 @@ impl BoundSocket {
     /// Starts listening; `backlog` is kept within 1 and [`crate::BACKLOG_MAX`].
     ///
     /// # Errors
-    /// [`Error::Detached`]; [`Error::HostPort`] where the pod shares the host's network and somebody else
-    /// has the port there.
+    /// [`Error::Detached`]; [`Error::HostPort`] if a `hostNetwork` pod's port is in use on the host.
     pub fn listen(self, backlog: usize) -> Result<Listener, Error> {
         let queue = self.lease.listen(backlog)?;
         let PodNet { fabric, pod, traffic } = self.net;
@@ -204,7 +202,7 @@ pub struct Listener {
     queue: mpsc::Receiver<Box<Stream>>,
     lease: PortLease<Box<Stream>>,
     traffic: Option<Arc<Traffic>>,
-    /// Keeps the host's port open where the pod shares its network.
+    /// Keeps the port open on the host for a `hostNetwork` pod.
     _host_port: Option<DropGuard>,
 }
 
@@ -217,16 +215,16 @@ impl Listener {
     /// The next connection. Cancel safe.
     ///
     /// # Errors
-    /// [`Error::Detached`], once the pod has left the network.
+    /// [`Error::Detached`] once the pod is detached.
     pub async fn accept(&mut self) -> Result<Stream, Error> {
         std::future::poll_fn(|cx| self.poll_accept(cx)).await
     }
 
-    /// The next connection, for callers that poll.
+    /// Polls for the next connection.
     pub fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Result<Stream, Error>> {
         loop {
             let next = ready!(self.queue.poll_recv(cx)).ok_or(Error::Detached)?;
-            // One that cannot be watched is closed, and its client may come again.
+            // A socket that cannot be registered with the runtime is closed; its client can retry.
             if let Ok(stream) = next.into_current_runtime() {
                 return Poll::Ready(Ok(stream.counted(self.traffic.as_ref())));
             }

@@ -1,7 +1,7 @@
-//! NetworkPolicies as a sync brings them: which pods of this node are isolated, and what they are let do all
-//! the same. Part of the routing snapshot, so that a new connection obeys the newest sync.
+//! The NetworkPolicies from a sync: which local pods are isolated, and what traffic they are allowed. Part of
+//! the routing snapshot, so a new connection obeys the latest sync.
 //!
-//! Who a selector means is decided elsewhere; here are only addresses and ports.
+//! Label selectors are resolved elsewhere; this module sees only addresses and ports.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -15,20 +15,20 @@ use ipnet::IpNet;
 use crate::error::Error;
 use crate::pod::AttachSpec;
 
-/// Where names are asked for.
+/// The standard DNS port.
 pub(crate) const DNS_PORT: u16 = 53;
 
-/// What the pods of this node are held to.
+/// The policies that apply to this node's pods.
 #[derive(Debug, Default)]
 pub(crate) struct Policies {
-    /// Those that have a policy, with their pods by name.
+    /// Namespaces that have a policy, each with its pods by name.
     namespaces: HashMap<String, HashMap<String, PodPolicy>>,
 }
 
 /// Rules for the directions in which a pod is isolated.
 #[derive(Debug)]
 struct PodPolicy {
-    /// Tells the pod from others that had its name.
+    /// Distinguishes the pod from others that had the same name.
     uid: String,
     ingress: Option<Vec<Rule>>,
     egress: Option<Vec<Rule>>,
@@ -45,39 +45,39 @@ struct Rule {
 struct Peers {
     allow_all: bool,
     addresses: HashSet<IpAddr>,
-    /// Each with what does not count of it.
+    /// `ipBlock`s: a CIDR and its `except` list.
     blocks: Vec<(IpNet, Vec<IpNet>)>,
 }
 
-/// The side of a pod's traffic.
+/// The direction of traffic, relative to the pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
     Ingress,
     Egress,
 }
 
-/// What is judged of a connection or a datagram, at the side of one pod.
+/// The attributes of a connection or datagram that one pod's policies match on.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Flow {
     pub(crate) direction: Direction,
-    /// Who is at the other end.
+    /// The address of the other end.
     pub(crate) peer: IpAddr,
     pub(crate) protocol: Protocol,
-    /// The port that is connected to, at whichever end.
+    /// The destination port, in either direction.
     pub(crate) port: u16,
 }
 
-/// What the policies say.
+/// The result of evaluating policies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Allowed,
     Denied,
-    /// There are policies where the pod is, and it is newer than what is known of them.
+    /// The namespace has policies, but the last sync did not include this pod.
     Undecided,
 }
 
 impl Policies {
-    /// Reads what a sync says.
+    /// Parses the policies of a sync request.
     pub(crate) fn build(request: &wire::Policies) -> Result<Self, Error> {
         let peers =
             request.peers.iter().map(|set| parse_peers(set).map(Arc::new)).collect::<Result<Vec<_>, _>>()?;
@@ -94,19 +94,19 @@ impl Policies {
         Ok(Self { namespaces })
     }
 
-    /// Whether traffic of the pod may have to be refused.
+    /// Whether any of the pod's traffic could be denied.
     pub(crate) fn may_restrict(&self, pod: &AttachSpec) -> bool {
         let is_isolated = |policy: &PodPolicy| policy.ingress.is_some() || policy.egress.is_some();
         self.namespace_policies(pod).is_some_and(|pods| pod_policy(pods, pod).is_none_or(is_isolated))
     }
 
-    /// Judges traffic of a pod of this node.
+    /// Evaluates a flow against a local pod's policies.
     pub(crate) fn evaluate(&self, pod: &AttachSpec, flow: &Flow) -> Verdict {
         self.verdict(pod, flow.direction, |rule| rule.allows(flow))
     }
 
-    /// Judges whether a pod may ask for names outside of the cluster, and so tell somebody something: if it may
-    /// reach the cluster's name server. Where users run their own, if it may reach anybody where names are asked for.
+    /// Evaluates whether a pod may resolve external names, which can leak data. It may if it can reach the
+    /// cluster's name server or, if users run their own, the DNS port of any peer.
     pub(crate) fn evaluate_external_dns(&self, pod: &AttachSpec, server: Option<IpAddr>) -> Verdict {
         self.verdict(pod, Direction::Egress, |rule| {
             let allows_dns =
@@ -128,7 +128,7 @@ impl Policies {
         }
     }
 
-    /// The pods of the pod's namespace, if that has policies and the pod is one for them.
+    /// The pod policies of the pod's namespace; `None` if it has no policies or the pod uses `hostNetwork`.
     fn namespace_policies(&self, pod: &AttachSpec) -> Option<&HashMap<String, PodPolicy>> {
         self.namespaces.get(&pod.namespace).filter(|_| !pod.host_network)
     }
@@ -210,7 +210,8 @@ mod tests {
         wire::PodPolicy { namespace, name: name.into(), uid, ingress, egress: None }
     }
 
-    /// `web` lets in 10.128.0.9, and 192.0.2.0/24 but for its first address, at port 80; `free` is not isolated.
+    /// `web` allows 10.128.0.9, and 192.0.2.0/24 except its first address, on port 80; `free` is not
+    /// isolated.
     fn request() -> wire::Policies {
         let ports = vec![wire::PortRange { protocol: Protocol::Tcp.into(), first: 80, last: 81 }];
         let ingress = wire::Isolation { rules: vec![wire::PolicyRule { peers: 0, ports }] };
@@ -264,7 +265,7 @@ mod tests {
     fn names_outside_are_for_who_may_ask_somebody() {
         let range = |port| wire::PortRange { protocol: Protocol::Udp.into(), first: port, last: port };
         let rule = |ports| wire::PolicyRule { peers: 0, ports };
-        // The peers of the rules are 10.128.0.9 and some outside.
+        // The rules' peers are 10.128.0.9 and an external block.
         let (there, elsewhere) = (Some([10, 128, 0, 9].into()), Some([10, 0, 0, 10].into()));
         for (rules, server, want) in [
             (vec![], there, Verdict::Denied),

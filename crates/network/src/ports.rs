@@ -1,5 +1,5 @@
-//! The ports of one pod: which are bound at which of its addresses, who listens, and the
-//! ephemeral ones. A port is held by a [`PortLease`] and freed when that is dropped.
+//! A pod's port table: bound ports, listeners and ephemeral port allocation. A port is held by a
+//! [`PortLease`] and freed when that is dropped.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -11,18 +11,17 @@ use tokio::sync::mpsc;
 
 use crate::error::Error;
 
-/// Connections that wait for `accept` where the listener does not say. A connect beyond
-/// the backlog waits for room and then times out.
+/// The default listen backlog. A connect to a full backlog waits for a slot, and eventually times out.
 pub const BACKLOG_DEFAULT: usize = 128;
-/// The longest backlog a listener gets; a longer one is cut to this.
+/// Larger backlogs are clamped to this.
 pub const BACKLOG_MAX: usize = 1024;
-/// Ports for sources and for binds to port 0; their number bounds a pod's connections.
+/// The range for source ports and binds to port 0. Its size bounds a pod's connections.
 pub(crate) const EPHEMERAL: RangeInclusive<u16> = 32768..=60999;
 
-/// What is on its way to a listener.
+/// The sending end of a listener's queue.
 pub(crate) type Queue<T> = mpsc::Sender<T>;
 
-/// The port table of one pod, for what listeners take: connections, or datagrams.
+/// One pod's port table. `T` is what listeners receive: connections or datagrams.
 #[derive(Debug)]
 pub(crate) struct Ports<T> {
     table: Mutex<Table<T>>,
@@ -72,7 +71,7 @@ impl<T> Ports<T> {
         Ok(PortLease { ports: Arc::clone(self), address, port })
     }
 
-    /// The queue of whoever listens at `address` and `port`.
+    /// The queue of the listener at `address` and `port`.
     pub(crate) fn listener(&self, address: IpAddr, port: u16) -> Option<Queue<T>> {
         let table = self.table.lock();
         let slots = table.slots.get(&port)?;

@@ -1,20 +1,20 @@
-//! How a pod completes the names that it looks up, as its `/etc/resolv.conf` tells it.
+//! Search domain expansion, as configured by a pod's `/etc/resolv.conf`.
 
-/// Dots from which on a name is first tried as it is, in pods that leave their resolver to the cluster.
+/// The `ndots` of pods that use the cluster's default DNS settings.
 const CLUSTER_NDOTS: usize = 5;
 
-/// A pod's resolver, as resolv.conf(5) has it.
+/// A pod's resolver settings; see resolv.conf(5).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resolver {
-    /// Domains that complete a name, in the order in which they are tried.
+    /// Search domains, in the order they are tried.
     pub searches: Vec<String>,
-    /// A name with as many dots is tried as it is before it is completed.
+    /// A name with at least this many dots is tried as is before the search domains.
     pub ndots: usize,
 }
 
 impl Resolver {
-    /// That of the pods of a namespace, unless they say otherwise: services of their own namespace come
-    /// first, then all services, then the whole cluster. Without a domain there is nothing to complete.
+    /// The default for pods in `namespace`: search that namespace's Services, then all Services, then the
+    /// cluster domain. With an empty `domain` there are no search domains.
     pub(crate) fn for_namespace(namespace: &str, domain: &str) -> Self {
         let searches = match domain {
             "" => Vec::new(),
@@ -23,8 +23,8 @@ impl Resolver {
         Self { searches, ndots: CLUSTER_NDOTS }
     }
 
-    /// The absolute names that `name` may mean, in lower case and in their order. A final dot makes it
-    /// absolute itself.
+    /// The fully qualified names to try for `name`, in order and in lower case. A trailing dot disables the
+    /// search.
     pub(crate) fn candidates(&self, name: &str) -> Vec<String> {
         let name = name.to_ascii_lowercase();
         if let Some(absolute) = name.strip_suffix('.') {

@@ -1,7 +1,7 @@
-//! The routing snapshot: what one sync request means, indexed for the questions that a
-//! connect asks. Built whole, never changed, replaced whole; building reads no clock and
-//! touches no socket. Only the state of Service ports (turns, affinity, load) is carried over, and only the endpoints
-//! of Services that scale to zero are replaced in between.
+//! The routing snapshot: one sync request, indexed for the lookups that a connect makes. It is immutable and
+//! replaced atomically; building it reads no clock and touches no socket. Only per-port state (round-robin
+//! position, affinity, load) is carried over, and only the endpoints of scale-to-zero Services change between
+//! syncs.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -19,15 +19,15 @@ use crate::pod::AttachSpec;
 use crate::policies::{DNS_PORT, Policies, Verdict};
 use crate::service::{Activation, Candidate, Endpoints, PortId, PortRoute, TrafficPolicy, usable_endpoints};
 
-/// Everything that the fabric routes by.
+/// The fabric's routing tables.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     pub(crate) generation: u64,
     pub(crate) names: Names,
     pub(crate) node_ports: BTreeMap<u16, Arc<PortRoute>>,
-    /// The same for datagrams.
+    /// UDP node ports.
     pub(crate) datagram_node_ports: BTreeMap<u16, Arc<PortRoute>>,
-    /// Node ports of protocols that the fabric does not carry.
+    /// Node ports with an unsupported protocol.
     pub(crate) unsupported_node_ports: Vec<wire::PortProblem>,
     /// Where load balancers listen on the host network: at this node's address, or at one of their own.
     pub(crate) load_balancers: BTreeMap<(Protocol, SocketAddr), Arc<PortRoute>>,
@@ -35,10 +35,9 @@ pub(crate) struct Routes {
     /// Services that scale to zero, by namespace and name.
     activated: HashMap<(String, String), ActivatedService>,
     tcp_services: HashMap<SocketAddr, Arc<PortRoute>>,
-    /// Those for datagrams.
     udp_services: HashMap<SocketAddr, Arc<PortRoute>>,
     service_ips: HashSet<IpAddr>,
-    /// By first address; pod ranges do not overlap.
+    /// Keyed by network address; pod CIDRs do not overlap.
     nodes: BTreeMap<IpAddr, (IpNet, Arc<NodeRoute>)>,
     nodes_by_name: HashMap<String, Arc<NodeRoute>>,
     host_routes: HashMap<SocketAddr, SocketAddr>,
@@ -65,7 +64,7 @@ pub(crate) struct NodeRoute {
     pub(crate) name: String,
     /// `host:port` of its tunnel; empty where it has none.
     pub(crate) tunnel_address: String,
-    /// How the uid of its Node begins; empty where that is not known.
+    /// A prefix of the Node's UID; empty if unknown.
     pub(crate) uid_prefix: String,
 }
 
@@ -110,7 +109,7 @@ impl Routes {
         Ok(routes)
     }
 
-    /// Replaces the endpoints of a Service that scales to zero; false where there is no such Service.
+    /// Replaces the endpoints of a scale-to-zero Service. Returns `false` if there is no such Service.
     pub(crate) fn replace_endpoints(&self, service: &wire::Service, node: &str) -> Result<bool, Error> {
         let key = (service.namespace.clone(), service.name.clone());
         let Some(activated) = self.activated.get(&key) else { return Ok(false) };
@@ -125,7 +124,7 @@ impl Routes {
         Ok(true)
     }
 
-    /// Judges whether a pod may ask for names outside of the cluster.
+    /// Evaluates whether a pod may resolve names outside the cluster.
     pub(crate) fn evaluate_external_dns(&self, pod: &AttachSpec) -> Verdict {
         self.policies.evaluate_external_dns(pod, self.names.server_address())
     }
@@ -135,13 +134,13 @@ impl Routes {
         self.tcp_services.get(to)
     }
 
-    /// The Service port for datagrams at a cluster address.
+    /// The UDP Service port at a cluster address.
     pub(crate) fn datagram_service(&self, to: &SocketAddr) -> Option<&Arc<PortRoute>> {
         self.udp_services.get(to)
     }
 
-    /// The Service port behind a socket of the host: a node port, else a load balancer's, else one that a Service
-    /// claims at the node's address.
+    /// The Service port behind a host socket. In order of precedence: a node port, a load balancer port, or
+    /// an external IP equal to the node's address.
     pub(crate) fn service_at_host(
         &self,
         protocol: Protocol,
@@ -167,12 +166,12 @@ impl Routes {
         here.map(|(protocol, to, route)| ((protocol, to.port()), route))
     }
 
-    /// Whether the address is some Service's, at whatever port.
+    /// Whether `address` is the cluster IP of a Service.
     pub(crate) fn is_service_ip(&self, address: &IpAddr) -> bool {
         self.service_ips.contains(address)
     }
 
-    /// The socket of the host network that an address of the fabric leads to.
+    /// The host address that a fabric address is forwarded to.
     pub(crate) fn host_route(&self, to: &SocketAddr) -> Option<SocketAddr> {
         self.host_routes.get(to).copied()
     }
@@ -183,7 +182,7 @@ impl Routes {
         range.contains(address).then_some(node)
     }
 
-    /// The node whose tunnel ends at an address: its own, as its pods know it.
+    /// The node whose tunnel listens at `address`, which its pods know as the node's IP.
     pub(crate) fn node_by_ip(&self, address: IpAddr) -> Option<&Arc<NodeRoute>> {
         let is_there =
             |node: &NodeRoute| node.tunnel_address.parse().is_ok_and(|at: SocketAddr| at.ip() == address);
@@ -220,7 +219,7 @@ impl Routes {
             match Protocol::try_from(wire_port.protocol) {
                 Ok(Protocol::Tcp) => {}
                 Ok(Protocol::Udp) => {
-                    // Turns are not carried over from one snapshot to the next.
+                    // The round-robin position is not carried over between snapshots.
                     let route = Arc::new(port_route(service, wire_port, node, &HashMap::new())?);
                     ports.push((Protocol::Udp, Arc::clone(&route)));
                     let at = |address: &IpAddr| ((*address, route.id.port).into(), Arc::clone(&route));
@@ -259,7 +258,7 @@ impl Routes {
         Ok(())
     }
 
-    /// The activation of a Service in the next snapshot. Its open connections go on counting.
+    /// Builds a Service's activation for the next snapshot, reusing its load counter.
     fn activation(&self, service: &wire::Service, loads: &Arc<Loads>) -> Option<Activation> {
         if service.activation_timeout_ms == 0 {
             return None;
@@ -271,8 +270,9 @@ impl Routes {
         Some(Activation { timeout: Duration::from_millis(service.activation_timeout_ms.into()), load })
     }
 
-    /// Notes where this node listens for a Service's load balancer, and leads pods from its virtual addresses to its
-    /// endpoints. The addresses of nodes are not diverted so: what else listens there stays reachable for pods.
+    /// Records where this node listens for a Service's load balancer, and routes pod traffic for its virtual
+    /// IPs to its endpoints. Node addresses are not redirected, so pods can still reach other listeners
+    /// there.
     fn add_load_balancer(&mut self, service: &wire::Service, node_address: IpAddr) -> Result<(), Error> {
         let (Some(balancer), Some(cluster_ip)) = (&service.load_balancer, service.cluster_ips.first()) else {
             return Ok(());
@@ -292,7 +292,7 @@ impl Routes {
             let Some(route) = table.get(&SocketAddr::new(ip(cluster_ip)?, number)) else { continue };
             let route =
                 Arc::new(PortRoute { source_ranges: source_ranges.clone(), ..PortRoute::clone(route) });
-            // With a Local policy, a node without endpoints leaves a virtual address to those that have some.
+            // With a Local policy, a node without endpoints leaves the virtual IP to nodes that have some.
             let serves = !service.external_local
                 || route.activation.is_some()
                 || !route.endpoints.load().external.is_empty();
@@ -309,8 +309,8 @@ impl Routes {
         Ok(())
     }
 
-    /// Leads the addresses outside of the cluster that a Service claims to where its own does. Nobody can
-    /// claim what is the cluster's, and of two Services the first has an address and port.
+    /// Routes a Service's `externalIPs` like its cluster IP. The cluster's own addresses cannot be claimed,
+    /// and on a conflict the first Service wins.
     fn add_external_ips(&mut self, service: &wire::Service) -> Result<(), Error> {
         let Some(cluster_ip) = service.cluster_ips.first() else { return Ok(()) };
         let cluster_ip = ip(cluster_ip)?;
@@ -374,7 +374,7 @@ fn port_route(
 }
 
 fn endpoints(service: &wire::Service, wire_port: &wire::ServicePort, node: &str) -> Result<Endpoints, Error> {
-    // Where a new pod comes on demand, waiting for it is safer than one that is about to end.
+    // When pods start on demand, waiting for a new one is safer than using a terminating one.
     let scales_to_zero = service.activation_timeout_ms > 0;
     let candidates = wire_port
         .endpoints
@@ -398,7 +398,7 @@ fn candidate(endpoint: &wire::Endpoint, node: &str, publish_not_ready: bool) -> 
     })
 }
 
-/// What names say about a Service. A headless one without ports lists its endpoints under a port 0.
+/// Builds a Service's DNS data. A headless Service without ports lists its endpoints under port 0.
 fn service_names(service: &wire::Service, cluster_ips: &[IpAddr]) -> Result<ServiceNames, Error> {
     let endpoint = |endpoint: &wire::Endpoint| -> Result<NamedEndpoint, Error> {
         let hostname = endpoint.hostname.to_ascii_lowercase().into();
@@ -453,7 +453,7 @@ fn port(number: u32) -> Result<u16, Error> {
     }
 }
 
-/// A port, or 0 where there is none.
+/// Converts a port number, allowing 0 for no port.
 fn port_or_zero(number: u32) -> Result<u16, Error> {
     u16::try_from(number).map_err(|_| Error::InvalidRequest(format!("port {number}")))
 }

@@ -1,6 +1,5 @@
-//! One port of a Service: which endpoints may take a connection and which one does. The
-//! rules are kube-proxy's: ready endpoints; where none is ready, those that still serve
-//! while they terminate; with a Local traffic policy, only those of this node.
+//! Endpoint selection for one Service port, by kube-proxy's rules: use ready endpoints; if there are none,
+//! terminating ones that are still serving; with a Local traffic policy, only this node's.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -14,8 +13,8 @@ use parking_lot::Mutex;
 
 use crate::load::LoadCounter;
 
-/// Clients that one Service port remembers for session affinity. Beyond it expired ones
-/// are forgotten, then the one unseen for longest.
+/// Maximum session affinity entries per Service port. Expired ones are evicted first, then the least recently
+/// used.
 const AFFINITY_CLIENTS_MAX: usize = 4096;
 
 /// What identifies a Service port from one sync to the next.
@@ -26,7 +25,7 @@ pub(crate) struct PortId {
     pub(crate) port: u16,
 }
 
-/// An endpoint with the facts that matter for picking.
+/// An endpoint with the conditions that selection depends on.
 #[derive(Debug, Clone)]
 pub(crate) struct Candidate {
     pub(crate) address: SocketAddr,
@@ -36,7 +35,7 @@ pub(crate) struct Candidate {
     pub(crate) terminating: bool,
 }
 
-/// Whether endpoints of other nodes count.
+/// Whether endpoints on other nodes are eligible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TrafficPolicy {
     Cluster,
@@ -62,15 +61,15 @@ pub(crate) enum Origin {
 #[derive(Debug, Clone)]
 pub(crate) struct PortRoute {
     pub(crate) id: PortId,
-    /// Whether each node answers there itself, for names.
+    /// Whether this is the DNS port that each node serves itself.
     pub(crate) is_name_server: bool,
     /// Replaced between syncs where the Service scales to zero.
     pub(crate) endpoints: Arc<ArcSwap<Endpoints>>,
     /// `None` unless the Service scales to zero.
     pub(crate) activation: Option<Activation>,
-    /// The clients that are admitted, at the address of a load balancer. Empty: all.
+    /// A load balancer's `loadBalancerSourceRanges`. Empty allows all clients.
     pub(crate) source_ranges: Vec<IpNet>,
-    /// A node port keeps the client's address where only local endpoints answer.
+    /// With `Local`, a node port preserves the client's source address.
     pub(crate) external_policy: TrafficPolicy,
     /// Zero: no session affinity.
     pub(crate) affinity: Duration,
@@ -84,7 +83,7 @@ pub(crate) struct Endpoints {
     pub(crate) external: Vec<SocketAddr>,
 }
 
-/// What a Service has that scales to zero.
+/// The settings and load of a scale-to-zero Service.
 #[derive(Debug, Clone)]
 pub(crate) struct Activation {
     /// How long a connection may wait for an endpoint.
@@ -92,7 +91,7 @@ pub(crate) struct Activation {
     pub(crate) load: Arc<LoadCounter>,
 }
 
-/// What outlives a snapshot: whose turn it is, and who talked to whom.
+/// State that outlives a snapshot: the round-robin position and session affinity.
 #[derive(Debug)]
 pub(crate) struct PortState {
     next_index: AtomicUsize,
@@ -140,7 +139,7 @@ impl PortRoute {
         self.source_ranges.is_empty() || self.source_ranges.iter().any(|range| range.contains(&client))
     }
 
-    /// Whether `client` may go on talking to an endpoint that was picked before.
+    /// Whether `client` may keep using a previously picked endpoint.
     pub(crate) fn is_endpoint_usable(&self, origin: Origin, client: IpAddr, endpoint: SocketAddr) -> bool {
         self.admits(client) && self.endpoints.load().for_origin(origin).contains(&endpoint)
     }
@@ -160,8 +159,7 @@ impl PortRoute {
 }
 
 impl Default for PortState {
-    /// Starts at a random turn, so that the nodes of a cluster do not all begin with the
-    /// same endpoint.
+    /// Starts at a random position, so that not all nodes begin with the same endpoint.
     fn default() -> Self {
         Self { next_index: AtomicUsize::new(usize::from(rand::random::<u16>())), sticky: Mutex::default() }
     }

@@ -1,6 +1,5 @@
-//! A connected stream as a guest, a probe or a node port sees it: an in-memory pipe, or a
-//! socket of the host network where the fabric led out of the cluster. The addresses are
-//! always the fabric's, never the host's.
+//! A connected stream as seen by a guest, a probe or a node port: an in-memory pipe, or a host socket for
+//! traffic that leaves the cluster. Its addresses are always the fabric's, never the host's.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -25,15 +24,15 @@ pub struct Stream {
     local: SocketAddr,
     peer: SocketAddr,
     traffic: Option<Arc<Traffic>>,
-    /// Frees the source port when the stream goes.
+    /// Frees the source port on drop.
     _lease: Option<PortLease<Box<Stream>>>,
-    /// Its turn among the connections that came from the host network.
+    /// Counts towards the limit on connections from the host network.
     _permit: Option<OwnedSemaphorePermit>,
-    /// Its share in the load of a Service that scales to zero.
+    /// Counts towards the load of a scale-to-zero Service.
     _load: Option<ConnectionGuard>,
 }
 
-/// What carries the bytes.
+/// The underlying transport.
 #[derive(Debug)]
 pub(crate) enum Io {
     Pipe(PipeEnd),
@@ -50,13 +49,13 @@ impl Stream {
         Self { io, local, peer, traffic: None, _lease: lease, _permit: None, _load: None }
     }
 
-    /// Has this side's bytes counted.
+    /// Counts this side's bytes in `traffic`.
     pub(crate) fn counted(mut self, traffic: Option<&Arc<Traffic>>) -> Self {
         self.traffic = traffic.cloned();
         self
     }
 
-    /// Keeps a turn for as long as the stream lives.
+    /// Holds `permit` for as long as the stream lives.
     pub(crate) fn with_permit(mut self, permit: OwnedSemaphorePermit) -> Self {
         self._permit = Some(permit);
         self
@@ -68,10 +67,10 @@ impl Stream {
         self
     }
 
-    /// Has the current Tokio runtime tell when a socket is ready, so that no other thread has to wake the reader.
+    /// Re-registers a host socket with the current Tokio runtime, to avoid cross-thread wake-ups.
     ///
     /// # Errors
-    /// When the runtime cannot watch one more socket.
+    /// If the socket cannot be registered.
     pub(crate) fn into_current_runtime(mut self) -> io::Result<Self> {
         if let Io::Host(socket) = self.io {
             self.io = Io::Host(TcpStream::from_std(socket.into_std()?)?);
@@ -89,12 +88,12 @@ impl Stream {
         self.peer
     }
 
-    /// Closes with a reset: the other side's next read, after what is on its way, fails.
+    /// Closes with a reset: the peer's reads fail after any data in flight.
     pub fn abort(self) {
         match self.io {
             Io::Pipe(end) => end.abort(),
             Io::Host(socket) => {
-                // Where the option is refused the peer gets an orderly close instead.
+                // If this fails, the peer gets a graceful close instead.
                 let _ = socket.set_zero_linger();
             }
         }

@@ -1,10 +1,11 @@
-//! Takes the place of the crate `base2histogram` below openraft.
+//! A no-op replacement for openraft's dependency `base2histogram`.
 //!
-//! openraft makes histograms even without its feature `runtime-stats`, the only way to read them. The first one has
-//! `base2histogram` (0.2.3 and 0.2.4) compute tables for all sixteen of its scales: 24 MB for the life of the process,
-//! half of an idle cluster. These have the signatures that openraft calls, and record nothing.
+//! openraft creates histograms even without its `runtime-stats` feature, which is the only way to read them.
+//! For the first one, `base2histogram` (0.2.3 and 0.2.4) computes tables for all sixteen scales: 24 MB for
+//! the life of the process, half of an idle cluster's memory. These stubs have the signatures that openraft
+//! calls, and record nothing.
 //!
-//! Delete this crate when either of the two has changed that, or before switching `runtime-stats` on.
+//! Delete this crate once either project fixes that, or before enabling `runtime-stats`.
 
 use std::marker::PhantomData;
 
@@ -19,13 +20,13 @@ impl<T> Histogram<T> {
         Self(PhantomData)
     }
 
-    /// Forgets a value.
+    /// Discards the value.
     pub fn record(&mut self, _value: u64) {}
 
-    /// Forgets several.
+    /// Discards the values.
     pub fn record_n(&mut self, _value: u64, _count: u64) {}
 
-    /// Those of no samples.
+    /// Returns empty statistics.
     #[must_use]
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats::default()
@@ -49,18 +50,18 @@ impl std::fmt::Display for PercentileStats {
     }
 }
 
-/// A chart that nobody draws.
+/// A chart that is never rendered.
 #[derive(Debug, Default)]
 pub struct AsciiChart;
 
 impl AsciiChart {
-    /// An empty one.
+    /// Creates an empty chart.
     #[must_use]
     pub fn new() -> Self {
         Self
     }
 
-    /// The same chart.
+    /// Ignores the histogram.
     #[must_use]
     pub fn add(self, _name: &str, _histogram: Histogram) -> Self {
         self

@@ -1,4 +1,4 @@
-//! The certificate authority and what it signs.
+//! The cluster's certificate authorities, and certificate issuance.
 
 use std::fs;
 use std::io::Write;
@@ -17,32 +17,32 @@ use crate::encryption;
 use crate::tokens::{Signer, Verifier};
 use crate::{nodes, subject};
 
-/// How long the authority's certificate is valid, in days (ten years, as kubeadm's).
+/// Validity of a CA certificate: ten years, as with kubeadm.
 const CA_DAYS: i64 = 3653;
-/// How long a component's certificate is valid, in days. Certificates are made anew at every
-/// start, so this bounds the longest uninterrupted run.
+/// Validity of a component's certificate. Certificates are reissued at every start, so this bounds the
+/// longest uninterrupted run.
 const LEAF_DAYS: i64 = 365;
-/// Common name of the authority of clients and servers.
+/// Common name of the cluster CA, for clients and servers.
 const CA_NAME: &str = "coracle-ca";
-/// Common name of the authority of masters among themselves.
+/// Common name of the peer CA, for connections between masters.
 const PEER_CA_NAME: &str = "coracle-peer-ca";
-/// Common name of the authority by which extension servers know the API server.
+/// Common name of the front-proxy CA, which authenticates the API server to extension servers.
 const FRONT_PROXY_CA_NAME: &str = "coracle-front-proxy-ca";
-/// The file of the key that signs tokens.
+/// The ServiceAccount token signing key.
 const TOKEN_KEY_FILE: &str = "sa.key";
-/// The file that says how objects are encrypted in the store.
+/// The configuration of encryption at rest.
 const ENCRYPTION_FILE: &str = "encryption.yaml";
-/// Clock difference between machines that a new certificate forgives, in minutes.
+/// How far new certificates are backdated to tolerate clock skew.
 const SKEW_MINUTES: i64 = 5;
 
 /// What a certificate may be used for (RFC 5280 extended key usage).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Usage {
-    /// Proving who a client is.
+    /// TLS client authentication.
     Client,
-    /// Serving TLS.
+    /// TLS server authentication.
     Server,
-    /// Either, as peers need.
+    /// Both, as peers need.
     Both,
 }
 
@@ -56,17 +56,17 @@ impl Usage {
     }
 }
 
-/// Whom a certificate is for. Kubernetes reads the common name as user name and the
-/// organisation as group.
+/// The subject, SANs and usage of a certificate to issue. Kubernetes maps the common name to the user and the
+/// organisation to a group.
 #[derive(Debug, Clone)]
 pub struct CertRequest {
     /// Common name: the user.
     pub cn: String,
     /// Organisation: the group. At most one, since rcgen writes no more.
     pub org: Option<String>,
-    /// Host names and IP addresses that a server answers to.
+    /// Subject alternative names: host names and IP addresses.
     pub sans: Vec<String>,
-    /// What it may be used for.
+    /// The extended key usage.
     pub usage: Usage,
 }
 
@@ -77,27 +77,26 @@ impl CertRequest {
         Self { cn: cn.to_owned(), org: org.map(str::to_owned), sans: Vec::new(), usage: Usage::Client }
     }
 
-    /// Makes a key, and asks for its certificate: a PKCS#10 request for [`Pki::sign`], and the key,
-    /// both PEM.
+    /// Generates a key and a PKCS#10 request for [`Pki::sign`]. Returns the request and the key as PEM.
     ///
     /// # Errors
-    /// When a host name is not one.
+    /// If a host name is invalid.
     pub fn to_pkcs10(&self) -> Result<(String, String), Error> {
         let key_pem = new_key(&self.cn)?.serialize_pem();
         Ok((self.to_pkcs10_with(&key_pem)?, key_pem))
     }
 
-    /// As [`CertRequest::to_pkcs10`], for a key that exists.
+    /// Like [`CertRequest::to_pkcs10`], but with an existing key.
     ///
     /// # Errors
-    /// When a host name is not one, or the key is none.
+    /// If a host name or the key is invalid.
     pub fn to_pkcs10_with(&self, key_pem: &str) -> Result<String, Error> {
         let failed = |source| certificate_error(&self.cn, source);
         let key = KeyPair::from_pem(key_pem).map_err(failed)?;
         self.params()?.serialize_request(&key).and_then(|request| request.pem()).map_err(failed)
     }
 
-    /// Subject and names.
+    /// Builds the subject and SANs.
     fn params(&self) -> Result<CertificateParams, Error> {
         let failed = |source| certificate_error(&self.cn, source);
         let mut params = CertificateParams::default();
@@ -131,19 +130,19 @@ impl std::fmt::Debug for Credential {
     }
 }
 
-/// The keys that every master of a cluster holds: whoever has them is the cluster.
+/// The secrets shared by all masters. They give full control of the cluster.
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Keys {
-    /// Certificate and key of the authority of clients and servers, PEM.
+    /// Certificate and key of the cluster CA, PEM.
     pub ca: (String, String),
-    /// Certificate and key of the authority of masters among themselves, PEM.
+    /// Certificate and key of the peer CA, PEM.
     pub peer_ca: (String, String),
-    /// Certificate and key of the authority by which extension servers know the API server, PEM.
+    /// Certificate and key of the front-proxy CA, PEM.
     pub front_proxy_ca: (String, String),
     /// The key that signs ServiceAccount tokens, PEM.
     pub token_key: String,
-    /// How objects are encrypted in the store, an `EncryptionConfiguration`.
+    /// The `EncryptionConfiguration` for encryption at rest.
     #[serde(default)]
     pub encryption: Option<String>,
 }
@@ -154,18 +153,18 @@ impl std::fmt::Debug for Keys {
     }
 }
 
-/// An authority: what it is known by and what it signs with.
+/// A CA's certificate and signing key.
 struct Authority {
     pem: String,
     key_pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// The cluster's authorities and its token key.
+/// The cluster's CAs and its token signing key.
 ///
-/// Masters have an authority of their own, so that no certificate of a user, a node or a
-/// component opens the door through which they replicate. So does the API server towards extension
-/// servers, which believe it whoever it says that a request is from.
+/// Masters have a separate peer CA, so that no user, node or component certificate grants access to
+/// replication. The front-proxy CA is separate too, because extension servers trust any user identity that
+/// its client asserts.
 pub struct Pki {
     ca: Authority,
     peer_ca: Authority,
@@ -181,9 +180,9 @@ impl std::fmt::Debug for Pki {
 }
 
 impl Pki {
-    /// Reads certificate and key of each authority (`ca`, `peer-ca` and `front-proxy-ca`, as `.crt`
-    /// and `.key`), `sa.key` and `encryption.yaml` from `dir`, and makes what is not there. Without a directory everything stays in memory, and
-    /// nothing is encrypted there.
+    /// Loads each CA (`ca`, `peer-ca` and `front-proxy-ca`, as `.crt` and `.key`), `sa.key` and
+    /// `encryption.yaml` from `dir`, generating those that are missing. Without a directory, keys stay in
+    /// memory and there is no encryption at rest.
     ///
     /// # Errors
     /// When a file cannot be read, written or parsed, or one of a pair is missing.
@@ -219,16 +218,16 @@ impl Pki {
         })
     }
 
-    /// The authority's signature over a message, which must be nothing that X.509 signs.
+    /// Signs a message with the cluster CA's key. The message must not be a valid X.509 structure.
     pub(crate) fn sign_message(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         rcgen::SigningKey::sign(self.ca.issuer.key(), message)
             .map_err(|source| certificate_error("a signature", source))
     }
 
-    /// Another master's keys, in memory.
+    /// Loads another master's keys without writing them to disk.
     ///
     /// # Errors
-    /// When they are not what they should be.
+    /// If a key or certificate is invalid.
     pub fn from_keys(keys: &Keys) -> Result<Self, Error> {
         Signer::new(&keys.token_key, "check")?;
         Ok(Self {
@@ -243,7 +242,7 @@ impl Pki {
     /// Puts another master's keys into `dir`, where [`Pki::load_or_create`] finds them.
     ///
     /// # Errors
-    /// When they are not what they should be, or a file cannot be written.
+    /// If a key or certificate is invalid, or a file cannot be written.
     pub fn import(dir: &Path, keys: &Keys) -> Result<(), Error> {
         Self::from_keys(keys)?;
         make_dir(dir)?;
@@ -260,7 +259,7 @@ impl Pki {
         write_private(dir, &files)
     }
 
-    /// The keys, for a new master.
+    /// Exports the keys for a joining master.
     #[must_use]
     pub fn keys(&self) -> Keys {
         let pair = |authority: &Authority| (authority.pem.clone(), authority.key_pem.clone());
@@ -273,35 +272,35 @@ impl Pki {
         }
     }
 
-    /// Puts a new key in front of those that objects in the store are encrypted with. Masters take
-    /// it up when they start, and write everything anew with it.
+    /// Prepends a new key for encryption at rest. Masters load it at startup and re-encrypt the stored
+    /// objects with it.
     ///
     /// # Errors
-    /// When the file cannot be read, understood or written.
+    /// If the file cannot be read, parsed or written.
     pub fn rotate_encryption(dir: &Path) -> Result<(), Error> {
         let rotated = encryption::rotated(&read(&dir.join(ENCRYPTION_FILE))?)?;
         write_private(dir, &[(ENCRYPTION_FILE, &rotated)])
     }
 
-    /// How objects are encrypted in the store, an `EncryptionConfiguration`.
+    /// The `EncryptionConfiguration` for encryption at rest, if any.
     #[must_use]
     pub fn encryption(&self) -> Option<&str> {
         self.encryption.as_deref()
     }
 
-    /// The authority's certificate, PEM.
+    /// The cluster CA's certificate, PEM.
     #[must_use]
     pub fn ca_pem(&self) -> &str {
         &self.ca.pem
     }
 
-    /// The certificate of the authority of masters, PEM.
+    /// The peer CA's certificate, PEM.
     #[must_use]
     pub fn peer_ca_pem(&self) -> &str {
         &self.peer_ca.pem
     }
 
-    /// Signs a certificate of a master, by which the other masters know it.
+    /// Issues a certificate with which a master authenticates to its peers.
     ///
     /// # Errors
     /// As [`Pki::issue`].
@@ -309,13 +308,13 @@ impl Pki {
         self.peer_ca.issue(request)
     }
 
-    /// The certificate of the authority by which extension servers know the API server, PEM.
+    /// The front-proxy CA's certificate, PEM.
     #[must_use]
     pub fn front_proxy_ca_pem(&self) -> &str {
         &self.front_proxy_ca.pem
     }
 
-    /// Signs a certificate by which the API server proves itself to extension servers.
+    /// Issues a certificate with which the API server authenticates to extension servers.
     ///
     /// # Errors
     /// As [`Pki::issue`].
@@ -323,24 +322,23 @@ impl Pki {
         self.front_proxy_ca.issue(request)
     }
 
-    /// Signs a certificate with a new key.
+    /// Generates a key and issues a certificate for it from the cluster CA.
     ///
     /// # Errors
-    /// When a host name is not one.
+    /// If a host name is invalid.
     pub fn issue(&self, request: &CertRequest) -> Result<Credential, Error> {
         self.ca.issue(request)
     }
 
-    /// Signs a request of somebody who keeps the key; its subject and names are taken as they are.
-    /// Answers the certificate, PEM.
+    /// Signs a CSR with its subject and SANs as requested, and returns the certificate as PEM.
     ///
     /// # Errors
-    /// When the request (PKCS#10, PEM) cannot be read, or wants what is not signed here.
+    /// If the request (PKCS#10, PEM) is malformed or asks for something unsupported.
     pub fn sign(&self, request_pem: &str, usage: Usage, lifetime_s: i64) -> Result<String, Error> {
         self.sign_with_uid(request_pem, usage, lifetime_s, None)
     }
 
-    /// As [`Pki::sign`], with this uid in the subject. A uid that the request states is never taken.
+    /// Like [`Pki::sign`], but sets `uid` in the subject. A uid in the request is always discarded.
     ///
     /// # Errors
     /// As [`Pki::sign`].
@@ -369,18 +367,18 @@ impl Pki {
         Ok(request.signed_by(&self.ca.issuer).map_err(failed)?.pem())
     }
 
-    /// Signs ServiceAccount tokens for `issuer` (the `iss` claim).
+    /// Returns a signer of ServiceAccount tokens for `issuer` (the `iss` claim).
     ///
     /// # Errors
-    /// When the key file holds no P-256 key.
+    /// If the key is neither P-256 nor RSA.
     pub fn token_signer(&self, issuer: &str) -> Result<Signer, Error> {
         Signer::new(&self.token_key_pem, issuer)
     }
 
-    /// Believes tokens that [`Pki::token_signer`] signed.
+    /// Returns a verifier for the tokens of [`Pki::token_signer`].
     ///
     /// # Errors
-    /// When the key file holds no P-256 key.
+    /// If the key is neither P-256 nor RSA.
     pub fn token_verifier(&self, issuer: &str) -> Result<Verifier, Error> {
         Verifier::new([self.token_key_pem.as_str()], issuer)
     }
@@ -408,7 +406,7 @@ impl Authority {
         Self::new(cert.pem(), key.serialize_pem())
     }
 
-    /// Reads `<file>.crt` and `<file>.key`, or makes both.
+    /// Loads `<file>.crt` and `<file>.key`, or generates both.
     fn load_or_create(dir: &Path, file: &str, name: &str) -> Result<Self, Error> {
         let (cert, key) = (dir.join(format!("{file}.crt")), dir.join(format!("{file}.key")));
         match (cert.exists(), key.exists()) {
@@ -469,7 +467,7 @@ fn read(path: &Path) -> Result<String, Error> {
     fs::read_to_string(path).map_err(|source| io_error("read", path, source))
 }
 
-/// Writes files of mode 0600 so that each is whole or absent after a crash.
+/// Writes files with mode 0600, each atomically and durably.
 fn write_private(dir: &Path, files: &[(&str, &str)]) -> Result<(), Error> {
     for (name, text) in files {
         let (path, temporary) = (dir.join(name), dir.join(format!("{name}.new")));

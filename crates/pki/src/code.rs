@@ -1,5 +1,5 @@
-//! The cluster's signature under native code that a master has compiled for a device: ECDSA P-256 by the key of the
-//! cluster's authority, so that a device needs nothing but the certificate that it has anyway.
+//! Signatures for native code that a master compiles for a device. They are ECDSA P-256 with the cluster CA's
+//! key, so a device needs only the CA certificate that it already has.
 
 use ring::digest::{SHA256, digest};
 use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
@@ -7,19 +7,19 @@ use x509_parser::pem::Pem;
 
 use crate::{Error, Pki};
 
-/// Code, and what it is said to be.
+/// Compiled code, with the module and target that the signature binds it to.
 #[derive(Debug, Clone, Copy)]
 pub struct Compiled<'a> {
     /// SHA-256 of the module.
     pub module: &'a [u8; 32],
-    /// The machine that it is for.
+    /// The compilation target.
     pub target: &'a str,
     /// The code.
     pub code: &'a [u8],
 }
 
 impl Compiled<'_> {
-    /// The signature, in DER.
+    /// Signs the code and returns the DER signature.
     ///
     /// # Errors
     /// When the key cannot sign.
@@ -27,7 +27,7 @@ impl Compiled<'_> {
         pki.sign_message(&self.message())
     }
 
-    /// Whether an authority of `ca_pem` has signed exactly this.
+    /// Whether `signature` is valid for this code under one of the CAs in `ca_pem`.
     #[must_use]
     pub fn is_signed(&self, signature: &[u8], ca_pem: &str) -> bool {
         let message = self.message();
@@ -39,7 +39,8 @@ impl Compiled<'_> {
         })
     }
 
-    /// It begins with a letter, and so is no DER sequence: this signature can never be taken for a certificate's.
+    /// The signed message. It starts with a letter and so is not a DER sequence: the signature can never pass
+    /// for a certificate's.
     fn message(&self) -> Vec<u8> {
         [
             b"coracle compiled code\0",

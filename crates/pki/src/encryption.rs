@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use crate::Error;
 
-/// Keys that are kept for reading; the oldest go.
+/// Maximum number of keys retained for decryption. The oldest are dropped.
 const KEYS_MAX: usize = 10;
-/// Where they are in the configuration.
+/// The JSON pointer to the key list.
 const KEYS: &str = "/resources/0/providers/0/aesgcm/keys";
 
 /// A configuration with one new key, for Secrets.
@@ -29,7 +29,7 @@ fn key(number: usize) -> Value {
     json!({ "name": format!("key{number}"), "secret": STANDARD.encode(rand::random::<[u8; 32]>()) })
 }
 
-/// The same configuration with a new key in front.
+/// Returns the configuration with a new key prepended.
 pub(crate) fn rotated(text: &str) -> Result<String, Error> {
     let unknown = || Error::Pem { what: "key of ours in encryption.yaml; rotate it by hand" };
     let mut configuration: Value = serde_json::from_str(text).map_err(|_| unknown())?;

@@ -1,16 +1,16 @@
-//! Why a key, certificate or token could not be made, read or believed.
+//! Errors in creating, loading or verifying keys, certificates and tokens.
 
 use std::path::PathBuf;
 
 /// What went wrong, with the file or object concerned.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A cipher suite that there is not.
+    /// An unknown cipher suite.
     #[error("cipher suite {name:?} is unknown: there are {known}")]
     CipherSuite {
-        /// The name asked for.
+        /// The requested name.
         name: String,
-        /// Those that there are.
+        /// The supported suites.
         known: String,
     },
     /// A file of the PKI directory cannot be read or written.
@@ -24,12 +24,12 @@ pub enum Error {
         #[source]
         source: std::io::Error,
     },
-    /// A file of the PKI directory is there without its twin.
+    /// Only one file of a certificate and key pair exists.
     #[error("{} is missing although {} exists; restore it or remove both to start with a new authority", missing.display(), present.display())]
     HalfPair {
-        /// The file that is there.
+        /// The existing file.
         present: PathBuf,
-        /// The file that is not.
+        /// The missing file.
         missing: PathBuf,
     },
     /// A certificate or key could not be generated, parsed or signed.
@@ -44,22 +44,22 @@ pub enum Error {
     /// PEM text holds no usable item.
     #[error("no {what} in PEM text")]
     Pem {
-        /// What was looked for.
+        /// The expected item.
         what: &'static str,
     },
-    /// A request for a certificate is not signed.
+    /// A certificate signing request was rejected.
     #[error("the request is refused: {0}")]
     Refused(&'static str),
-    /// rustls refused the settings.
+    /// An error from rustls.
     #[error("TLS settings: {0}")]
     Tls(#[from] rustls::Error),
-    /// The set of client authorities is unusable.
+    /// The client CA bundle is unusable.
     #[error("client certificate authority: {0}")]
     ClientCa(#[from] rustls::server::VerifierBuilderError),
     /// A token could not be signed.
     #[error("signing a token: {0}")]
     Sign(#[source] jsonwebtoken::errors::Error),
-    /// A token is not ours, is malformed or has run out; the text is safe to show.
+    /// A token is untrusted, malformed or expired. The message is safe to show to the client.
     #[error("invalid bearer token: {0}")]
     Token(String),
 }

@@ -1,5 +1,5 @@
-//! Keys and signatures of JSON Web Tokens (RFC 7515, 7517, 7518): ring does the cryptography that
-//! `jsonwebtoken` leaves to its host.
+//! Keys and signatures for JSON Web Tokens (RFC 7515, 7517, 7518), with ring as the crypto provider of
+//! `jsonwebtoken`.
 
 use std::sync::Once;
 
@@ -23,20 +23,20 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 
 use crate::Error;
 
-/// A key that tokens are signed with, and its public half.
+/// A token signing key, with its public key.
 pub(crate) struct PrivateKey {
     signing: Signer,
     pub(crate) public: PublicKey,
 }
 
-/// A key that tokens are believed by.
+/// A token verification key.
 #[derive(Clone)]
 pub(crate) struct PublicKey {
-    /// As kube-apiserver derives it: SHA-256 over the SubjectPublicKeyInfo.
+    /// The key id, derived as in kube-apiserver: the SHA-256 of the SubjectPublicKeyInfo.
     pub(crate) id: String,
     pub(crate) algorithm: Algorithm,
     pub(crate) key: DecodingKey,
-    /// RFC 7517.
+    /// The key as a JWK (RFC 7517).
     pub(crate) jwk: Value,
 }
 
@@ -45,7 +45,7 @@ fn unusable(reason: impl std::fmt::Display) -> Error {
 }
 
 impl PrivateKey {
-    /// Reads a key of P-256 or RSA.
+    /// Parses a P-256 or RSA key.
     pub(crate) fn from_pem(pem: &str) -> Result<Self, Error> {
         install();
         let der =
@@ -61,8 +61,8 @@ impl PrivateKey {
         Ok(Self { signing, public })
     }
 
-    /// A JSON Web Signature in its compact form (RFC 7515, 3.1). `jsonwebtoken` would read the key anew
-    /// for every token, which costs more than to sign it.
+    /// Signs a JWS in compact form (RFC 7515, 3.1). Bypasses `jsonwebtoken`, which would parse the key for
+    /// every token at a higher cost than signing.
     pub(crate) fn sign(&self, header: &Header, claims: &impl Serialize) -> Result<String, Error> {
         let part = |json: serde_json::Result<Vec<u8>>| json.map(|json| URL_SAFE_NO_PAD.encode(json));
         let header = part(serde_json::to_vec(header)).map_err(|e| Error::Sign(e.into()))?;
@@ -76,7 +76,7 @@ impl PrivateKey {
     }
 }
 
-/// A PKCS#1 key in its PKCS#8 envelope (RFC 5208).
+/// Wraps a PKCS#1 key in PKCS#8 (RFC 5208).
 fn pkcs1_to_pkcs8(pkcs1: &[u8]) -> Vec<u8> {
     /// Version 0, and the identifier of RSA encryption.
     const HEAD: [u8; 18] = [2, 1, 0, 0x30, 13, 6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1, 5, 0];
@@ -95,7 +95,7 @@ fn pkcs1_to_pkcs8(pkcs1: &[u8]) -> Vec<u8> {
 }
 
 impl PublicKey {
-    /// Reads every key of a PEM text: public, in a certificate, or private.
+    /// Parses all public keys and certificates in `pem`, or, if there are none, a private key.
     pub(crate) fn all_from_pem(pem: &str) -> Result<Vec<Self>, Error> {
         install();
         let public: Vec<_> = SubjectPublicKeyInfoDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
@@ -138,7 +138,7 @@ impl PublicKey {
     }
 }
 
-/// Has `jsonwebtoken` use ring. Harmless when called again.
+/// Installs ring as the crypto provider of `jsonwebtoken`. Idempotent.
 pub(crate) fn install() {
     static ONCE: Once = Once::new();
     static PROVIDER: CryptoProvider = CryptoProvider {
@@ -147,7 +147,7 @@ pub(crate) fn install() {
         key_utils: KeyUtils::new_unimplemented(),
     };
     ONCE.call_once(|| {
-        // An error only says that a provider is there already.
+        // This fails only if a provider is already installed.
         let _ = PROVIDER.install_default();
     });
 }

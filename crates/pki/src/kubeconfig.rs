@@ -5,14 +5,14 @@ use base64::engine::general_purpose::STANDARD;
 
 use crate::Credential;
 
-/// What a kubeconfig says.
+/// The contents of a kubeconfig.
 #[derive(Debug, Clone)]
 pub struct Kubeconfig<'a> {
-    /// Where the API server answers, for example `https://127.0.0.1:6443`.
+    /// The API server's URL, for example `https://127.0.0.1:6443`.
     pub server: &'a str,
-    /// The cluster's authority, PEM.
+    /// The cluster CA's certificate, PEM.
     pub ca_pem: &'a str,
-    /// Who the user is.
+    /// The user's client certificate and key.
     pub credential: &'a Credential,
     /// Name of cluster and context.
     pub cluster: &'a str,

@@ -1,5 +1,5 @@
-//! The cluster's keys: its certificate authorities, the certificates that they sign, TLS
-//! settings made of them, kubeconfigs, and ServiceAccount tokens.
+//! The cluster's PKI: certificate authorities, the certificates they issue, TLS configurations, kubeconfigs,
+//! and ServiceAccount tokens.
 //!
 //! [`Pki`] owns the authorities' keys and the token signing key; they live in one directory
 //! (0700, files 0600) or, for ephemeral clusters, only in memory. Certificates of components are

@@ -1,7 +1,7 @@
-//! Certificates that are bound to a Node: their subject has its uid, so they end with it.
+//! Certificates bound to a Node: the subject carries the Node's uid, so they are valid only while it exists.
 //!
-//! Whoever holds the key of such a certificate can prove that after the certificate has expired, by a request that is
-//! signed with the same key. Whether the Node still exists is for the caller to find out.
+//! Such a certificate can be renewed even after it has expired, with a CSR signed by the same key. The caller
+//! must check that the Node still exists.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +13,9 @@ use x509_parser::prelude::{FromDer as _, X509Certificate, X509CertificationReque
 
 use crate::{Error, Subject, tls};
 
-/// The subject of a client certificate of the authority `ca_pem`, expired or not, if the request (PKCS#10) is for the
-/// same key and subject and asks for nothing else. [`Pki::sign`](crate::Pki::sign) verifies the request's signature.
+/// Validates a renewal and returns its subject. `cert_pem` must be a client certificate issued by `ca_pem`,
+/// expired or not. The CSR (PKCS#10) must have the same key and subject and no extensions.
+/// [`Pki::sign`](crate::Pki::sign) verifies the CSR's signature.
 ///
 /// # Errors
 /// [`Error::Refused`], [`Error::Tls`] for a certificate of another authority or usage, [`Error::Pem`].
@@ -47,7 +48,8 @@ pub fn renewed_subject(ca_pem: &str, cert_pem: &str, request_pem: &str) -> Resul
     Ok(subject)
 }
 
-/// Refuses a request with several common names: approval goes by the first, and the certificate would get the last.
+/// Rejects a CSR with several common names: approval checks the first, but the certificate would get the
+/// last.
 pub(crate) fn refuse_ambiguous(request_pem: &str) -> Result<(), Error> {
     with_request(request_pem, |request| {
         match request.certification_request_info.subject.iter_common_name().count() {

@@ -1,4 +1,4 @@
-//! Whom a certificate speaks for, as Kubernetes reads it.
+//! The Kubernetes user identity in a certificate's subject.
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -18,7 +18,7 @@ pub struct Subject {
 }
 
 impl Subject {
-    /// That of a certificate which TLS has verified already; `None` when it has no common name.
+    /// Extracts the subject of an already verified certificate; `None` if it has no common name.
     #[must_use]
     pub fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate.as_ref()).ok()?;

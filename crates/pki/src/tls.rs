@@ -1,4 +1,4 @@
-//! TLS settings made of the cluster's certificates. Versions 1.2 and 1.3, ring only.
+//! rustls configurations from the cluster's certificates. TLS 1.2 and 1.3, with ring only.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -17,13 +17,12 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::{Credential, Error};
 
-/// A certificate that can be exchanged for a newer one while settings that show it are in use: new
-/// connections show the new one.
+/// A certificate and key that can be rotated while in use. New connections present the new certificate.
 #[derive(Debug)]
 pub struct Identity(RwLock<Arc<CertifiedKey>>);
 
 impl Identity {
-    /// Shows `credential` until it is replaced.
+    /// Creates an identity that presents `credential` until it is replaced.
     ///
     /// # Errors
     /// When the PEM texts hold no certificate or key.
@@ -31,10 +30,10 @@ impl Identity {
         Ok(Arc::new(Self(RwLock::new(Arc::new(certified(credential)?)))))
     }
 
-    /// Shows another certificate from now on.
+    /// Replaces the certificate for new connections.
     ///
     /// # Errors
-    /// As [`Identity::new`]; the one before stays.
+    /// As [`Identity::new`]. The previous certificate is then kept.
     pub fn replace(&self, credential: &Credential) -> Result<(), Error> {
         let certified = Arc::new(certified(credential)?);
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = certified;
@@ -62,10 +61,10 @@ impl ResolvesClientCert for Identity {
     }
 }
 
-/// A certificate with its key, as TLS takes them.
+/// Parses a credential into rustls's `CertifiedKey`.
 ///
 /// # Errors
-/// When the PEM texts hold no certificate or key, or the two do not belong together.
+/// If the PEM holds no certificate or key, or the two do not match.
 pub fn certified(credential: &Credential) -> Result<CertifiedKey, Error> {
     let chain = CertificateDer::pem_slice_iter(credential.cert_pem.as_bytes())
         .collect::<Result<Vec<_>, _>>()
@@ -75,9 +74,8 @@ pub fn certified(credential: &Credential) -> Result<CertifiedKey, Error> {
     Ok(CertifiedKey::from_der(chain, key, &provider())?)
 }
 
-/// Settings of a server that shows `credential`. With `client_ca_pem`, client certificates
-/// are asked for, may be absent, and must chain to that authority when present.
-/// Offers HTTP/2 and HTTP/1.1 by ALPN.
+/// A server configuration that presents `credential` and offers HTTP/2 and HTTP/1.1 by ALPN. With
+/// `client_ca_pem`, client certificates are optional, but must chain to that CA when present.
 ///
 /// # Errors
 /// When the PEM texts hold no certificate or key, or rustls refuses them.
@@ -92,11 +90,11 @@ pub struct TlsPolicy {
     pub only_tls13: bool,
     /// Cipher suites by their IANA names; empty for all that rustls has.
     pub cipher_suites: Vec<String>,
-    /// Whether clients are refused that ask for a host (SNI) which the certificate does not name.
+    /// Whether to reject clients whose SNI name the certificate does not cover.
     pub strict_sni: bool,
 }
 
-/// Shows a certificate only to those who ask for one of its names, or for none.
+/// Resolves the certificate only if the SNI name matches it or is absent.
 #[derive(Debug)]
 struct StrictSni(Arc<Identity>);
 
@@ -112,7 +110,7 @@ impl ResolvesServerCert for StrictSni {
     }
 }
 
-/// As [`server`], with a certificate that may change, and on these terms.
+/// Like [`server`], but with a rotatable certificate and a handshake `policy`.
 ///
 /// # Errors
 /// As [`server`], and when a cipher suite is unknown.
@@ -143,8 +141,7 @@ pub fn server_as(
     Ok(config)
 }
 
-/// Settings of a server that refuses every client without a certificate of `client_ca_pem`,
-/// for peers. No ALPN.
+/// A server configuration for peers, which requires a client certificate issued by `client_ca_pem`. No ALPN.
 ///
 /// # Errors
 /// As [`server`].
@@ -152,7 +149,7 @@ pub fn mutual_server(credential: &Credential, client_ca_pem: &str) -> Result<Ser
     mutual_server_as(&Identity::new(credential)?, client_ca_pem)
 }
 
-/// As [`mutual_server`], with a certificate that may change.
+/// Like [`mutual_server`], but with a rotatable certificate.
 ///
 /// # Errors
 /// As [`server`].
@@ -167,7 +164,7 @@ pub fn mutual_server_as(identity: &Arc<Identity>, client_ca_pem: &str) -> Result
         .with_cert_resolver(identity.clone()))
 }
 
-/// Settings of a client that believes `ca_pem` and, if given, proves itself with `credential`.
+/// A client configuration that trusts `ca_pem` and authenticates with `credential`, if given.
 ///
 /// # Errors
 /// As [`server`].
@@ -176,7 +173,7 @@ pub fn client(credential: Option<&Credential>, ca_pem: &str) -> Result<ClientCon
     client_as(identity.as_ref(), ca_pem)
 }
 
-/// As [`client`], with a certificate that may change.
+/// Like [`client`], but with a rotatable certificate.
 ///
 /// # Errors
 /// As [`server`].
@@ -197,8 +194,8 @@ fn with_client_auth(
     }
 }
 
-/// As [`client_as`], for servers that others run: as Go's clients do, this one also believes a server
-/// that shows one of the certificates in `ca_pem` itself, an authority's or not.
+/// Like [`client_as`], for third-party servers. As Go's clients do, it also trusts a server whose own
+/// certificate is in `ca_pem`, whether or not that is a CA.
 ///
 /// # Errors
 /// As [`server`].
@@ -213,19 +210,18 @@ pub fn third_party_client(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Res
     Ok(with_client_auth(builder, identity))
 }
 
-/// Settings of a client that believes the authorities that this machine does and, if given, proves
-/// itself with `identity`.
+/// A client configuration that trusts the system's root CAs and authenticates with `identity`, if given.
 ///
 /// # Errors
-/// When the machine has none.
+/// If the system has no root CAs.
 pub fn public_client(identity: Option<&Arc<Identity>>) -> Result<ClientConfig, Error> {
     public_client_with_ca(identity, "")
 }
 
-/// As [`public_client`], which also believes the authorities in `ca_pem`, if there are any.
+/// Like [`public_client`], but also trusts any CAs in `ca_pem`.
 ///
 /// # Errors
-/// When there are none at all.
+/// If neither the system nor `ca_pem` has a CA.
 pub fn public_client_with_ca(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Result<ClientConfig, Error> {
     let mut roots = system_roots();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).filter_map(Result::ok));
@@ -236,7 +232,7 @@ pub fn public_client_with_ca(identity: Option<&Arc<Identity>>, ca_pem: &str) -> 
     Ok(with_client_auth(builder.with_root_certificates(roots), identity))
 }
 
-/// The authorities that this machine believes, read from its files at each call.
+/// The system's root CAs, reloaded on each call.
 #[must_use]
 pub fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
@@ -244,8 +240,8 @@ pub fn system_roots() -> RootCertStore {
     roots
 }
 
-/// Settings of a client that believes everybody, for servers of which an administrator has said
-/// that they are not to be verified, and proves itself with `identity`, if given.
+/// A client configuration that skips server verification, for servers that an administrator has marked as
+/// insecure. Authenticates with `identity`, if given.
 ///
 /// # Errors
 /// When rustls refuses the settings.
@@ -256,9 +252,8 @@ pub fn insecure_client(identity: Option<&Arc<Identity>>) -> Result<ClientConfig,
     Ok(with_client_auth(builder, identity))
 }
 
-/// Settings of a client that knows of the cluster's authority only its fingerprint, the
-/// SHA-256 of the certificate's DER. The server must show that certificate in its chain, and
-/// one of its own that the authority signed. For joining, before the authority is known.
+/// A client configuration that pins the cluster CA by its fingerprint, the SHA-256 of its DER certificate.
+/// The server's chain must contain that CA and a leaf issued by it. Used for joining, before the CA is known.
 ///
 /// # Errors
 /// When rustls refuses the settings.
@@ -273,7 +268,7 @@ pub fn pinned_client(fingerprint: [u8; 32]) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
-/// The fingerprint of an authority, for [`pinned_client`].
+/// The fingerprint of a CA certificate, for [`pinned_client`].
 ///
 /// # Errors
 /// When the text holds no certificate.
@@ -283,13 +278,13 @@ pub fn fingerprint(ca_pem: &str) -> Result<[u8; 32], Error> {
     Ok(Sha256::digest(certificate.as_ref()).into())
 }
 
-/// Which servers are believed, where it is not simply those whom known authorities have signed.
+/// The trust policies other than standard CA verification.
 #[derive(Debug)]
 enum TrustPolicy {
     Any,
-    /// Those signed by the authority with this fingerprint.
+    /// Servers whose certificate was issued by the CA with this fingerprint.
     Fingerprint([u8; 32]),
-    /// Those signed by the authorities of the verifier, and these certificates themselves.
+    /// Servers that pass the verifier, or that present one of these certificates as their own.
     Bundle(Arc<WebPkiServerVerifier>, Vec<CertificateDer<'static>>),
 }
 
@@ -364,7 +359,7 @@ impl ServerCertVerifier for PolicyVerifier {
     }
 }
 
-/// Verifies a certificate that is trusted as it is: its time and its names.
+/// Checks the validity period and names of a directly trusted certificate.
 fn verify_trusted_leaf(
     certificate: &CertificateDer<'_>,
     name: &ServerName<'_>,
@@ -384,7 +379,7 @@ fn verify_trusted_leaf(
     Ok(ServerCertVerified::assertion())
 }
 
-/// When a certificate ends, in Unix seconds.
+/// A certificate's expiry time, in Unix seconds.
 #[must_use]
 pub fn not_after(certificate: &CertificateDer<'_>) -> Option<i64> {
     Some(X509Certificate::from_der(certificate.as_ref()).ok()?.1.validity().not_after.timestamp())
@@ -396,20 +391,20 @@ pub(crate) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(ring_provider())
 }
 
-/// What ring has, with X25519 as the first choice of how keys are exchanged: rustls begins with P-384,
-/// of which ring needs a millisecond on either side.
+/// ring's provider with X25519 as the preferred key exchange. rustls would start with P-384, which takes ring
+/// a millisecond on each side.
 fn ring_provider() -> rustls::crypto::CryptoProvider {
     let kx_groups = vec![X25519, SECP256R1, SECP384R1];
     rustls::crypto::CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() }
 }
 
-/// What servers use: without P-384, with which rustls's clients begin. Those are asked for another
-/// group then, which every client has (RFC 8446, section 9.1).
+/// The provider for servers. It omits P-384, which rustls clients offer first, so they retry with a group
+/// that every client supports (RFC 8446, section 9.1).
 fn server_provider() -> rustls::crypto::CryptoProvider {
     rustls::crypto::CryptoProvider { kx_groups: vec![X25519, SECP256R1], ..ring_provider() }
 }
 
-/// The provider of servers with only some of its cipher suites.
+/// The server provider, restricted to the named cipher suites.
 fn provider_with_suites(names: &[String]) -> Result<Arc<rustls::crypto::CryptoProvider>, Error> {
     let mut provider = server_provider();
     let name =
@@ -422,10 +417,9 @@ fn provider_with_suites(names: &[String]) -> Result<Arc<rustls::crypto::CryptoPr
     Ok(Arc::new(provider))
 }
 
-/// Makes ring the process's default for libraries that build their own settings.
-/// Harmless when called again.
+/// Installs ring as the process default, for libraries that build their own configuration. Idempotent.
 pub fn install() {
-    // An error only says that a default is there already.
+    // This fails only if a default is already installed.
     let _ = ring_provider().install_default();
 }
 
@@ -440,10 +434,10 @@ pub(crate) fn roots(ca_pem: &str) -> Result<RootCertStore, Error> {
     Ok(store)
 }
 
-/// When a certificate begins and ends, in Unix seconds.
+/// A certificate's `notBefore` and `notAfter`, in Unix seconds.
 ///
 /// # Errors
-/// When the text holds none.
+/// If the PEM holds no certificate.
 pub fn validity(cert_pem: &str) -> Result<(i64, i64), Error> {
     let unreadable = || Error::Pem { what: "certificate" };
     let der = CertificateDer::from_pem_slice(cert_pem.as_bytes()).map_err(|_| unreadable())?;
@@ -452,8 +446,8 @@ pub fn validity(cert_pem: &str) -> Result<(i64, i64), Error> {
     Ok((validity.not_before.timestamp(), validity.not_after.timestamp()))
 }
 
-/// The certificate among `chain` that has the fingerprint, PEM: the authority that a server showed
-/// to a [`pinned_client`].
+/// Finds the CA with `fingerprint` in the chain that a server presented to a [`pinned_client`], and returns
+/// it as PEM.
 #[must_use]
 pub fn pinned_authority(chain: &[CertificateDer<'_>], fingerprint: [u8; 32]) -> Option<String> {
     let found = chain.iter().find(|one| Sha256::digest(one.as_ref()).as_slice() == fingerprint)?;
@@ -520,7 +514,7 @@ mod tests {
         assert!(handshake(server(&presented, None).unwrap(), pinned_client(pin).unwrap()).await.0);
         assert!(!handshake(bare, pinned_client(pin).unwrap()).await.0, "it does not show its authority");
 
-        // Somebody in between who shows the authority, and a certificate of his own.
+        // A man in the middle presents the real CA with a leaf from another one.
         let other = Pki::load_or_create(None).unwrap();
         let mut forged = server_credential(&other);
         forged.cert_pem.push_str(pki.ca_pem());

@@ -1,8 +1,7 @@
 //! ServiceAccount tokens: JSON Web Tokens (RFC 7519) with the claims of Kubernetes' bound tokens
 //! (KEP-1205), and the tokens of other issuers.
 //!
-//! Who a token speaks for is checked here; whether its ServiceAccount and pod still exist is
-//! for the caller to check, who knows the cluster.
+//! This module verifies the token itself. The caller must check that its ServiceAccount and pod still exist.
 
 use std::sync::Arc;
 
@@ -17,12 +16,12 @@ use serde_json::{Value, json};
 use crate::Error;
 use crate::jwt::{self, PrivateKey, PublicKey};
 
-/// Longest token that is looked at, in bytes; a longer one is refused unread.
+/// Maximum token length. Longer tokens are rejected without parsing.
 pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
-/// Clock difference forgiven when times are checked, in seconds.
+/// Allowed clock skew when checking `exp` and `nbf`.
 const LEEWAY_S: i64 = 10;
 
-/// The issuer of tokens that live in Secrets.
+/// The issuer of legacy, Secret-based tokens.
 pub const LEGACY_ISSUER: &str = "kubernetes/serviceaccount";
 
 /// An object that a token is bound to.
@@ -42,13 +41,13 @@ pub struct KubernetesClaims {
     pub namespace: String,
     /// The ServiceAccount.
     pub serviceaccount: BoundObject,
-    /// The pod that the token dies with.
+    /// The pod that the token is bound to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<BoundObject>,
     /// The node that the pod runs on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<BoundObject>,
-    /// The Secret that the token dies with.
+    /// The Secret that the token is bound to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<BoundObject>,
 }
@@ -60,9 +59,9 @@ pub struct Claims {
     pub iss: String,
     /// `system:serviceaccount:<namespace>:<name>`.
     pub sub: String,
-    /// Whom the token is for.
+    /// Audiences.
     pub aud: Vec<String>,
-    /// End of validity.
+    /// Expiry time.
     pub exp: i64,
     /// Issued at.
     pub iat: i64,
@@ -70,13 +69,13 @@ pub struct Claims {
     pub nbf: i64,
     /// Unique id of the token.
     pub jti: String,
-    /// What it is bound to.
+    /// The objects that the token is bound to.
     #[serde(rename = "kubernetes.io")]
     pub kubernetes: KubernetesClaims,
 }
 
-/// The claims of a token that lives in a Secret of type `kubernetes.io/service-account-token`, and is valid as
-/// long as that holds it.
+/// The claims of a legacy token, which is stored in a Secret of type `kubernetes.io/service-account-token`
+/// and valid as long as the Secret contains it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LegacyClaims {
     /// [`LEGACY_ISSUER`].
@@ -98,7 +97,7 @@ pub struct LegacyClaims {
 }
 
 impl LegacyClaims {
-    /// The claims of the token in a Secret for a ServiceAccount of its namespace.
+    /// Builds the claims for a ServiceAccount and a Secret in the same namespace.
     #[must_use]
     pub fn new(namespace: &str, secret: &str, account: &str, account_uid: &str) -> Self {
         Self {
@@ -116,12 +115,12 @@ fn subject(namespace: &str, account: &str) -> String {
     format!("system:serviceaccount:{namespace}:{account}")
 }
 
-/// What a token is asked for.
+/// The parameters of a token to issue.
 #[derive(Debug, Clone)]
 pub struct TokenSpec {
-    /// Whom it is bound to.
+    /// The ServiceAccount and the bound objects.
     pub kubernetes: KubernetesClaims,
-    /// Whom it is for.
+    /// The audiences.
     pub audiences: Vec<String>,
     /// How long it is valid, in seconds.
     pub ttl_s: i64,
@@ -143,7 +142,7 @@ impl std::fmt::Debug for Signer {
 }
 
 impl Signer {
-    /// Signs with a key of P-256 (ES256) or RSA (RS256), PEM.
+    /// Creates a signer from a PEM key: P-256 (ES256) or RSA (RS256).
     ///
     /// # Errors
     /// When the text holds no such key.
@@ -193,7 +192,7 @@ impl Signer {
     }
 }
 
-/// Believes or refuses tokens. Cheap to clone.
+/// Verifies ServiceAccount tokens. Cheap to clone.
 #[derive(Clone)]
 pub struct Verifier {
     keys: Arc<[PublicKey]>,
@@ -207,8 +206,8 @@ impl std::fmt::Debug for Verifier {
 }
 
 impl Verifier {
-    /// Believes what any of these keys has signed: that of today, and those before it whose tokens
-    /// still live. PEM, private or public.
+    /// Trusts tokens signed by any of these PEM keys, private or public: the current one, and earlier ones
+    /// whose tokens are still valid.
     ///
     /// # Errors
     /// When a text holds no key that can sign tokens.
@@ -223,7 +222,7 @@ impl Verifier {
         json!({ "keys": self.keys.iter().map(|key| &key.jwk).collect::<Vec<_>>() })
     }
 
-    /// The algorithms of the keys, each once.
+    /// The distinct algorithms of the keys.
     #[must_use]
     pub fn algorithms(&self) -> Vec<String> {
         let mut names: Vec<String> = self.keys.iter().map(|key| format!("{:?}", key.algorithm)).collect();
@@ -246,7 +245,7 @@ impl Verifier {
         Ok(claims)
     }
 
-    /// Checks the signature of a token from a Secret. Whether that still holds it is for the caller to check.
+    /// Verifies a legacy token. The caller must check that its Secret still contains it.
     ///
     /// # Errors
     /// [`Error::Token`] with a reason that is safe to show to the caller.
@@ -261,7 +260,7 @@ impl Verifier {
         Ok(claims)
     }
 
-    /// The claims of a token that one of the keys has signed for `issuer`.
+    /// Verifies a token's signature and issuer, and returns its claims.
     fn decode<T: DeserializeOwned + Clone>(&self, token: &str, issuer: &str) -> Result<T, Error> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(Error::Token(format!("longer than {TOKEN_BYTES_MAX} bytes")));
@@ -270,10 +269,10 @@ impl Verifier {
         let named = jsonwebtoken::decode_header(token).map_err(invalid)?.kid;
         let key = self.keys.iter().find(|key| named.as_ref().is_none_or(|id| *id == key.id));
         let key = key.ok_or_else(|| Error::Token("signed by an unknown key".into()))?;
-        // The key says how it signs, never the token.
+        // Take the algorithm from the key, never from the token.
         let mut validation = Validation::new(key.algorithm);
         validation.set_issuer(&[issuer]);
-        // What a kind of token must have is in the type of its claims.
+        // Deserialising `T` enforces the other required claims.
         validation.set_required_spec_claims(&["iss"]);
         validation.validate_aud = false;
         validation.validate_exp = false;
@@ -282,7 +281,7 @@ impl Verifier {
     }
 }
 
-/// Whether a token is valid at `now_s`, with [`LEEWAY_S`] forgiven.
+/// Checks that a token is valid at `now_s`, allowing for [`LEEWAY_S`].
 fn check_times(expires: i64, not_before: i64, now_s: i64) -> Result<(), Error> {
     if now_s > expires.saturating_add(LEEWAY_S) {
         return Err(Error::Token("token has expired".into()));
@@ -293,26 +292,26 @@ fn check_times(expires: i64, not_before: i64, now_s: i64) -> Result<(), Error> {
     Ok(())
 }
 
-/// The keys of another issuer of tokens, as it publishes them.
+/// The published JWKS of an external (OIDC) token issuer.
 #[derive(Debug)]
 pub struct ForeignKeys(JwkSet);
 
 impl ForeignKeys {
-    /// Reads a JSON Web Key Set.
+    /// Parses a JSON Web Key Set.
     ///
     /// # Errors
-    /// When it is none.
+    /// If `json` is not a valid key set.
     pub fn parse(json: &Value) -> Result<Self, Error> {
         jwt::install();
         JwkSet::deserialize(json).map(Self).map_err(|e| Error::Token(format!("no key set: {e}")))
     }
 
-    /// The claims of an ID token (OpenID Connect Core), if `issuer` has signed it, it is valid at
-    /// `now_s` (Unix seconds) and meant for one of `audiences`; `None` when its key is not among
-    /// these, which may be too old.
+    /// Verifies an ID token (OpenID Connect Core): signed by `issuer`, valid at `now_s` (Unix seconds), and
+    /// for one of `audiences`. Returns its claims, or `None` if its key is not in this set, which may be
+    /// stale.
     ///
     /// # Errors
-    /// Why it is refused.
+    /// If the token fails verification.
     pub fn verify(
         &self,
         token: &str,
@@ -356,7 +355,7 @@ impl ForeignKeys {
     }
 }
 
-/// The issuer that a token says it is of; nothing is checked yet.
+/// The token's `iss` claim, without any verification.
 #[must_use]
 pub fn claimed_issuer(token: &str) -> Option<String> {
     let payload = token.split('.').nth(1).filter(|_| token.len() <= TOKEN_BYTES_MAX)?;

@@ -1,4 +1,4 @@
-//! What a controller decided, as data: the vocabulary that every controller's `plan` answers in.
+//! A controller's decision as data: the types that every controller's `plan` returns.
 //!
 //! A [`Plan`] leaves execution no meaningful choices: actions run in order, the first failure
 //! ends the plan, and each write carries the preconditions (resourceVersion, uid) under which it
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::reason::Reason;
 
-/// A decision: what to do now, when to look again, and why.
+/// The result of a reconcile: the actions to run, when to requeue, and the reasons.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     /// What to do, in order.
@@ -43,7 +43,7 @@ impl Plan {
         self.actions.push(Action::Event { regarding, severity, reason, message });
     }
 
-    /// Asks to plan again at `at` or before.
+    /// Requests another reconcile no later than `at`.
     pub fn requeue(&mut self, at: Timestamp) {
         self.requeue_at = Some(self.requeue_at.map_or(at, |already| already.min(at)));
     }
@@ -63,23 +63,23 @@ impl Plan {
     }
 }
 
-/// One thing to do.
+/// One step of a plan.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// One write.
     Write(Write),
-    /// Many like writes, started slowly: one, then two, then four at once …, ended by the first
-    /// failure, so that a quota that refuses one refuses few.
+    /// Similar writes, run in slow-start batches of 1, 2, 4, … The first failure ends them, so an exhausted
+    /// quota rejects only a few requests.
     Batch(Vec<Write>),
-    /// Tell the user.
+    /// Records an Event.
     Event {
-        /// About what.
+        /// The object that the event is about.
         regarding: ObjectReference,
-        /// Whether it calls for attention.
+        /// `Normal` or `Warning`.
         severity: Severity,
-        /// A word in CamelCase.
+        /// A machine-readable reason in CamelCase.
         reason: &'static str,
-        /// A sentence.
+        /// A human-readable message.
         message: String,
     },
 }
@@ -89,14 +89,14 @@ pub enum Action {
 pub enum Severity {
     /// Expected.
     Normal,
-    /// Something to look at.
+    /// May need attention.
     Warning,
 }
 
-/// A change of one object.
+/// An API request that changes one object.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Write {
-    /// Make `object` (which has a name or a generateName).
+    /// Create `object`, which has a name or a generateName.
     Create {
         /// Its kind.
         kind: Kind,
@@ -104,43 +104,43 @@ pub enum Write {
         namespace: Option<String>,
         /// The whole object.
         object: Value,
-        /// Events that tell of it.
+        /// Events to record on success or failure.
         outcome_events: Option<Box<OutcomeEvents>>,
     },
     /// Replace an object by `object`, whose metadata holds the resourceVersion it was decided on.
     Update {
-        /// Which.
+        /// The object to replace.
         target: Target,
-        /// The whole of it, or a subresource.
+        /// The main resource or a subresource.
         part: WrittenPart,
         /// The new value.
         object: Value,
     },
     /// Change some fields. Preconditions, if any, are in the patch.
     Patch {
-        /// Which.
+        /// The object to patch.
         target: Target,
-        /// The whole of it, or a subresource.
+        /// The main resource or a subresource.
         part: WrittenPart,
-        /// How.
+        /// The patch and its type.
         patch: Patch,
     },
-    /// Delete an object if it still is the one that was seen.
+    /// Delete an object if the preconditions hold.
     Delete {
-        /// Which.
+        /// The object to delete.
         target: Target,
         /// The uid it must have.
         uid: Option<String>,
         /// The resourceVersion it must have.
         resource_version: Option<String>,
-        /// What becomes of what it owns.
+        /// The propagation policy for its dependents.
         propagation: Option<Propagation>,
-        /// Seconds of grace instead of the object's own.
+        /// Overrides the object's grace period, in seconds.
         grace_s: Option<u32>,
-        /// Events that tell of it.
+        /// Events to record on success or failure.
         outcome_events: Option<Box<OutcomeEvents>>,
     },
-    /// Ask for a pod to go, as far as disruption budgets allow.
+    /// Evict a pod, subject to disruption budgets.
     Evict {
         /// The pod.
         target: Target,
@@ -185,7 +185,7 @@ impl Kind {
     }
 }
 
-/// One object of the API.
+/// Identifies one API object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Target {
     /// Its kind.
@@ -197,7 +197,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// The address of a typed object.
+    /// Returns the target that identifies a typed object.
     pub fn of<K: TypedObject>(object: &K) -> Self {
         let meta = object.metadata();
         Target {
@@ -208,7 +208,7 @@ impl Target {
     }
 }
 
-/// What of an object a write addresses.
+/// The main resource or subresource that a write targets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WrittenPart {
     /// The object.
@@ -217,7 +217,7 @@ pub enum WrittenPart {
     Status,
     /// A namespace's `finalize` subresource.
     Finalize,
-    /// The `approval` subresource of a request for a certificate.
+    /// The `approval` subresource of a CertificateSigningRequest.
     Approval,
     /// The `scale` subresource of a workload.
     Scale,
@@ -237,7 +237,7 @@ impl WrittenPart {
     }
 }
 
-/// A patch and its form.
+/// A patch and its type.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Patch {
     /// RFC 6902.
@@ -246,11 +246,11 @@ pub enum Patch {
     Merge(Value),
     /// Kubernetes' strategic merge.
     Strategic(Value),
-    /// Server-side apply; what others state of the same fields gives way.
+    /// Server-side apply, forcing conflicts with other field managers.
     Apply {
-        /// Who states it.
+        /// The field manager.
         manager: &'static str,
-        /// The object, with what is stated of it.
+        /// The apply configuration.
         object: Value,
     },
 }
@@ -258,7 +258,7 @@ pub enum Patch {
 /// What a deletion does to dependents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Propagation {
-    /// The owner goes at once, dependents later.
+    /// The owner is deleted immediately, its dependents later.
     Background,
     /// The owner stays until its blocking dependents are gone.
     Foreground,
@@ -266,15 +266,15 @@ pub enum Propagation {
     Orphan,
 }
 
-/// Events told once a write has worked or failed; the object's name, or the error, is appended
-/// to the text (a created object may only then have a name).
+/// Events to record after a write succeeds or fails. The object's name or the error is appended to the
+/// message, since a generated name is only known then.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OutcomeEvents {
-    /// About what.
+    /// The object that the events are about.
     pub regarding: ObjectReference,
-    /// Reason and beginning of the message on success.
+    /// Reason and message prefix on success.
     pub succeeded: (&'static str, &'static str),
-    /// Reason and beginning of the message on failure.
+    /// Reason and message prefix on failure.
     pub failed: (&'static str, &'static str),
 }
 
@@ -284,7 +284,7 @@ pub trait TypedObject: k8s_openapi::Resource + k8s_openapi::Metadata<Ty = Object
 impl<K> TypedObject for K where K: k8s_openapi::Resource + k8s_openapi::Metadata<Ty = ObjectMeta> + Serialize {}
 
 impl Write {
-    /// Makes a typed object.
+    /// Creates a typed object.
     pub fn create<K: TypedObject>(object: &K) -> Self {
         Write::Create {
             kind: Kind::of::<K>(),
@@ -309,17 +309,17 @@ impl Write {
         Write::Update { target: Target::of(object), part, object: to_json(object) }
     }
 
-    /// Merges `patch` into a typed object (not its status), whatever version it has.
+    /// Merge-patches a typed object (not its status), adding no resourceVersion precondition.
     pub fn merge<K: TypedObject>(object: &K, patch: Value) -> Self {
         Write::Patch { target: Target::of(object), part: WrittenPart::Main, patch: Patch::Merge(patch) }
     }
 
-    /// States one field of an object of the cluster by server-side apply.
+    /// Server-side applies one top-level field of a cluster-scoped object.
     pub fn apply<K: TypedObject>(object: &K, manager: &'static str, field: &str, value: Value) -> Self {
         Write::apply_part(object, WrittenPart::Main, manager, field, value)
     }
 
-    /// States the status of an object of the cluster by server-side apply.
+    /// Server-side applies the status of a cluster-scoped object.
     pub fn apply_status<K: TypedObject>(object: &K, manager: &'static str, status: Value) -> Self {
         Write::apply_part(object, WrittenPart::Status, manager, "status", status)
     }
@@ -341,7 +341,7 @@ impl Write {
         Write::Patch { target, part, patch: Patch::Apply { manager, object } }
     }
 
-    /// Deletes a typed object if its uid is still the same; dependents go in the background.
+    /// Deletes a typed object, with a uid precondition and background propagation.
     pub fn delete<K: TypedObject>(object: &K) -> Self {
         Write::Delete {
             target: Target::of(object),
@@ -353,7 +353,7 @@ impl Write {
         }
     }
 
-    /// The same creation or deletion, told by events.
+    /// Attaches outcome events to a create or delete; other writes are unchanged.
     #[must_use]
     pub fn with_events(mut self, events: OutcomeEvents) -> Self {
         if let Write::Create { outcome_events, .. } | Write::Delete { outcome_events, .. } = &mut self {
@@ -387,7 +387,7 @@ impl Write {
         }
     }
 
-    /// The object's name; of one to be created, its name or generateName.
+    /// The object's name; for a create, its name or generateName.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {

@@ -1,9 +1,8 @@
-//! API Priority and Fairness (KEP-1040) as a decision: to which priority level and to which flow
-//! a request belongs, and how many requests each level may have under way.
+//! API Priority and Fairness (KEP-1040): classifies requests into priority levels and flows, and computes
+//! each level's concurrency limit.
 //!
-//! The first `FlowSchema` by precedence that matches, and whose level exists, decides. Levels share
-//! the server's places in proportion to their shares; unlike kube-apiserver's they do not lend
-//! each other idle ones.
+//! The first matching `FlowSchema` by precedence whose level exists decides. Levels divide the server's seats
+//! in proportion to their shares; unlike in kube-apiserver, there is no borrowing.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,7 +16,7 @@ use crate::rbac::{Attributes, SERVICE_ACCOUNT, Target};
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const ANY: &str = "*";
 
-/// What a `FlowSchema` says.
+/// The spec of a `FlowSchema`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct SchemaSpec {
@@ -81,10 +80,10 @@ struct PathRule {
     urls: Vec<String>,
 }
 
-/// What happens to requests of a level that has no place free.
+/// How a level queues requests when no seat is free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Queuing {
-    /// Queues among which flows are dealt; 0 refuses at once.
+    /// The number of queues for shuffle sharding; 0 rejects immediately.
     pub queues: u64,
     /// Queues that one flow may choose from.
     pub hand_size: u64,
@@ -95,23 +94,23 @@ pub struct Queuing {
 /// A priority level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Level {
-    /// Its requests are never held up.
+    /// Its requests are never limited.
     Exempt,
-    /// Its requests share places.
+    /// Its requests compete for seats.
     Limited {
-        /// Requests that may be under way at a time.
+        /// The concurrency limit.
         seats: usize,
-        /// What happens beyond.
+        /// How excess requests are queued.
         queuing: Queuing,
     },
 }
 
-/// Where a request belongs.
+/// A request's priority level and flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flow<'a> {
     /// Name of the priority level.
     pub level: &'a str,
-    /// Stands for the schema and for the user or namespace that it tells apart.
+    /// Hash of the schema name and the flow distinguisher (user or namespace).
     pub hash: u64,
 }
 
@@ -123,8 +122,8 @@ pub struct Classifier {
 }
 
 impl Classifier {
-    /// Reads `FlowSchema` and `PriorityLevelConfiguration` objects; what cannot be read counts as
-    /// absent. `seats` are the places of the whole server.
+    /// Parses `FlowSchema` and `PriorityLevelConfiguration` objects, skipping invalid ones. `seats` is the
+    /// server's total concurrency limit.
     #[must_use]
     pub fn new<'a>(
         schemas: impl IntoIterator<Item = &'a Value>,
@@ -147,7 +146,7 @@ impl Classifier {
         &self.levels
     }
 
-    /// Where a request belongs; `None` when no schema matches.
+    /// Classifies a request; `None` if no schema matches.
     #[must_use]
     pub fn classify(&self, request: &Attributes<'_>) -> Option<Flow<'_>> {
         let matching = |spec: &SchemaSpec| spec.rules.iter().flatten().any(|rule| rule.matches(request));
@@ -244,7 +243,7 @@ fn list_matches(list: &[String], wanted: &str) -> bool {
     list.iter().any(|one| one == ANY || one == wanted)
 }
 
-/// Whether a path of a rule stands for `path`; a `*` at its end is any rest.
+/// Whether a rule's URL matches `path`; a trailing `*` matches any suffix.
 fn url_matches(url: &str, path: &str) -> bool {
     url.strip_suffix('*').map_or(url == path, |start| path.starts_with(start))
 }

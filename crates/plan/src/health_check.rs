@@ -1,7 +1,7 @@
-//! What load balancers are told at a Service's `healthCheckNodePort`: how many of its endpoints a node has.
+//! The response at a Service's `healthCheckNodePort`: the node's number of ready endpoints.
 //!
-//! With `externalTrafficPolicy: Local` a node serves a Service only where it has ready endpoints of it, and a load
-//! balancer asks each node. The answer is kube-proxy's.
+//! With `externalTrafficPolicy: Local`, only nodes with ready endpoints serve a Service, so load balancers
+//! probe each node. The response matches kube-proxy's.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use crate::services::SERVICE_NAME;
 
-/// What one port answers.
+/// The response at one port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthCheck {
     /// The Service's namespace.
@@ -22,7 +22,7 @@ pub struct HealthCheck {
     pub local_endpoints: usize,
 }
 
-/// The answers of a node, by port.
+/// A node's health check responses, by port.
 pub fn health_checks<S, E>(services: &[S], slices: &[E], node_name: &str) -> BTreeMap<u16, HealthCheck>
 where
     S: Borrow<Service>,

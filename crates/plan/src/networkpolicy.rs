@@ -5,8 +5,8 @@
 //! only what one of these policies allows may pass; policies add up, and none takes anything away. Pods in
 //! the host's network are neither isolated nor selected as peers: theirs are addresses of nodes.
 //!
-//! What needs no rule is not here: answers, a pod's traffic with itself, and what comes from its own node.
-//! Rules for SCTP are passed on, although no node's network carries it.
+//! Traffic that is always allowed has no rules: replies, a pod's traffic to itself, and traffic from its own
+//! node. SCTP rules are passed on, although no node's network carries SCTP.
 
 #[cfg(test)]
 mod tests;
@@ -29,42 +29,43 @@ use crate::kubelet::static_pod::MIRROR;
 use crate::object::{Labels, annotation, selects};
 use crate::services::{Protocol, port_number, protocol};
 
-/// What a node's network holds its pods to.
+/// The rules that a node enforces for its pods.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rules {
-    /// Namespaces that have a policy, in order. Of a pod there that is not among `pods` nothing is known yet.
+    /// The namespaces that have a policy, sorted. A pod there that is missing from `pods` has not been
+    /// observed yet.
     pub namespaces: Vec<String>,
     /// The node's pods in these namespaces, by namespace and name.
     pub pods: Vec<PodRules>,
-    /// Sets of peers, which rules name by position.
+    /// Peer sets, which rules reference by index.
     pub peers: Vec<Peers>,
 }
 
-/// What one pod is held to.
+/// The rules for one pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PodRules {
     /// The pod's namespace.
     pub namespace: String,
     /// The pod's name.
     pub name: String,
-    /// As the node's runtime knows it.
+    /// The pod's uid in the node's runtime.
     pub uid: String,
-    /// What may come in; everything, where it is `None`.
+    /// The allowed ingress; `None` if the pod is not isolated.
     pub ingress: Option<Vec<Allowance>>,
-    /// What may go out; everything, where it is `None`.
+    /// The allowed egress; `None` if the pod is not isolated.
     pub egress: Option<Vec<Allowance>>,
 }
 
-/// Traffic that may pass.
+/// Allows traffic with a set of peers on some ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Allowance {
-    /// Who may be at the other end: a position in [`Rules::peers`].
+    /// An index into [`Rules::peers`].
     pub peers: u32,
-    /// Ports of whoever is connected to; every one, of every protocol, where there are none.
+    /// The destination ports; empty allows all ports and protocols.
     pub ports: Vec<PortRange>,
 }
 
-/// Ports from the first to the last.
+/// An inclusive port range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PortRange {
     /// Transport protocol.
@@ -78,37 +79,37 @@ pub struct PortRange {
 /// A set of addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Peers {
-    /// Whether it holds every address, whatever else is here.
+    /// Whether it matches every address, regardless of the other fields.
     pub everybody: bool,
-    /// Those of pods, in order.
+    /// Pod addresses, sorted.
     pub addresses: Vec<IpAddr>,
-    /// Ranges.
+    /// IP blocks.
     pub blocks: Vec<Block>,
 }
 
-/// A range without some parts of it.
+/// An `ipBlock`: a CIDR with exceptions.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Block {
     /// The range.
     pub range: IpNet,
-    /// What does not count.
+    /// The excluded CIDRs.
     pub except: Vec<IpNet>,
 }
 
-/// What counts of a pod.
+/// The pod fields that policies depend on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pod {
     /// Its namespace.
     pub namespace: String,
     /// Its name.
     pub name: String,
-    /// As the node's runtime knows it. It proves nothing: that of a mirror pod is in an annotation.
+    /// Its uid in the node's runtime. Not trustworthy: a mirror pod's comes from an annotation.
     pub uid: String,
     /// Its labels.
     pub labels: Labels,
     /// The node that it is bound to; may be empty.
     pub node: String,
-    /// None before it has one, and none once it has ended, since another pod may get it.
+    /// Its IPs. Empty once it has finished, since another pod may reuse them.
     pub addresses: Vec<IpAddr>,
     /// Ports with names.
     pub ports: Vec<(String, Protocol, u16)>,
@@ -116,7 +117,7 @@ pub struct Pod {
     pub host_network: bool,
 }
 
-/// What the pods of `node` are held to. Equal clusters give equal rules if the policies are in the same order.
+/// Computes the rules for the pods of `node`. Deterministic for a given order of policies.
 pub fn rules<P, N>(policies: &[P], namespaces: &[N], pods: &[&Pod], node: &str) -> Rules
 where
     P: Borrow<NetworkPolicy>,
@@ -154,7 +155,7 @@ where
     }
 }
 
-/// What a pod is held to that no policy selects.
+/// The rules of a pod that no policy selects.
 fn unisolated(pod: &Pod) -> PodRules {
     PodRules {
         namespace: pod.namespace.clone(),
@@ -164,10 +165,10 @@ fn unisolated(pod: &Pod) -> PodRules {
     }
 }
 
-/// Whom selectors find, and the sets of them that rules have named so far.
+/// Resolves selectors and interns the resulting peer sets.
 struct PeerResolver<'a> {
     namespaces: HashMap<&'a str, Option<&'a Labels>>,
-    /// Those with addresses of their own, by namespace: most rules are about one of many.
+    /// Pods without `hostNetwork`, by namespace, since most rules concern only one namespace.
     pods: HashMap<&'a str, Vec<&'a Pod>>,
     sets: Vec<Peers>,
     positions: HashMap<Peers, u32>,
@@ -186,7 +187,7 @@ impl<'a> PeerResolver<'a> {
         Self { namespaces: named.collect(), pods: by_namespace, sets: Vec::new(), positions: HashMap::new() }
     }
 
-    /// Adds what a policy says to the pods that it selects.
+    /// Adds a policy's rules to the pods that it selects.
     fn apply_policy(
         &mut self,
         selected: &mut [&mut (&Pod, PodRules)],
@@ -211,7 +212,7 @@ impl<'a> PeerResolver<'a> {
         }
     }
 
-    /// The names of ports are those of each pod that is connected to.
+    /// Adds an ingress rule. Named ports are resolved against each selected pod.
     fn add_ingress(
         &mut self,
         selected: &mut [&mut (&Pod, PodRules)],
@@ -230,7 +231,7 @@ impl<'a> PeerResolver<'a> {
         }
     }
 
-    /// The same way out for all; a port's name leads to each pod that has one of that name.
+    /// Translates an egress rule. Named ports are resolved against each destination pod.
     fn egress_allowances(&mut self, rule: &NetworkPolicyEgressRule, namespace: &str) -> Vec<Allowance> {
         let peers = self.resolve(rule.to.as_deref(), namespace);
         let listed = rule.ports.as_deref().unwrap_or_default();
@@ -254,7 +255,7 @@ impl<'a> PeerResolver<'a> {
         allowances
     }
 
-    /// Whom a rule of a policy in `namespace` names; everybody, where it names nobody.
+    /// Resolves the peers of a rule in `namespace`. An empty list matches every address.
     fn resolve(&self, listed: Option<&[NetworkPolicyPeer]>, namespace: &str) -> Peers {
         let listed = listed.unwrap_or_default();
         let mut addresses: BTreeSet<IpAddr> = BTreeSet::new();
@@ -284,12 +285,12 @@ impl<'a> PeerResolver<'a> {
         }
     }
 
-    /// Where a set is; equal ones are there once.
+    /// Interns a peer set and returns its index.
     fn intern(&mut self, peers: Peers) -> u32 {
         if let Some(position) = self.positions.get(&peers) {
             return *position;
         }
-        // There is no memory for more sets than this can count.
+        // Memory runs out long before this overflows.
         let position = self.sets.len() as u32;
         self.sets.push(peers.clone());
         self.positions.insert(peers, position);
@@ -307,7 +308,7 @@ impl Peers {
 }
 
 impl Pod {
-    /// What policies take the cluster's name server for, which is no pod: one of CoreDNS, as other clusters have it.
+    /// Represents the cluster's name server, which is not a pod, as the CoreDNS pod that policies expect.
     pub fn name_server(address: IpAddr) -> Self {
         let port = |name: &str, protocol| (name.to_owned(), protocol, 53);
         Self {
@@ -329,7 +330,7 @@ impl From<&core::Pod> for Pod {
         Self {
             namespace: meta.namespace.clone().unwrap_or_default(),
             name: meta.name.clone().unwrap_or_default(),
-            // A mirror pod shows one that the node knows by the hash of its file.
+            // The node knows a mirror pod's static pod by its manifest hash.
             uid: annotation(meta, MIRROR).or(meta.uid.as_deref()).unwrap_or_default().to_owned(),
             labels: meta.labels.clone().unwrap_or_default(),
             node: spec.and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
@@ -340,11 +341,11 @@ impl From<&core::Pod> for Pod {
     }
 }
 
-/// Leaves of a pod what [`Pod`] is made of: all that a node is shown of other nodes' pods. It takes the object of any
-/// watch event of pods but an error, so it keeps what a bookmark says.
+/// Strips a pod down to the fields of [`Pod`], which is all that a node may see of other nodes' pods. Accepts
+/// the object of any pod watch event but an error, and preserves bookmark data.
 ///
 /// # Errors
-/// When the JSON is no pod's.
+/// If the JSON is not a pod.
 pub fn redact_pod(pod: &mut Value) -> serde_json::Result<()> {
     *pod = serde_json::to_value(redacted(serde_json::from_value(pod.take())?))?;
     Ok(())
@@ -406,7 +407,7 @@ fn ports(spec: &core::PodSpec) -> Vec<(String, Protocol, u16)> {
         .collect()
 }
 
-/// Whether a policy isolates for a direction. The API server fills the types in; the rule is the same.
+/// Whether a policy applies to a direction. Defaults `policyTypes` as the API server does.
 fn has_policy_type(spec: &NetworkPolicySpec, direction: &str) -> bool {
     match spec.policy_types.as_deref() {
         Some(types) if !types.is_empty() => types.iter().any(|one| one == direction),
@@ -414,13 +415,13 @@ fn has_policy_type(spec: &NetworkPolicySpec, direction: &str) -> bool {
     }
 }
 
-/// A range with a part that cannot be read allows nothing, rather than that part too.
+/// Parses an `ipBlock`. An invalid exception fails closed: the whole block allows nothing.
 fn block(block: &IPBlock) -> Option<Block> {
     let except = block.except.iter().flatten().map(|text| text.parse::<IpNet>().ok());
     Some(Block { range: block.cidr.parse().ok()?, except: except.collect::<Option<Vec<_>>>()? })
 }
 
-/// The ports that a rule gives by number, or all of a protocol.
+/// A rule's numeric port range, or all ports if it has no port; `None` for a named port.
 fn range(port: &NetworkPolicyPort) -> Option<PortRange> {
     let protocol = protocol(port.protocol.as_deref())?;
     let (first, last) = match &port.port {
@@ -433,7 +434,7 @@ fn range(port: &NetworkPolicyPort) -> Option<PortRange> {
     Some(PortRange { protocol, first, last })
 }
 
-/// The port of a pod that a rule gives by name.
+/// Resolves a rule's named port against a pod.
 fn named_port(port: &NetworkPolicyPort, pod: &Pod) -> Option<PortRange> {
     let Some(IntOrString::String(name)) = &port.port else { return None };
     let protocol = protocol(port.protocol.as_deref())?;

@@ -7,46 +7,46 @@ use serde_json::Value;
 use crate::rbac::{Attributes, Target};
 use crate::storage::local_path;
 
-/// Beginning of the names of nodes' users.
+/// Prefix of node user names.
 const NODE_USER_PREFIX: &str = "system:node:";
 /// The group that they must be in.
 const GROUP: &str = "system:nodes";
-/// Why a node may not list what it may get.
+/// The denial reason for resources that a node may get but not list.
 const INDIVIDUAL: &str = "can only get individual resources of this type";
-/// Where nodes keep their leases.
+/// The namespace of node Leases.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-/// The references of volume sources to secrets that are for nodes; others are for who attaches or grows.
+/// The secret references of volume sources that nodes need; the others are for controllers.
 const VOLUME_SECRETS: [&str; 4] =
     ["secretRef", "nodePublishSecretRef", "nodeStageSecretRef", "nodeExpandSecretRef"];
 
-/// What there is to say of a node's question.
+/// The Node authorizer's decision on a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeDecision {
-    /// Yes, as far as the role of nodes goes.
+    /// Allowed if the node role's rules allow it.
     ByRole,
     /// The same, if one of the node's pods refers to the object.
     IfRelated,
-    /// Not by being a node, because.
+    /// Not allowed by this authorizer, with the reason.
     NotAllowed(String),
 }
 
-/// What a list or watch is narrowed to.
+/// A key in a request's field or label selector.
 #[derive(Clone, Copy, Debug)]
 pub enum SelectorKey<'a> {
-    /// Objects with this field.
+    /// A field selector key.
     Field(&'a str),
-    /// Objects with this label.
+    /// A label selector key.
     Label(&'a str),
 }
 
-/// The node that a user is, if it is one.
+/// The node name, if the user is a node.
 #[must_use]
 pub fn node_of<'a>(user: &'a str, groups: &[String]) -> Option<&'a str> {
     user.strip_prefix(NODE_USER_PREFIX).filter(|_| groups.iter().any(|group| group == GROUP))
 }
 
-/// Decides for a node. `selected` is the value that the request's selectors demand of a field or label.
+/// Authorizes a node's request. `selected` returns the value that its selectors require for a key.
 #[must_use]
 pub fn decide(
     node: &str,
@@ -60,7 +60,7 @@ pub fn decide(
     let is_single = matches!(request.verb, "get" | "create" | "update" | "patch" | "delete");
     let not_allowed = |reason: &str| NodeDecision::NotAllowed(reason.to_owned());
     match (group, plural, subresource) {
-        // What it may change of them is for admission to say.
+        // Admission restricts what a node may patch.
         ("", "persistentvolumes", None) if is_read || request.verb == "patch" => match name {
             Some(_) => NodeDecision::IfRelated,
             None if selected(SelectorKey::Label(local_path::NODE)).as_deref() == Some(node) => {
@@ -88,7 +88,7 @@ pub fn decide(
         ("", "persistentvolumeclaims", Some("status")) => not_allowed("can only get/update/patch this type"),
         ("resource.k8s.io", "resourceclaims", None) if request.verb == "get" => NodeDecision::IfRelated,
         ("resource.k8s.io", "resourceclaims", _) => not_allowed(INDIVIDUAL),
-        // What it may make is for admission to say.
+        // Admission restricts what a node may create.
         ("resource.k8s.io", "resourceslices", None) if request.verb == "create" => NodeDecision::ByRole,
         ("resource.k8s.io", "resourceslices", None) if is_single => NodeDecision::IfRelated,
         ("resource.k8s.io", "resourceslices", None)
@@ -182,7 +182,7 @@ pub fn references(pod: &Value) -> Vec<(&'static str, String)> {
     found
 }
 
-/// The images that a pod names, for containers and volumes. None of a mirror pod, which its node has written itself.
+/// The images of a pod's containers and volumes. Empty for a mirror pod, which the node itself wrote.
 pub fn scheduled_images(pod: &Value) -> impl Iterator<Item = &str> {
     const IMAGE_POINTERS: [(&str, &str); 4] = [
         ("/spec/containers", "/image"),
@@ -204,7 +204,7 @@ pub fn refers(pod: &Value, plural: &str, name: &str) -> bool {
         || references(pod).iter().any(|(of, other)| *of == plural && other == name)
 }
 
-/// Whether a PersistentVolume refers to a secret that whoever mounts it must read.
+/// Whether a PersistentVolume references a Secret that is needed to mount it.
 #[must_use]
 pub fn volume_refers(volume: &Value, namespace: &str, secret: &str) -> bool {
     let own = volume.pointer("/spec/claimRef").map(|claim| text(claim, "namespace")).unwrap_or_default();

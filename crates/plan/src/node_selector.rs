@@ -1,4 +1,4 @@
-//! Whether a node is one that a pod's `nodeSelector` and node affinity mean.
+//! Matches nodes against a pod's `nodeSelector` and node affinity.
 
 use coracle_api::selector::Operator;
 use k8s_openapi::api::core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec};
@@ -18,7 +18,7 @@ pub fn matches_term(term: &NodeSelectorTerm, node: &Node) -> bool {
     let labels = term.match_expressions.as_deref().unwrap_or_default();
     let fields = term.match_fields.as_deref().unwrap_or_default();
     if labels.is_empty() && fields.is_empty() {
-        // A term that says nothing means no node.
+        // An empty term matches no node.
         return false;
     }
     let field = |key: &str| if key == NAME_FIELD { node.metadata.name.as_deref() } else { None };
@@ -26,8 +26,8 @@ pub fn matches_term(term: &NodeSelectorTerm, node: &Node) -> bool {
         && fields.iter().all(|rule| matches_requirement(rule, field(&rule.key)))
 }
 
-/// The names of the only nodes that can match, where the terms say so: a daemon's pod names
-/// its node this way, and need not be tried on the others.
+/// The only nodes that can match, if every term lists them by name. DaemonSet pods are pinned this way, so
+/// other nodes can be skipped.
 pub fn named_nodes(spec: &PodSpec) -> Option<Vec<&str>> {
     let terms = &required(spec)?.node_selector_terms;
     let mut names = Vec::new();

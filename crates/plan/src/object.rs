@@ -1,5 +1,4 @@
-//! Questions that several controllers ask about objects: who owns one, does a selector match it,
-//! is a pod ready, for how long.
+//! Helpers shared by controllers: ownership, label selectors, and pod readiness and availability.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,19 +18,19 @@ use crate::reason::Reason;
 /// Labels as objects hold them.
 pub type Labels = BTreeMap<String, String>;
 
-/// The owner that manages the object.
+/// The object's controller reference.
 #[must_use]
 pub fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
     meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
 }
 
-/// Whether the object with this uid manages the other.
+/// Whether the object's controller has this uid.
 #[must_use]
 pub fn is_controlled_by(meta: &ObjectMeta, uid: &str) -> bool {
     controller_of(meta).is_some_and(|owner| owner.uid == uid)
 }
 
-/// The reference by which `owner` manages an object.
+/// Builds a controller reference to `owner`.
 pub fn controller_reference<K: TypedObject>(owner: &K) -> OwnerReference {
     let meta = owner.metadata();
     OwnerReference {
@@ -44,7 +43,7 @@ pub fn controller_reference<K: TypedObject>(owner: &K) -> OwnerReference {
     }
 }
 
-/// The reference by which events speak of an object.
+/// Builds the object reference for events.
 pub fn reference<K: TypedObject>(object: &K) -> ObjectReference {
     let meta = object.metadata();
     ObjectReference {
@@ -58,19 +57,19 @@ pub fn reference<K: TypedObject>(object: &K) -> ObjectReference {
     }
 }
 
-/// Whether deletion has been asked for.
+/// Whether the object has a `deletionTimestamp`.
 #[must_use]
 pub fn is_deleting(meta: &ObjectMeta) -> bool {
     meta.deletion_timestamp.is_some()
 }
 
-/// The object's name, or nothing.
+/// The object's name; empty if unset.
 #[must_use]
 pub fn name(meta: &ObjectMeta) -> &str {
     meta.name.as_deref().unwrap_or_default()
 }
 
-/// The object's uid, or nothing.
+/// The object's uid; empty if unset.
 #[must_use]
 pub fn uid(meta: &ObjectMeta) -> &str {
     meta.uid.as_deref().unwrap_or_default()
@@ -88,7 +87,7 @@ pub fn label<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     meta.labels.as_ref()?.get(key).map(String::as_str)
 }
 
-/// Whether every wanted label is there.
+/// Whether `labels` contains all of `required`.
 #[must_use]
 pub fn has_labels(required: &Labels, labels: Option<&Labels>) -> bool {
     required.iter().all(|(key, value)| labels.and_then(|all| all.get(key)) == Some(value))
@@ -118,13 +117,13 @@ pub fn is_empty_selector(selector: &LabelSelector) -> bool {
 /// What a controller does with an object that it may own.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Claim {
-    /// It is the controller's.
+    /// It is owned and still matches.
     Keep,
-    /// It is nobody's and matches: it becomes the controller's by this write.
+    /// It is an orphan and matches: this write adopts it.
     Adopt(Write),
-    /// It was the controller's and no longer matches: this write lets it go.
+    /// It is owned but no longer matches: this write releases it.
     Release(Write),
-    /// It is none of the controller's business.
+    /// The controller ignores it.
     Leave,
 }
 
@@ -150,7 +149,7 @@ pub fn claim<O: TypedObject, K: TypedObject>(owner: &O, selector: &LabelSelector
     }
 }
 
-/// The write by which an owner lets an object go, and takes the finalizers with it by which it holds it.
+/// The patch that removes an owner's reference and `finalizers` from an object.
 fn release<K: TypedObject>(own: &ObjectMeta, object: &K, finalizers: &[&str]) -> Write {
     let mut metadata = json!({
         "uid": object.metadata().uid,
@@ -162,8 +161,8 @@ fn release<K: TypedObject>(own: &ObjectMeta, object: &K, finalizers: &[&str]) ->
     strategic(object, json!({ "metadata": metadata }))
 }
 
-/// The pods that are (or by this plan become) the owner's. Of those that are nobody's it takes
-/// only what it `may_adopt`. It `holds` its pods by these finalizers.
+/// Returns the owner's pods, adopting the orphans for which `may_adopt` holds. Pods that no longer match are
+/// released and lose `finalizers`.
 pub(crate) fn claim_pods<'a, O: TypedObject>(
     owner: &O,
     selector: &LabelSelector,
@@ -203,7 +202,7 @@ pub fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
 }
 
-/// Whether the pod has ended for good.
+/// Whether the pod is `Succeeded` or `Failed`.
 #[must_use]
 pub fn is_finished(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
@@ -248,14 +247,13 @@ pub fn available_at(pod: &Pod, min_ready_s: i32) -> Option<Timestamp> {
     Some(after(since, i64::from(min_ready_s)))
 }
 
-/// `seconds` after `time`, or the end of time.
+/// `seconds` after `time`; `Timestamp::MAX` on overflow.
 #[must_use]
 pub fn after(time: Timestamp, seconds: i64) -> Timestamp {
     time.checked_add(SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::MAX)
 }
 
-/// The condition, as a patch of a pod's status has it, that tells why somebody ends the pod who is not its
-/// owner.
+/// A `DisruptionTarget` condition for a pod status patch.
 #[must_use]
 pub fn disruption_target(reason: &str, message: &str, now: Timestamp) -> Value {
     json!({
@@ -267,7 +265,7 @@ pub fn disruption_target(reason: &str, message: &str, now: Timestamp) -> Value {
     })
 }
 
-/// A count, or a percentage of `total` rounded up or down; nonsense counts as zero.
+/// Resolves a count, or a percentage of `total` rounded up or down. An invalid percentage is zero.
 #[must_use]
 pub fn scaled(value: &IntOrString, total: i32, round_up: bool) -> i32 {
     match value {

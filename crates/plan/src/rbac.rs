@@ -1,14 +1,12 @@
 //! Role-based access control as a pure decision: may this user do this?
 //!
-//! [`Index`] holds roles and bindings turned around: from a subject straight to the rules it
-//! was granted, cluster-wide and per namespace. A decision looks at the grants of the user
-//! and of each group and at nothing else, so that its cost does not depend on how many roles
-//! and bindings a cluster has. Changes are applied one object at a time; a binding may name
-//! a role that does not exist yet.
+//! [`Index`] is an inverted index from each subject to its granted rules, cluster-wide and per namespace. A
+//! decision reads only the grants of the user and its groups, so its cost does not depend on the number of
+//! roles and bindings. Changes are applied one object at a time; a binding may name a role that does not
+//! exist yet.
 //!
-//! Matching follows `k8s.io/api/rbac/v1`: rules only ever add rights, members of
-//! [`MASTERS`] may do everything, and whoever hands out rights must own them
-//! ([`uncovered`]).
+//! Matching follows `k8s.io/api/rbac/v1`: rules are additive, members of [`MASTERS`] may do everything, and
+//! users can only grant permissions that they hold ([`uncovered`]).
 
 use std::collections::HashMap;
 use std::fmt;
@@ -21,7 +19,7 @@ pub const MASTERS: &str = "system:masters";
 /// API group of roles and bindings.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
 const ANY: &str = "*";
-/// Beginning of the names of the users that ServiceAccounts are.
+/// Prefix of ServiceAccount user names.
 pub(crate) const SERVICE_ACCOUNT: &str = "system:serviceaccount:";
 
 /// One rule of a role.
@@ -40,7 +38,7 @@ pub struct Rule {
     /// Names that the rule is limited to; empty means all.
     #[serde(deserialize_with = "null_is_empty", skip_serializing_if = "Vec::is_empty")]
     pub resource_names: Vec<String>,
-    /// Paths that are no resources; a trailing `*` matches any rest.
+    /// Non-resource paths; a trailing `*` matches any suffix.
     #[serde(
         rename = "nonResourceURLs",
         deserialize_with = "null_is_empty",
@@ -57,7 +55,7 @@ where
     Ok(Option::<Vec<T>>::deserialize(deserializer)?.unwrap_or_default())
 }
 
-/// Whom a binding grants rights.
+/// A subject of a binding.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Subject {
@@ -79,13 +77,13 @@ pub struct RoleRef {
     pub name: String,
 }
 
-/// The rules of a Role or ClusterRole object; what cannot be read grants nothing.
+/// Parses the rules of a Role or ClusterRole. Malformed rules grant nothing.
 #[must_use]
 pub fn rules_of(role: &Value) -> Vec<Rule> {
     role.get("rules").and_then(|rules| Vec::<Rule>::deserialize(rules).ok()).unwrap_or_default()
 }
 
-/// Subjects and role of a binding object; what cannot be read grants nothing.
+/// Parses the subjects and role of a binding. A malformed one grants nothing.
 #[must_use]
 pub fn binding_of(binding: &Value) -> (Vec<Subject>, RoleRef) {
     let subjects =
@@ -94,7 +92,7 @@ pub fn binding_of(binding: &Value) -> (Vec<Subject>, RoleRef) {
     (subjects, role)
 }
 
-/// What is to be done to what.
+/// The resource or path that a request targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target<'a> {
     /// A resource of the API.
@@ -125,7 +123,7 @@ impl<'a> Target<'a> {
     }
 }
 
-/// A question: may `user` do `verb` to `target`?
+/// The attributes of a request to authorize.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attributes<'a> {
     /// User name.
@@ -176,7 +174,7 @@ pub enum Grant<'a> {
         role_kind: &'a str,
         /// Name of the role.
         role: &'a str,
-        /// The subject that is, or has, the user: `User` or `Group`, and its name.
+        /// The subject that matched the user: `User` or `Group`, and its name.
         subject: (&'static str, &'a str),
     },
 }
@@ -218,7 +216,7 @@ struct RoleSlot {
 struct BindingSlot {
     key: Key,
     role: RoleId,
-    /// Where it is entered: user or group, and whose name.
+    /// The users and groups under which it is indexed.
     subjects: Vec<(Principal, String)>,
 }
 
@@ -347,7 +345,7 @@ impl Index {
         self.free_role_if_unused(slot.role);
     }
 
-    /// The grant that allows `what`, or `None` when nothing does.
+    /// The grant that allows `request`, if any.
     #[must_use]
     pub fn allows(&self, request: &Attributes<'_>) -> Option<Grant<'_>> {
         if request.groups.iter().any(|g| g == MASTERS) {
@@ -378,8 +376,8 @@ impl Index {
         self.granted(user, groups, namespace).flat_map(move |(_, slot)| self.rules(slot))
     }
 
-    /// What is to be said of the roles that a user is granted in a namespace, or cluster-wide, and that
-    /// do not exist; empty when there are none.
+    /// An error message listing the roles that a user is bound to, in a namespace or cluster-wide, but that
+    /// do not exist; empty if there are none.
     #[must_use]
     pub fn missing_roles(&self, user: &str, groups: &[String], namespace: Option<&str>) -> String {
         let bound = self.granted(user, groups, namespace).map(|(_, slot)| &self.roles[slot.role]);
@@ -402,8 +400,8 @@ impl Index {
         self.roles[*id].rules.as_deref()
     }
 
-    /// The bindings that name the user or one of the groups and reach into `namespace`, each with the
-    /// subject that it names; those of the whole cluster come first.
+    /// The bindings of the user and groups that apply in `namespace`, each with the matching subject.
+    /// ClusterRoleBindings come first.
     fn granted<'s, 'q>(
         &'s self,
         user: &'q str,
@@ -512,12 +510,12 @@ fn path_matches(pattern: &str, path: &str) -> bool {
     }
 }
 
-/// Atomic rules that are looked at; a rule with more must be covered whole by another. A few thousand verbs,
-/// groups and resources would be billions.
+/// Limit on the expansion into atomic rules, which for a few thousand verbs, groups and resources would be
+/// billions. Beyond it, a rule must be covered whole by a single other rule.
 const ATOMS_MAX: usize = 100_000;
 
-/// The part of `wanted` that `owned` does not cover, one verb, group and resource (and name)
-/// per rule: what somebody who owns `owned` may not hand out. Empty when all is covered.
+/// The escalation check: the parts of `requested` that `owned` does not cover, one verb, group and resource
+/// (and name) per rule. Empty if all is covered.
 #[must_use]
 pub fn uncovered(owned: &[&Rule], requested: &[Rule]) -> Vec<Rule> {
     let mut parts = Vec::new();
@@ -569,7 +567,7 @@ impl Rule {
     }
 }
 
-/// Splits a rule into rules of one verb on one thing.
+/// Splits a rule into atomic rules: one verb on one resource or path.
 fn atoms(rule: &Rule) -> Vec<Rule> {
     let mut atoms = Vec::new();
     for verb in &rule.verbs {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use jiff::Timestamp;
 
-/// Why a plan is as it is. Texts are names of the objects concerned.
+/// The reason for a plan's actions or inaction. Strings are mostly object names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each is told by its text below")]
 pub enum Reason {
@@ -54,7 +54,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Whether the controller waits for others, and does nothing about it itself.
+    /// Whether the controller is only waiting.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
         matches!(

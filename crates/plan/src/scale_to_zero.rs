@@ -1,5 +1,5 @@
-//! What nodes and the scale-to-zero controller tell each other. The controller marks a Service with an [`Activation`].
-//! Nodes hold its requests while it has no endpoint, and report their concurrency in Leases.
+//! The protocol between nodes and the scale-to-zero controller. The controller annotates a Service with an
+//! [`Activation`]. Nodes hold its requests while it has no endpoint, and report their concurrency in Leases.
 //!
 //! Nodes never scale anything. The controller decides, from the sum of their reports.
 
@@ -36,13 +36,13 @@ pub struct Activation {
     /// How long a request may wait for an endpoint.
     #[serde(rename = "timeoutMilliseconds", with = "milliseconds")]
     pub timeout: Duration,
-    /// Paths that are no load: exact ones, or prefixes that end with `*`.
+    /// Paths that do not count as load: exact ones, or prefixes that end with `*`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored_paths: Vec<String>,
-    /// Parts of `User-Agent` headers, in any case, whose requests are no load.
+    /// Case-insensitive `User-Agent` substrings whose requests do not count as load.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored_user_agents: Vec<String>,
-    /// Why no pod comes, if one is wanted and the cause is known.
+    /// Why no pod can start, if the workload is scaled up and the cause is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -73,7 +73,7 @@ impl Activation {
     }
 }
 
-/// The values of [`LOAD`] for a concurrency by `namespace/name`, one for each Lease that it takes.
+/// Encodes the concurrency by `namespace/name` as values of [`LOAD`], one per Lease.
 #[must_use]
 pub fn encode_load(load: &BTreeMap<String, u32>) -> Vec<String> {
     let entries: Vec<String> = load.iter().map(|(service, count)| format!("{service}={count}")).collect();

@@ -1,11 +1,9 @@
-//! Service routing: from Services, EndpointSlices and Nodes to everything that a node's
-//! network routes by. A pure function of the three; its result is sorted, so that equal
-//! clusters give equal values and a change that matters to nobody is seen as none.
+//! Service routing: computes a node's routing state from Services, EndpointSlices and Nodes. The result is
+//! sorted, so equal clusters give equal values and irrelevant changes leave it unchanged.
 //!
-//! Which endpoint takes a connection is decided by the node's network per connection, from
-//! the conditions that are passed on here; what is decided here is which endpoints a port
-//! has at all, as kube-proxy and cluster DNS see it. Objects with text that is no address
-//! or no port lose that part; they never spoil the rest.
+//! This decides which endpoints a port has, as kube-proxy and cluster DNS see it. The node's network picks
+//! one per connection, by the conditions passed on here. Invalid addresses and ports are skipped without
+//! affecting the rest.
 
 pub mod load_balancer;
 
@@ -27,27 +25,27 @@ use load_balancer::LoadBalancer;
 pub const TUNNEL_ADDRESS: &str = "network.coracle.dev/tunnel-address";
 /// Annotation of a Node whose kubelet is reached through the connection that it has dialled to a master.
 pub const UPLINK: &str = "network.coracle.dev/uplink";
-/// On the `default/kubernetes` EndpointSlice: the sockets of the host network, `ip:port` with
-/// commas between, that its addresses lead to, in their order.
+/// Annotation on the `default/kubernetes` EndpointSlice: the comma-separated host sockets (`ip:port`) that
+/// its addresses map to, in order.
 pub const HOST_ADDRESS: &str = "network.coracle.dev/host-address";
 /// On an EndpointSlice: the Service it belongs to.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// On a Service whose addresses another proxy serves, or nobody.
+/// Labels of Services that this proxy must not serve.
 const SKIP_PROXY_LABELS: [&str; 2] =
     ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
-/// Namespace and name of the Service at which pods ask for names.
+/// Namespace and name of the cluster DNS Service.
 const NAME_SERVER: (&str, &str) = ("kube-system", "kube-dns");
-/// Session affinity lasts this long where the Service does not say, as in Kubernetes.
+/// The default session affinity timeout, as in Kubernetes.
 const AFFINITY_TIMEOUT_DEFAULT_S: u32 = 10_800;
 
-/// Everything that a node's network routes by.
+/// A node's complete routing state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Routing {
-    /// By namespace and name.
+    /// Sorted by namespace and name.
     pub services: Vec<Service>,
-    /// By name.
+    /// Sorted by name.
     pub nodes: Vec<Node>,
-    /// By address and port.
+    /// Sorted by address and port.
     pub host_routes: Vec<HostRoute>,
 }
 
@@ -60,10 +58,10 @@ pub struct Service {
     pub name: String,
     /// Empty for a headless Service and for an ExternalName.
     pub cluster_ips: Vec<IpAddr>,
-    /// Addresses outside of the cluster that lead to the Service as well; none for a headless one.
+    /// `spec.externalIPs`; empty for a headless Service.
     pub external_ips: Vec<IpAddr>,
-    /// In the order of the Service. A headless Service without ports, or with none that its pods
-    /// have, ends with one of number 0, which carries its endpoints for names.
+    /// In the Service's order. A headless Service without ports, or with none that its pods have, gets a
+    /// final port 0 that carries its endpoints for DNS.
     pub ports: Vec<Port>,
     /// `externalTrafficPolicy: Local`.
     pub external_local: bool,
@@ -75,8 +73,8 @@ pub struct Service {
     pub publish_not_ready: bool,
     /// Target of an ExternalName Service, else empty.
     pub external_name: String,
-    /// Whether the node's network answers there itself, for names: `kube-system/kube-dns`, unless users run name
-    /// servers behind it.
+    /// Whether the node's network serves DNS at this Service: true for `kube-system/kube-dns`, unless users
+    /// back it with their own name servers.
     pub is_name_server: bool,
     /// How long a connection waits for an endpoint, where the Service scales to zero.
     pub activation_timeout: Option<Duration>,
@@ -95,7 +93,7 @@ pub struct Port {
     pub port: u16,
     /// 0 when there is none.
     pub node_port: u16,
-    /// By address and port, each once.
+    /// Sorted by address and port, without duplicates.
     pub endpoints: Vec<Endpoint>,
 }
 
@@ -119,19 +117,19 @@ pub struct Endpoint {
     pub port: u16,
     /// The node that runs it; may be empty.
     pub node: String,
-    /// Its own name under a headless Service; may be empty.
+    /// Its DNS hostname under a headless Service; may be empty.
     pub hostname: String,
-    /// Takes connections.
+    /// Whether it accepts new connections.
     pub ready: bool,
-    /// Would be ready, were it not terminating.
+    /// Like `ready`, but regardless of termination.
     pub serving: bool,
-    /// Is on its way out.
+    /// Whether it is terminating.
     pub terminating: bool,
 }
 
-/// Every device is sent this much of each Node's uid. Uids are random, and none is a node's own choice.
+/// Length of the Node uid prefix sent to every device. Uids are random, and a node cannot choose its own.
 const UID_PREFIX_CHARS: usize = 8;
-/// What no uid begins with.
+/// A prefix that matches no uid.
 const REVOKED: &str = "-";
 
 /// A node that has pod addresses.
@@ -143,12 +141,13 @@ pub struct Node {
     pub pod_cidrs: Vec<IpNet>,
     /// `host:port` of its tunnel; empty when it has none.
     pub tunnel_address: String,
-    /// Enough of the Node's uid to tell it from earlier ones of its name, whose certificates have theirs. That of a
-    /// Node which is being deleted fits no uid: its certificates end when masters refuse them, not when finalizers let go.
+    /// A prefix of the Node's uid, which distinguishes its certificates from those of earlier Nodes of that
+    /// name. For a Node being deleted it matches no uid, so that its certificates are revoked when masters
+    /// reject them, not only once its finalizers are removed.
     pub uid_prefix: String,
 }
 
-/// A fabric address that leads to a socket of the host network.
+/// Maps a fabric address to a socket of the host network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostRoute {
     /// The address in the cluster.
@@ -158,21 +157,21 @@ pub struct HostRoute {
 }
 
 impl Routing {
-    /// The routing as an autonomous node uses it; see [`Service::keep_to_node`].
+    /// Adapts the routing for an autonomous node; see [`Service::prefer_local`].
     pub fn prefer_local(&mut self, node: &str) {
         self.services.iter_mut().for_each(|service| service.prefer_local(node));
     }
 
-    /// Where pods ask their node for names, if they do.
+    /// The cluster DNS address, if the node's network serves it.
     pub fn name_server(&self) -> Option<IpAddr> {
         self.services.iter().find(|service| service.is_name_server)?.cluster_ips.first().copied()
     }
 }
 
 impl Service {
-    /// The Service as an autonomous node uses it, which cannot know when it will be cut off. Its own endpoints are ready
-    /// although the cluster took it for away, and a port with such endpoints leads to no others. Names of a headless
-    /// Service still tell all.
+    /// Adapts the Service for an autonomous node, which may be disconnected at any time. Its serving local
+    /// endpoints count as ready even if the cluster marked it away, and a port with ready local endpoints
+    /// drops all others. A headless Service keeps all endpoints for DNS.
     pub fn prefer_local(&mut self, node: &str) {
         for port in &mut self.ports {
             for endpoint in port.endpoints.iter_mut().filter(|one| one.node == node) {
@@ -186,7 +185,7 @@ impl Service {
     }
 }
 
-/// The routing of a cluster.
+/// Computes the routing state of a cluster.
 pub fn routing<S, E, N>(services: &[S], slices: &[E], nodes: &[N]) -> Routing
 where
     S: Borrow<core::Service>,
@@ -222,7 +221,7 @@ pub fn service_of_slice(slice: &discovery::EndpointSlice) -> Option<(&str, &str)
     Some((slice.metadata.namespace.as_deref().unwrap_or_default(), name))
 }
 
-/// The same as `namespace/name`: the buckets of the index of slices that is called [`SERVICE_NAME`].
+/// A slice's key (`namespace/name` of its Service) in the index called [`SERVICE_NAME`].
 pub fn slice_bucket(slice: &discovery::EndpointSlice) -> Vec<String> {
     service_of_slice(slice).map(|(namespace, name)| format!("{namespace}/{name}")).into_iter().collect()
 }
@@ -266,7 +265,7 @@ fn service(object: &core::Service, slices: &Slices<'_>) -> Option<Service> {
     let labels = object.metadata.labels.as_ref();
     let is_skipped = labels.is_some_and(|all| SKIP_PROXY_LABELS.iter().any(|label| all.contains_key(*label)));
     if is_skipped && !service.cluster_ips.is_empty() {
-        // The name still leads to the address, and whoever serves that has the node ports too.
+        // DNS still resolves to the cluster IP; the other proxy serves it and the node ports.
         return Some(service);
     }
     if !service.cluster_ips.is_empty() {
@@ -278,7 +277,7 @@ fn service(object: &core::Service, slices: &Slices<'_>) -> Option<Service> {
     let slices = slices.get(&(namespace, name)).map(Vec::as_slice).unwrap_or_default();
     let ports = spec.ports.as_deref().unwrap_or_default();
     service.ports = ports.iter().filter_map(|port| service_port(port, slices)).collect();
-    // Pods that have none of the ports are found by name all the same.
+    // Pods that have none of the ports still get DNS records.
     if service.cluster_ips.is_empty() && service.ports.iter().all(|port| port.endpoints.is_empty()) {
         let endpoints = endpoints(slices, |_| Some(0));
         if ports.is_empty() || !endpoints.is_empty() {
@@ -356,7 +355,7 @@ fn endpoints(
     all.into_values().collect()
 }
 
-/// Conditions that are not given mean: ready, serving if ready, not terminating.
+/// Converts an endpoint. Unset conditions default to ready, serving if ready, and not terminating.
 fn endpoint(object: &discovery::Endpoint, address: IpAddr, port: u16) -> Endpoint {
     let conditions = object.conditions.as_ref();
     let condition = |pick: fn(&discovery::EndpointConditions) -> Option<bool>| conditions.and_then(pick);
@@ -372,7 +371,7 @@ fn endpoint(object: &discovery::Endpoint, address: IpAddr, port: u16) -> Endpoin
     }
 }
 
-/// What routing needs of a Node; none while it has no pod range.
+/// Extracts a Node's routing data; `None` while it has no pod CIDR.
 pub fn node(object: &core::Node) -> Option<Node> {
     let spec = object.spec.as_ref()?;
     let listed = spec.pod_cidrs.as_deref().unwrap_or_default();

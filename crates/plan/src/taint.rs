@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 
-/// Whether a toleration is meant for a taint. Empty fields mean any.
+/// Whether a toleration matches a taint. An empty key or effect matches any.
 #[must_use]
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let any_or = |tolerated: &Option<String>, actual: &str| {

@@ -1,5 +1,5 @@
-//! The last routing on disk, so that a node which starts without an API server has its Services, names and
-//! NetworkPolicies. Pods keep their addresses across a restart, so it still holds for them.
+//! Checkpoints the routing, so that a node that starts without an API server has its Services, DNS names and
+//! NetworkPolicies. Pods keep their addresses across a restart, so it stays valid.
 //!
 //! The file is one `SyncRequest` in protobuf, replaced as a whole. It is written only when it would differ, and at a
 //! bounded rate: devices have flash that wears out.
@@ -14,18 +14,18 @@ use coracle_cri::network::v1::SyncRequest;
 use prost::Message as _;
 use tokio::sync::watch;
 
-/// Bytes that are written per second, on average: after each write there is a pause by its size. In a large cluster
-/// that keeps changing, the file is minutes behind.
+/// Average write rate: each write is followed by a delay proportional to its size. In a large, busy cluster
+/// the file lags by minutes.
 const WRITE_BYTES_PER_S: u64 = 1024;
-/// Changes that come within this time are written together.
+/// Changes within this time are written together.
 const DEBOUNCE: Duration = Duration::from_millis(200);
-/// The generation of what is restored: older than any other, so it never replaces what a network has.
+/// The generation of a checkpoint: lower than any other, so that it never replaces a network's live state.
 const RESTORED_GENERATION: u64 = 1;
 
-/// The file, and what is to be in it.
+/// The checkpoint file and its latest desired content.
 pub(crate) struct Checkpoint {
     path: PathBuf,
-    /// Empty until there is something.
+    /// Empty until the first update.
     latest: watch::Sender<Vec<u8>>,
 }
 
@@ -34,13 +34,14 @@ impl Checkpoint {
         Self { path, latest: watch::Sender::default() }
     }
 
-    /// What was saved; none if the file is missing or damaged.
+    /// Loads the checkpoint; `None` if the file is missing or corrupt.
     pub(crate) fn load(&self) -> Option<SyncRequest> {
         let request = SyncRequest::decode(&*fs::read(&self.path).ok()?).ok()?;
         (request.generation == RESTORED_GENERATION).then_some(request)
     }
 
-    /// Notes a routing for saving. One without policies is not: it would open all pods after a restart.
+    /// Queues a routing for saving. One without policies is skipped: it would leave all pods unisolated after
+    /// a restart.
     pub(crate) fn update(&self, request: &SyncRequest) {
         if request.policies.is_some() {
             self.latest.send_replace(
@@ -49,7 +50,7 @@ impl Checkpoint {
         }
     }
 
-    /// Saves what is noted, for ever.
+    /// Saves updates at a limited rate; never returns.
     pub(crate) async fn save_loop(&self) {
         let mut changes = self.latest.subscribe();
         changes.mark_changed();
@@ -61,7 +62,7 @@ impl Checkpoint {
         }
     }
 
-    /// Saves what is noted now; how many bytes that took.
+    /// Saves the latest routing if it changed. Returns the size of the write in bytes.
     pub(crate) async fn save(&self) -> u64 {
         let (path, bytes) = (self.path.clone(), self.latest.borrow().clone());
         let task = tokio::task::spawn_blocking(move || {

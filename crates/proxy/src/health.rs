@@ -1,5 +1,5 @@
-//! Answers load balancers at the `healthCheckNodePort` of Services, as kube-proxy does: 200 where the node has ready
-//! endpoints, 503 where it has none. What is answered is decided in `plan::health_check`.
+//! Serves each Service's `healthCheckNodePort`, as kube-proxy does: 200 if the node has ready endpoints, 503
+//! otherwise. The results come from `plan::health_check`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
@@ -22,20 +22,20 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::problems::reference;
 
-/// Connections to one port at a time; more wait in the system's accept queue.
+/// Maximum concurrent connections per port; further ones wait in the accept queue.
 const CONNECTIONS_MAX: usize = 64;
-/// How long a client may take for a request, and keep a connection without one.
+/// Timeout for reading a request, and for idle connections.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Reason of the event that tells of a port that cannot be had (kube-proxy's).
+/// Event reason for a port that cannot be bound, as in kube-proxy.
 const REASON: &str = "FailedToStartServiceHealthcheck";
-/// How many endpoints the node has, for load balancers that weigh nodes by it (kube-proxy's).
+/// Header with the number of local endpoints, by which load balancers can weight nodes (as in kube-proxy).
 const WEIGHT: &str = "x-load-balancing-endpoint-weight";
 
-/// The ports that are served.
+/// The running health check servers.
 pub(crate) struct HealthServers {
     recorder: Recorder,
     servers: HashMap<SocketAddr, HealthServer>,
-    /// Ports that could not be had, and why.
+    /// Bind errors by address.
     failed: HashMap<SocketAddr, String>,
 }
 
@@ -49,7 +49,7 @@ impl HealthServers {
         Self { recorder, servers: HashMap::new(), failed: HashMap::new() }
     }
 
-    /// Whether a port could not be had. Another attempt is due after a while.
+    /// Whether any port failed to bind and needs a retry.
     pub(crate) fn any_failed(&self) -> bool {
         !self.failed.is_empty()
     }
@@ -102,7 +102,7 @@ async fn serve(listener: TcpListener, receiver: watch::Receiver<HealthCheck>) {
                     drop(permit);
                 });
             }
-            // The process has no descriptors left, for now.
+            // Probably out of file descriptors; retry shortly.
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
@@ -119,9 +119,9 @@ async fn serve_connection(stream: TcpStream, receiver: watch::Receiver<HealthChe
         .header_read_timeout(REQUEST_TIMEOUT)
         .serve_connection(TokioIo::new(stream), service);
     tokio::select! {
-        // Clients that break off are no news.
+        // Client disconnects are not worth logging.
         _ = connection => {}
-        // The port is no longer a Service's.
+        // No Service uses this port any more.
         () = async { while changes.changed().await.is_ok() {} } => {}
     }
 }

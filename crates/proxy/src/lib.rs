@@ -54,26 +54,26 @@ use crate::lifeline::RestartDetector;
 use crate::policies::Policies;
 use crate::problems::PortProblems;
 
-/// Between the ends of two syncs at least this long, and [`PAUSE_FACTOR`] times what the
-/// last one took, so that a large cluster in motion costs a bounded share of a core.
+/// The interval between syncs is at least this, and [`SYNC_INTERVAL_FACTOR`] times the last sync's duration,
+/// so that a large, busy cluster costs a bounded share of a core.
 const SYNC_INTERVAL_MIN: Duration = Duration::from_millis(5);
-/// The longest pause: how stale a node's routing may be in a very large cluster.
+/// Cap on that interval: how stale a node's routing may be in a very large cluster.
 const SYNC_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const SYNC_INTERVAL_FACTOR: u32 = 4;
-/// Endpoints that were sent alone are followed by a full sync, which their names need, after this many pauses. So few
-/// wake-ups meet one that is under way.
+/// After an endpoints-only update, the full sync that their DNS names need follows after this many intervals,
+/// so that few wake-ups collide with one.
 const FOLLOW_UP_INTERVALS: u32 = 20;
-/// Pauses after a failed sync, doubling.
+/// Initial and maximum back-off after a failed sync.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 /// How often node ports that could not be opened are tried again.
 const PROBLEM_RETRY: Duration = Duration::from_secs(10);
-/// How long one sync may take; a network that does not answer is asked again.
+/// Timeout of one sync, after which it is retried.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Reported as the source of events.
 const COMPONENT: &str = "kube-proxy";
 
-/// What a proxy needs to know.
+/// Proxy configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Name of the node whose network is programmed.
@@ -82,14 +82,14 @@ pub struct Config {
     pub network_endpoint: PathBuf,
     /// DNS suffix of the cluster, for example `cluster.local`.
     pub cluster_domain: String,
-    /// Where the routing is kept for a start without an API server.
+    /// Path of the routing checkpoint, for a start without an API server.
     pub checkpoint: Option<PathBuf>,
 }
 
-/// Why a proxy ended before its shutdown. What fails in the network is tried again instead.
+/// Why a proxy stopped before shutdown. Failures of the node network are retried instead.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Without informers nothing would be noticed any more.
+    /// The informers stopped, so changes would go unnoticed.
     #[error("the informers ended before the proxy; they must live at least as long")]
     InformersEnded,
 }
@@ -162,7 +162,7 @@ impl Service {
     }
 }
 
-/// The three kinds that routing is made of.
+/// The informers from which the routing is computed.
 struct Cluster {
     services: Informer<KubeService>,
     slices: Informer<EndpointSlice>,
@@ -221,7 +221,7 @@ impl Cluster {
     }
 }
 
-/// Tells when the cluster may have changed.
+/// Subscriptions to those informers.
 struct Changes {
     services: Subscription<KubeService>,
     slices: Subscription<EndpointSlice>,
@@ -233,7 +233,7 @@ struct Changes {
 struct InformersEnded;
 
 impl Changes {
-    /// Waits for a change that may matter; the slice, if it is of one. Cancel safe.
+    /// Waits for a relevant change, and returns the EndpointSlice if one changed. Cancel safe.
     async fn next(&mut self) -> Result<Option<Arc<EndpointSlice>>, InformersEnded> {
         loop {
             tokio::select! {
@@ -271,11 +271,11 @@ struct Proxy {
     problems: PortProblems,
     health: HealthServers,
     client: kube::Client,
-    /// Reports load, from the first Service that scales to zero on.
+    /// The load reporting task, started with the first Service that scales to zero.
     load: Option<AbortOnDropHandle<()>>,
     checkpoint: Option<Arc<Checkpoint>>,
     generation: u64,
-    /// What the network has; `None` when that is not known.
+    /// The state last synced to the network; `None` if unknown.
     sent: Option<(Routing, Option<Rules>)>,
 }
 
@@ -305,13 +305,13 @@ impl Proxy {
         }
     }
 
-    /// Gives the network what it had before the node's last stop, and then waits for ever.
+    /// Sends the checkpoint to the network, then pends forever.
     fn restore(&self) -> impl Future<Output = ()> + use<> {
         let (checkpoint, mut network) = (self.checkpoint.clone(), self.network.clone());
         async move {
             if let Some(request) = checkpoint.and_then(|checkpoint| checkpoint.load()) {
                 let mut failures = 0;
-                // Any other answer is that of a network which has something newer.
+                // Any other error means that the network has newer state.
                 while network
                     .sync(request.clone())
                     .await
@@ -350,7 +350,7 @@ impl Proxy {
         }
     }
 
-    /// Answers load balancers by what the node has now.
+    /// Updates the health check servers from the current endpoints.
     async fn update_health_checks(&mut self) {
         let Some(address) = self.cluster.address(&self.config.node_name) else { return };
         let (services, slices) = (self.cluster.services.list(), self.cluster.slices.list());
@@ -358,7 +358,8 @@ impl Proxy {
         self.health.update(address, checks, &self.cluster.services).await;
     }
 
-    /// Waits for a reason to sync again, and at least for `pause`. Meanwhile it sends the endpoints that cannot wait.
+    /// Waits until another sync is needed, and at least for `interval`. Meanwhile sends the endpoints of
+    /// Services that scale to zero.
     async fn wait(&mut self, changes: &mut Changes, interval: Duration) -> Result<(), InformersEnded> {
         let earliest = Instant::now() + interval;
         let retry =
@@ -394,7 +395,7 @@ impl Proxy {
         self.load = Some(AbortOnDropHandle::new(tokio::spawn(load::report(self.network.clone(), reporter))));
     }
 
-    /// Sends the endpoints of a slice's Service, if that scales to zero; whether the network has them now.
+    /// Sends the endpoints of a slice's Service if it scales to zero. Returns whether they were synced.
     async fn sync_endpoints(&mut self, slice: &EndpointSlice) -> bool {
         let Some(mut service) = self.load.as_ref().and_then(|_| self.cluster.activated_service(slice)) else {
             return false;
@@ -407,7 +408,7 @@ impl Proxy {
         matches!(result.await, Ok(Ok(_)))
     }
 
-    /// Sends the routing and what policies say, unless the network has it.
+    /// Sends the routing and policy rules, unless they are unchanged.
     async fn sync(&mut self) -> Result<(), tonic::Status> {
         // Before the routing is sent, so that a restart in between is not missed.
         self.restart_detector
@@ -444,15 +445,14 @@ impl Proxy {
     }
 }
 
-/// A refusal is a fault of ours or of a second proxy, and worth a line; an absent network
-/// is not.
+/// Logs a rejection, which means a bug or a second proxy. An absent network is not logged.
 fn log_rejection(status: &tonic::Status) {
     if !matches!(status.code(), Code::Unavailable | Code::Unimplemented) {
         warn!(%status, "the node network refused the routing");
     }
 }
 
-/// Grows across restarts of the proxy too, since it follows the clock.
+/// Based on the clock, so that it also increases across restarts of the proxy.
 fn next_generation(last: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let micros = u64::try_from(now.as_micros()).unwrap_or(u64::MAX);

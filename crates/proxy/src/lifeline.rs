@@ -1,6 +1,5 @@
-//! Notices that the network's process has gone. The node network API has no call that lasts
-//! as long as the server, so one idle connection to its socket is held open: its end is the
-//! server's end. It costs nothing while it lasts.
+//! Detects when the network's process exits. The node network API has no call that lasts as long as the
+//! server, so one idle connection to its socket is held open and watched for EOF. It costs nothing meanwhile.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,12 +29,12 @@ impl RestartDetector {
         Ok(())
     }
 
-    /// Waits until the connection ends. Cancel safe; never ends while there is none.
+    /// Waits until the connection closes; pends forever if not connected. Cancel safe.
     pub(crate) async fn disconnected(&mut self) {
         let Some(connection) = &mut self.connection else {
             return std::future::pending().await;
         };
-        // What the server may say before it hears from us does not matter here.
+        // Discard anything that the server sends unprompted.
         let mut ignored = [0; 64];
         while matches!(connection.read(&mut ignored).await, Ok(count) if count > 0) {}
         self.connection = None;

@@ -11,10 +11,10 @@ use coracle_cri::network::v1::{Load, WatchLoadRequest};
 use tonic::transport::Channel;
 use tracing::debug;
 
-/// The pause after the stream has ended, as when the network restarts.
+/// Delay before reconnecting after the stream ends, as when the network restarts.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Follows the network's load for ever.
+/// Watches and reports the network's load; never returns.
 pub(crate) async fn report(mut network: NodeNetworkClient<Channel>, reporter: Reporter) {
     let mut gauges = Gauges { reporter, active: HashMap::new() };
     loop {

@@ -1,8 +1,7 @@
-//! NetworkPolicies of the cluster, and whom they speak of: all its pods and namespaces, which are watched from
-//! the first policy on and never where there is none.
+//! Watches NetworkPolicies and, only once a policy exists, all the pods and namespaces that they may select.
 //!
-//! Of pods only what policies ask for is kept, since there may be very many. What the rules are is decided in
-//! `plan::networkpolicy`.
+//! Only the pod fields that policies need are cached, since there may be very many pods. The rules are
+//! computed in `plan::networkpolicy`.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -18,22 +17,22 @@ use kube::core::NamespaceResourceScope;
 use serde::Deserialize;
 use tracing::warn;
 
-/// How long routing waits for policies, pods and namespaces to be read; an API server may not let the proxy
-/// read them, and Services are to work all the same. Until then the network keeps the rules that it has.
+/// How long routing waits for policies, pods and namespaces to sync. The proxy may not be authorized to read
+/// them, and Services must work regardless. Until they sync, the network keeps its current rules.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What rules are made of.
+/// The informers from which policy rules are computed.
 pub(crate) struct Policies {
     informers: Informers,
     policies: Informer<NetworkPolicy>,
     changes: Subscription<NetworkPolicy>,
     /// `None` until there is a policy.
     members: Option<Members>,
-    /// Something could not be read in time.
+    /// Whether the last wait for the informers timed out.
     timed_out: bool,
 }
 
-/// Whom selectors may mean.
+/// The pods and namespaces that selectors may match.
 struct Members {
     pods: Informer<PolicyPod>,
     pod_changes: Subscription<PolicyPod>,
@@ -48,7 +47,7 @@ impl Policies {
         Self { informers: informers.clone(), policies, changes, members: None, timed_out: false }
     }
 
-    /// Waits until what there is has been read, but not for ever.
+    /// Waits for the informers to sync, with a timeout.
     pub(crate) async fn ready(&mut self) {
         let timeout = if self.timed_out { Duration::ZERO } else { SYNC_TIMEOUT };
         let is_late = tokio::time::timeout(timeout, self.synced()).await.is_err();
@@ -68,8 +67,8 @@ impl Policies {
         }
     }
 
-    /// What the pods of a node are held to; `None` while that is not known. Selectors find the cluster's name server
-    /// at its address, if it has one.
+    /// The rules for a node's pods; `None` until the informers have synced. If `name_server` is given,
+    /// selectors match the cluster's DNS server at that address.
     pub(crate) fn rules(&self, node: &str, name_server: Option<IpAddr>) -> Option<Rules> {
         if !self.policies.has_synced() {
             return None;
@@ -78,7 +77,7 @@ impl Policies {
         if policies.is_empty() {
             return Some(Rules::default());
         }
-        // A first policy may have come just now; its change is still to be heard of.
+        // The first policy may have just arrived; its change event is still pending.
         let members = self.members.as_ref().filter(|members| members.has_synced())?;
         let pods = members.pods.list();
         let name_server = name_server.map(networkpolicy::Pod::name_server);
@@ -87,8 +86,8 @@ impl Policies {
         Some(rules(&policies, &members.namespaces.list(), &pods, node))
     }
 
-    /// Waits for a change that may matter, or for what could not be read in time, and takes all changes that
-    /// are there already; `None` once the informers have ended. Cancel safe.
+    /// Waits for a relevant change or a late sync, then drains all pending changes. `None` once the informers
+    /// have stopped. Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<()> {
         loop {
             let is_synced = self.policies.has_synced();
@@ -130,7 +129,7 @@ impl Members {
         self.pods.has_synced() && self.namespaces.has_synced()
     }
 
-    /// Whether the next change may matter. That all has been read does.
+    /// Waits for the next change and returns whether it is relevant. Completing the initial sync is.
     async fn next(&mut self) -> Option<bool> {
         let is_synced = self.has_synced();
         let (pods, namespaces) = (&self.pods, &self.namespaces);
@@ -146,7 +145,7 @@ impl Members {
     }
 }
 
-/// Most changes of a pod are news of its containers.
+/// Most pod updates change only container statuses, which policies ignore.
 fn is_relevant(change: &Change<PolicyPod>) -> bool {
     match change {
         Change::Updated { old, new } => old.pod != new.pod,
@@ -154,11 +153,11 @@ fn is_relevant(change: &Change<PolicyPod>) -> bool {
     }
 }
 
-/// A pod, as far as policies go.
+/// A pod reduced to the fields that policies use.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(from = "Pod")]
 struct PolicyPod {
-    /// What an informer tells objects and their versions apart by.
+    /// Only the fields by which an informer identifies objects and versions.
     metadata: ObjectMeta,
     pod: networkpolicy::Pod,
 }

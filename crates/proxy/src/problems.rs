@@ -1,5 +1,5 @@
-//! Node ports and ports of load balancers that could not be opened, as events on their Services. A problem is told when
-//! it appears or changes, not with every sync that meets it again.
+//! Reports node ports and load balancer ports that could not be opened, as events on their Services. A
+//! problem is reported when it appears or changes, not on every sync.
 
 use coracle_client::Informer;
 use coracle_client::events::{Recorder, Type};
@@ -18,12 +18,13 @@ impl PortProblems {
         Self { recorder, reported: Vec::new() }
     }
 
-    /// Whether any port is to be tried again. One with a fallback is not: a process does not gain privileges.
+    /// Whether any port should be retried. One with a fallback is not, since a process never gains
+    /// privileges.
     pub(crate) fn needs_retry(&self) -> bool {
         self.reported.iter().any(|problem| problem.fallback_port == 0)
     }
 
-    /// Records those of a sync.
+    /// Records a sync's problems and reports the new ones.
     pub(crate) fn update(&mut self, services: &Informer<Service>, problems: Vec<PortProblem>) {
         for problem in problems.iter().filter(|problem| !self.reported.contains(problem)) {
             warn!(
@@ -59,7 +60,7 @@ fn describe(problem: &PortProblem) -> (&'static str, String) {
     }
 }
 
-/// What events about a Service refer to.
+/// The object reference for events about a Service.
 pub(crate) fn reference(service: &Service) -> ObjectReference {
     ObjectReference {
         api_version: Some("v1".to_owned()),

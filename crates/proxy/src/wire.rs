@@ -1,11 +1,11 @@
-//! Routing and policies as the node network API carries them. Nothing is decided here.
+//! Converts routing and policies to the node network API's messages. Nothing is decided here.
 
 use coracle_cri::network::v1 as wire;
 use coracle_plan::networkpolicy::{Allowance, Block, Peers, PodRules, PortRange, Rules};
 use coracle_plan::services::load_balancer::LoadBalancer;
 use coracle_plan::services::{Endpoint, HostRoute, Node, Port, Protocol, Routing, Service};
 
-/// The sync request of a routing and of what the node's pods are held to, if that is known.
+/// Builds a sync request from the routing and, if known, the policy rules.
 pub(crate) fn request(
     routing: &Routing,
     rules: Option<&Rules>,

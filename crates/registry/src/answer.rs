@@ -1,11 +1,11 @@
-//! Answers: what the specification wants of success and of errors.
+//! Success and error responses, as the OCI distribution specification defines them.
 
 use axum::body::Body;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use serde_json::json;
 
-/// A request is refused, in the words of the distribution specification.
+/// An error in the format of the distribution specification.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct RegistryError {
@@ -13,7 +13,7 @@ pub(crate) struct RegistryError {
     /// One of the specification's error codes.
     pub(crate) error_code: &'static str,
     pub(crate) message: String,
-    /// Where an upload continues, for one that began elsewhere.
+    /// Extra response headers, such as the offset at which an upload must resume.
     pub(crate) headers: HeaderMap,
 }
 
@@ -32,7 +32,7 @@ impl RegistryError {
         Self::new(StatusCode::BAD_REQUEST, error_code, message)
     }
 
-    /// The disk or the store does not do its part.
+    /// Returns a function that logs a disk or store failure and maps it to a 500.
     pub(crate) fn internal(what: &'static str) -> impl Fn(Box<dyn std::error::Error + Send + Sync>) -> Self {
         move |error| {
             tracing::error!(%error, "the registry cannot {what}");
@@ -44,7 +44,7 @@ impl RegistryError {
         }
     }
 
-    /// Nobody asked, and somebody might get an answer: says how to be somebody.
+    /// A 401 with a Basic authentication challenge.
     pub(crate) fn unauthorized() -> Self {
         let mut error = Self::new(
             StatusCode::UNAUTHORIZED,
@@ -72,7 +72,7 @@ impl From<coracle_store::Error> for RegistryError {
     }
 }
 
-/// An answer without a body.
+/// A response without a body.
 pub(crate) fn empty(status: StatusCode, headers: &[(&'static str, String)]) -> Response<Body> {
     with_body(status, headers, Body::empty())
 }
@@ -85,7 +85,7 @@ pub(crate) fn with_body(
     let mut response = Response::new(body);
     *response.status_mut() = status;
     for (name, value) in headers {
-        // Names and digests are checked before they get here; anything else is left out.
+        // Names and digests were validated earlier; any invalid header value is skipped.
         if let Ok(value) = HeaderValue::from_str(value) {
             response.headers_mut().insert(*name, value);
         }
@@ -103,7 +103,7 @@ pub(crate) fn json(value: &serde_json::Value, link: Option<String>) -> Response<
     with_body(StatusCode::OK, &headers, Body::from(text))
 }
 
-/// That something is there now, and where.
+/// A 201 with the location and digest of the new content.
 pub(crate) fn created(location: String, digest: impl std::fmt::Display) -> Response<Body> {
     let headers = [(LOCATION.as_str(), location), ("docker-content-digest", digest.to_string())];
     empty(StatusCode::CREATED, &headers)

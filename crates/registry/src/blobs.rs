@@ -1,5 +1,4 @@
-//! The blobs on this master's disk, and those on their way there. Together they never take more than the
-//! quota.
+//! Blobs and in-progress uploads on this master's disk. Both count towards the quota.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read};
@@ -18,18 +17,18 @@ use tokio::io::AsyncWriteExt;
 
 use crate::answer::RegistryError;
 
-/// How long a client may pause while it sends.
+/// How long an upload may stall.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Largest blob, in bytes.
 const BLOB_BYTES_MAX: u64 = 2 << 30;
-/// How old half an upload may become.
+/// Unfinished uploads are removed after this long without a write.
 const UPLOAD_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// How old a blob must be before it can be garbage: its link may be on the way.
+/// Minimum age before a blob is garbage collected: its link may not be written yet.
 const BLOB_AGE_MIN: Duration = Duration::from_secs(3600);
 
 pub(crate) struct Blobs {
     dir: PathBuf,
-    /// Whether what is acknowledged survives a power loss.
+    /// Whether blobs are fsynced before they are acknowledged.
     durable: bool,
     quota: u64,
     used: OnceLock<AtomicU64>,
@@ -47,7 +46,7 @@ fn disk_error(error: io::Error) -> RegistryError {
 }
 
 impl Blobs {
-    /// Begins to use `dir`, which is made when first written to.
+    /// Uses `dir`, which is created on the first write.
     pub(crate) fn new(dir: PathBuf, durable: bool, quota: u64) -> Self {
         Self { dir, durable, quota, used: OnceLock::new() }
     }
@@ -60,12 +59,12 @@ impl Blobs {
         Some(self.path(digest)).filter(|path| path.exists())
     }
 
-    /// Whether the quota has room for so many bytes more.
+    /// Whether `bytes` more would fit within the quota.
     pub(crate) fn fits_quota(&self, bytes: u64) -> bool {
         self.used().load(Ordering::Relaxed).saturating_add(bytes) <= self.quota
     }
 
-    /// What blobs and uploads take; counted when it is first asked for.
+    /// The bytes used by blobs and uploads, measured on first use.
     fn used(&self) -> &AtomicU64 {
         self.used.get_or_init(|| AtomicU64::new(self.size()))
     }
@@ -74,7 +73,7 @@ impl Blobs {
         dir_size(&self.dir.join("blobs/sha256")) + dir_size(&self.dir.join("uploads"))
     }
 
-    /// Begins an upload; its file.
+    /// Creates an upload's file and returns its path.
     pub(crate) fn create_upload(&self, id: &str) -> Result<PathBuf, RegistryError> {
         for sub in ["blobs/sha256", "uploads"] {
             DirBuilder::new().recursive(true).mode(0o700).create(self.dir.join(sub)).map_err(disk_error)?;
@@ -84,7 +83,7 @@ impl Blobs {
         Ok(path)
     }
 
-    /// The file of an upload, and how much is there.
+    /// Returns an upload's path and current length.
     pub(crate) fn stat_upload(&self, id: &str) -> Result<(PathBuf, u64), RegistryError> {
         let path = self.dir.join("uploads").join(id);
         match path.metadata() {
@@ -93,7 +92,7 @@ impl Blobs {
         }
     }
 
-    /// Adds a body to an upload; how much is there then. One client at a time.
+    /// Appends a body to an upload and returns the new length. Concurrent writers are rejected.
     pub(crate) async fn append(&self, path: &Path, body: Body) -> Result<u64, RegistryError> {
         let file = OpenOptions::new().append(true).open(path).map_err(disk_error)?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
@@ -107,7 +106,7 @@ impl Blobs {
             let bytes = match tokio::time::timeout(STALL_TIMEOUT, frames.next()).await {
                 Ok(None) => break,
                 Ok(Some(Ok(bytes))) => bytes,
-                // What came is kept: the client may go on from there.
+                // Keep what was received, so that the client can resume.
                 Ok(Some(Err(_))) | Err(_) => {
                     file.flush().await.map_err(disk_error)?;
                     return Err(RegistryError::bad_request("BLOB_UPLOAD_INVALID", "the upload broke off"));
@@ -134,7 +133,7 @@ impl Blobs {
         RegistryError::new(StatusCode::INSUFFICIENT_STORAGE, "DENIED", message)
     }
 
-    /// Makes an upload the blob that it should be; its size.
+    /// Verifies an upload's digest and commits it as a blob. Returns its size.
     pub(crate) async fn commit_upload(
         &self,
         upload: PathBuf,
@@ -153,7 +152,7 @@ impl Blobs {
             if durable {
                 File::open(&upload).and_then(|file| file.sync_all()).map_err(disk_error)?;
             }
-            // One that is there already is replaced by itself, and takes its place once.
+            // An existing blob is replaced by identical content, and must be counted only once.
             let duplicate_bytes = if target.exists() { size } else { 0 };
             fs::rename(&upload, &target).map_err(disk_error)?;
             if durable && let Some(parent) = target.parent() {
@@ -168,7 +167,7 @@ impl Blobs {
         Ok(size)
     }
 
-    /// Counts what has come by another way than an upload.
+    /// Charges the quota for bytes that were not written through `append`.
     pub(crate) fn add_usage(&self, bytes: u64) {
         self.used().fetch_add(bytes, Ordering::Relaxed);
     }
@@ -180,7 +179,7 @@ impl Blobs {
         Ok(())
     }
 
-    /// Removes the blobs that `is_needed` denies and uploads that nobody goes on with.
+    /// Removes old blobs for which `is_needed` is false, and abandoned uploads.
     pub(crate) fn sweep(&self, is_needed: impl Fn(&Digest) -> bool) {
         let old = |entry: &fs::DirEntry, age: Duration| {
             let modified = entry.metadata().and_then(|meta| meta.modified());

@@ -1,5 +1,5 @@
-//! What can go: manifests that no tag leads to any more, and blobs that no manifest names. Both are left
-//! alone for a while, since a pull or push may be in the middle of them. Pure.
+//! Finds garbage: manifests unreachable from any tag, and blobs that no manifest references. Both get a grace
+//! period, since a pull or push may be in progress. Pure.
 
 use std::collections::HashSet;
 
@@ -7,14 +7,14 @@ use coracle_images::{Digest, Document};
 
 use crate::names::{Inventory, Stored, link_key, manifest_key};
 
-/// Seconds for which a manifest without a tag stays: pods may still ask for it by digest.
+/// Grace period for an untagged manifest: pods may still pull it by digest.
 pub(crate) const UNTAGGED_S: i64 = 7 * 24 * 3600;
-/// The same when the disk is full.
+/// The shorter grace period used when the quota is reached.
 pub(crate) const UNTAGGED_SHORT_S: i64 = 3600;
-/// Seconds for which a blob waits for the manifest that is to name it.
+/// Grace period for a blob whose manifest has not been pushed yet.
 pub(crate) const UNREFERENCED_S: i64 = 3600;
 
-/// The digests that a manifest names: blobs of an image, manifests of an index.
+/// The digests that a manifest references: an image's blobs, or an index's manifests.
 pub(crate) fn references(stored: &Stored) -> Vec<Digest> {
     match Document::parse(stored.text.as_bytes()) {
         Ok(Document::Image(manifest)) => manifest.blobs().map(|blob| blob.digest).collect(),
@@ -23,7 +23,7 @@ pub(crate) fn references(stored: &Stored) -> Vec<Digest> {
     }
 }
 
-/// The keys of the store that can go at `now`, when manifests without tags stay for `untagged_s`.
+/// Returns the store keys that can be deleted at `now`, keeping untagged manifests for `untagged_s`.
 pub(crate) fn find(inventory: &Inventory, untagged_s: i64, now: i64) -> Vec<String> {
     let mut live: HashSet<(&str, Digest)> =
         inventory.tags.iter().map(|(repository, _, digest)| (repository.as_str(), *digest)).collect();
@@ -32,7 +32,7 @@ pub(crate) fn find(inventory: &Inventory, untagged_s: i64, now: i64) -> Vec<Stri
             live.insert((repository, *digest));
         }
     }
-    // Manifests of an index live as long as it does; an index may be in another.
+    // An index keeps its manifests alive, and indexes may be nested.
     loop {
         let before = live.len();
         for (repository, digest, stored) in &inventory.manifests {

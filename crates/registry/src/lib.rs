@@ -1,22 +1,22 @@
 //! The cluster's own image registry: the OCI distribution API 1.1, which Docker, podman, oras, crane and
 //! `coracle image push` speak.
 //!
-//! - [`Service`] answers requests below `/v2/`. Who asks, and what they may, is told by [`Access`].
-//! - `route` takes requests apart, `pulls`, `uploads` and `manifests` answer them.
-//! - `names` is what the cluster's store holds: tags, manifests, and which repository has which blob.
-//!   So every master knows them at once.
-//! - `blobs` is what the disk of this master holds, by digest. A blob that another master has is
-//!   fetched from there when it is first asked for.
-//! - `garbage` decides what can go.
+//! - [`Service`] handles requests under `/v2/`, which [`Access`] authorises.
+//! - `route` parses requests; `pulls`, `uploads` and `manifests` handle them.
+//! - `metadata` keeps tags, manifests and repository-to-blob links in the cluster's store, so every master
+//!   sees them immediately.
+//! - `blobs` stores content by digest on this master's disk. A blob that another master has is fetched on
+//!   first use.
+//! - `garbage` decides what can be deleted.
 //!
 //! # Who may do what
 //!
-//! A repository is a resource `repositories` of the API group `registry.coracle.dev`, to which roles
-//! refer as to any other. It has no objects in the API. The first part of a name is its namespace:
-//! `team/app` is the repository `app` in `team`, so a Role in `team` gives a team its own images;
-//! a name of one part belongs to the cluster. Pulling is `get`, pushing `update`, deleting `delete`,
-//! the catalog is `list` for the cluster. Nodes may pull everything: who may create a pod can run any
-//! image of the cluster, as with images that are on a node already.
+//! For RBAC, a repository is the virtual resource `repositories` in the API group `registry.coracle.dev`; it
+//! has no API objects. The first segment of a name is its namespace: `team/app` is the repository `app` in
+//! `team`, so a Role in `team` gives a team its own images. A single-segment name is cluster-scoped. Pulling
+//! is `get`, pushing `update`, deleting `delete`, and the catalog a cluster-wide `list`. Nodes may pull
+//! everything, so anyone who can create a pod can run any of the cluster's images, as with images already
+//! cached on a node.
 //!
 //! # On disk
 //!
@@ -25,8 +25,7 @@
 //! <dir>/uploads/<id>         one on its way
 //! ```
 //!
-//! Nothing here wakes up by itself: garbage is looked for after writes, and when the disk's quota is
-//! reached.
+//! There are no timers: garbage collection runs after writes, and when the quota is reached.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

@@ -1,4 +1,4 @@
-//! Manifests: given, taken and deleted. One is taken only when everything that it names is here.
+//! Manifest pull, push and delete. A push is accepted only if everything it references exists.
 
 use axum::body::Body;
 use coracle_images::{Digest, Document, media};
@@ -12,7 +12,7 @@ use crate::names::Stored;
 use crate::route::{ManifestReference, Repository};
 use crate::service::{Service, now_s};
 
-/// Largest manifest, in bytes: it is a value of the cluster's store. Those of images have some KiB.
+/// Maximum manifest size, since it is kept in the cluster's store. Typical ones are a few KiB.
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
 
 impl Service {
@@ -61,7 +61,7 @@ impl Service {
         Ok(created(format!("/v2/{}/manifests/{digest}", repository.as_str()), digest))
     }
 
-    /// Whether the repository has what a manifest names.
+    /// Checks that the repository has everything that the manifest references.
     async fn check_references(
         &self,
         repository: &Repository,
@@ -106,7 +106,7 @@ impl Service {
     }
 }
 
-/// What the manifest calls itself, else what its sender does, else what it must be.
+/// The manifest's own `mediaType`, else the request's `Content-Type`, else the default for its kind.
 fn media_type(document: &Document, content_type: Option<&str>) -> String {
     let (own, default) = match document {
         Document::Image(manifest) => (&manifest.media_type, media::MANIFEST),

@@ -1,4 +1,4 @@
-//! What the cluster's store holds of images. All masters see the same.
+//! Image metadata in the cluster's store, shared by all masters.
 //!
 //! | key below `/coracle/images/` | value |
 //! |---|---|
@@ -21,7 +21,7 @@ use crate::route::{ManifestReference, Repository};
 
 const PREFIX: &str = "/coracle/images/";
 
-/// Keys that one transaction deletes.
+/// Maximum keys deleted per transaction.
 const DELETES_MAX: usize = 100;
 
 /// A manifest.
@@ -29,21 +29,21 @@ const DELETES_MAX: usize = 100;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Stored {
     pub(crate) media_type: String,
-    /// Exactly as it was pushed: its digest is of these bytes.
+    /// The exact bytes that were pushed, which the digest covers.
     pub(crate) text: String,
-    /// When, in Unix seconds.
+    /// The push time, in Unix seconds.
     pub(crate) at: i64,
 }
 
-/// That a repository has a blob.
+/// Records that a repository contains a blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Link {
     pub(crate) size: u64,
-    /// Since when, in Unix seconds.
+    /// When it was linked, in Unix seconds.
     pub(crate) at: i64,
 }
 
-/// Everything that is known, for looking for garbage.
+/// A snapshot of all metadata, for garbage collection.
 #[derive(Debug, Default)]
 pub(crate) struct Inventory {
     /// Repository, tag and digest.
@@ -86,7 +86,7 @@ impl MetadataStore {
         Ok(self.0.txn(TxnRequest { success, ..TxnRequest::default() }).await?.responses)
     }
 
-    /// The manifest that is wanted, with its digest.
+    /// Looks up a manifest by tag or digest, and returns it with its digest.
     pub(crate) async fn manifest(
         &self,
         repository: &Repository,
@@ -105,7 +105,7 @@ impl MetadataStore {
         Ok((digest, stored.ok_or_else(|| unknown(&format!("@{digest}")))?))
     }
 
-    /// Keeps a manifest, and makes a tag lead to it.
+    /// Stores a manifest and, if given, points `tag` at it.
     pub(crate) async fn put_manifest(
         &self,
         repository: &Repository,
@@ -119,7 +119,7 @@ impl MetadataStore {
         self.write(writes).await.map(drop)
     }
 
-    /// Takes a tag away, or a manifest with all its tags. False when there is none.
+    /// Deletes a tag, or a manifest with all its tags. Returns `false` if it did not exist.
     pub(crate) async fn delete(
         &self,
         repository: &Repository,
@@ -141,7 +141,7 @@ impl MetadataStore {
         self.delete_keys(keys).await
     }
 
-    /// Whether any of them was there.
+    /// Deletes the keys and returns whether any of them existed.
     pub(crate) async fn delete_keys(&self, keys: Vec<String>) -> Result<bool, RegistryError> {
         let mut any = false;
         for keys in keys.chunks(DELETES_MAX) {
@@ -154,7 +154,7 @@ impl MetadataStore {
         Ok(any)
     }
 
-    /// A repository's tags, sorted, and where they lead.
+    /// A repository's tags, sorted, with their digests.
     pub(crate) async fn tags(&self, repository: &Repository) -> Result<Vec<(String, Digest)>, RegistryError> {
         let prefix = tag_key(repository.as_str(), "");
         let found = self.0.range(RangeRequest::new(KeyRange::prefix(prefix.clone()))).await?;
@@ -165,7 +165,7 @@ impl MetadataStore {
         Ok(found.kvs.iter().filter_map(tag).collect())
     }
 
-    /// Notes that a repository has a blob.
+    /// Links a blob to a repository.
     pub(crate) async fn put_link(
         &self,
         repository: &Repository,
@@ -175,7 +175,7 @@ impl MetadataStore {
         self.write(vec![put(link_key(repository.as_str(), digest), json(&link))]).await.map(drop)
     }
 
-    /// Whether a repository has a blob, and its size.
+    /// The blob's link, if the repository has one.
     pub(crate) async fn get_link(
         &self,
         repository: &Repository,
@@ -184,7 +184,7 @@ impl MetadataStore {
         self.get(link_key(repository.as_str(), digest)).await
     }
 
-    /// Everything, in one read.
+    /// Reads all metadata in one range request.
     pub(crate) async fn inventory(&self) -> Result<Inventory, RegistryError> {
         let found = self.0.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await?;
         let mut all = Inventory::default();

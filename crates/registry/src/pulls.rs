@@ -1,4 +1,4 @@
-//! Reading: blobs, whole or from somewhere on; lists of tags and repositories.
+//! Pulls: blobs with range support, tag lists and the catalog.
 
 use std::io::SeekFrom;
 
@@ -18,9 +18,9 @@ use crate::service::Service;
 
 /// Bytes that are read and sent at a time.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Names in one answer, unless fewer are asked for.
+/// The default and maximum page size.
 const PAGE_MAX: usize = 1000;
-/// Says that another master asks, who is not to be asked in turn.
+/// Marks a request from another master, which must not trigger a further peer fetch.
 const FROM_MASTER: &str = "x-coracle-master";
 
 impl Service {
@@ -129,7 +129,7 @@ impl Service {
     }
 }
 
-/// A part of a sorted list, as `n` and `last` ask, and where the next one is.
+/// Paginates a sorted list by the `n` and `last` parameters. Also returns the next page's `Link` header.
 fn paginate(mut names: Vec<String>, parts: &Parts, path: &str) -> (Vec<String>, Option<String>) {
     let query = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
     let (mut count, mut last) = (PAGE_MAX, String::new());
@@ -154,7 +154,7 @@ fn paginate(mut names: Vec<String>, parts: &Parts, path: &str) -> (Vec<String>, 
     (names, link)
 }
 
-/// `bytes=<first>-[<last>]`. Other forms are answered with everything, as HTTP allows.
+/// Parses `bytes=<first>-[<last>]`. Other forms get the whole blob, as HTTP allows.
 fn parse_range(value: &str) -> Option<(u64, Option<u64>)> {
     let (first, last) = value.trim().strip_prefix("bytes=")?.split_once('-')?;
     let first = first.parse().ok()?;

@@ -1,17 +1,17 @@
-//! What a request below `/v2/` asks for. Pure.
+//! Parses request paths under `/v2/`. Pure.
 
 use coracle_images::{Digest, Reference};
 use http::Method;
 
 use crate::answer::RegistryError;
 
-/// What a repository is called, checked by the grammar of image names.
+/// A repository name, validated against the image reference grammar.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Repository(String);
 
 impl Repository {
     pub(crate) fn parse(name: &str) -> Result<Self, RegistryError> {
-        // Any registry's name will do: what matters is the rest.
+        // The registry host is a placeholder; only the path matters.
         let parsed: Result<Reference, _> = format!("coracle.local/{name}").parse();
         match parsed {
             Ok(reference) if reference.path() == name => Ok(Self(name.to_owned())),
@@ -26,7 +26,7 @@ impl Repository {
         &self.0
     }
 
-    /// Namespace and name, as roles know it.
+    /// The namespace and name used for RBAC.
     pub(crate) fn parts(&self) -> (Option<&str>, &str) {
         match self.0.split_once('/') {
             Some((namespace, name)) => (Some(namespace), name),
@@ -44,13 +44,13 @@ pub(crate) enum ManifestReference {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// Whether there is a registry, and whether one is let in.
+    /// The API version check, which also probes authentication.
     Version,
     Catalog,
     Tags(Repository),
     Manifest(Repository, ManifestReference),
     Blob(Repository, Digest),
-    /// To begin an upload.
+    /// Starts an upload.
     Uploads(Repository),
     Upload(Repository, String),
 }
@@ -66,7 +66,7 @@ impl Route {
         }
         let not_found = || RegistryError::not_found("UNSUPPORTED", format_args!("/v2/{path}"));
         let parts: Vec<&str> = path.split('/').collect();
-        // From the end: a repository may be called like any of these words.
+        // Match from the end: a repository name may contain any of these words.
         let (name, rest) = match parts.as_slice() {
             [name @ .., "tags", "list"] => (name, Rest::Tags),
             [name @ .., "blobs", "uploads"] | [name @ .., "blobs", "uploads", ""] => (name, Rest::Uploads),
@@ -100,7 +100,7 @@ impl Route {
         })
     }
 
-    /// What roles must allow, and for which repository; nothing for the version.
+    /// The RBAC verb and repository to authorise; `None` for the version check.
     pub(crate) fn required_access(&self, method: &Method) -> Option<(&'static str, Option<&Repository>)> {
         let verb = match *method {
             Method::GET | Method::HEAD => "get",
@@ -113,7 +113,7 @@ impl Route {
             Self::Tags(repository) | Self::Manifest(repository, _) | Self::Blob(repository, _) => {
                 Some((verb, Some(repository)))
             }
-            // Giving up an upload is part of pushing, as asking how far it is.
+            // Cancelling an upload and querying its status are both part of pushing.
             Self::Uploads(repository) | Self::Upload(repository, _) => Some(("update", Some(repository))),
         }
     }

@@ -1,4 +1,4 @@
-//! The component: what it is told, and the way of a request through it.
+//! The registry service: configuration, authorisation and request dispatch.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::route::{Repository, Route};
 
 /// Where the API is served.
 const PREFIX: &str = "/v2";
-/// The least time between two looks for garbage.
+/// Minimum interval between background garbage collections.
 const GC_INTERVAL_MIN: Duration = Duration::from_secs(600);
 
-/// Who asks, and what they may: told by whoever authenticated them.
+/// The caller's identity and permissions, provided by the server that authenticated the request.
 pub trait Access: Send + Sync {
-    /// Whether the user may `verb` the repository `name` of `namespace`; without a name, all of them.
+    /// Authorises `verb` on the repository `name` in `namespace`, or on all repositories if there is no name.
     fn authorize<'a>(
         &'a self,
         verb: &'static str,
@@ -32,32 +32,32 @@ pub trait Access: Send + Sync {
         name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<(), String>>;
 
-    /// Whether nobody in particular asks.
+    /// Whether the request is unauthenticated.
     fn is_anonymous(&self) -> bool;
 }
 
 /// The other masters of the cluster.
 pub trait Peers: Send + Sync {
-    /// How to reach the registry of each of them that serves now.
+    /// The registries of the other masters that are currently serving.
     fn masters(&self) -> BoxFuture<'_, Vec<ClusterRegistry>>;
 }
 
-/// What a registry is told.
+/// The registry's configuration.
 #[derive(Clone)]
 pub struct Config {
-    /// Where blobs are kept; made when first written to.
+    /// The blob directory, created on the first write.
     pub dir: PathBuf,
-    /// Whether what is acknowledged survives a power loss.
+    /// Whether blobs are fsynced before they are acknowledged.
     pub durable: bool,
-    /// Most bytes of blobs on this master's disk. Beyond it pushing is refused.
+    /// Maximum total size of blobs on this master's disk. Pushes beyond it are rejected.
     pub quota_bytes: u64,
-    /// Where names are kept.
+    /// The store for tags, manifests and blob links.
     pub kv: Arc<dyn Kv>,
-    /// Who may have what is missing here.
+    /// The masters from which missing blobs are fetched.
     pub peers: Arc<dyn Peers>,
 }
 
-/// A registry; clones are the same.
+/// An image registry. Clones share the same state.
 #[derive(Clone)]
 pub struct Service(pub(crate) Arc<Inner>);
 
@@ -65,7 +65,7 @@ pub(crate) struct Inner {
     pub(crate) metadata: MetadataStore,
     pub(crate) blobs: Blobs,
     pub(crate) peers: Arc<dyn Peers>,
-    /// So that a blob is fetched from another master once.
+    /// Serialises peer fetches, so that each blob is fetched only once.
     pub(crate) fetch_lock: tokio::sync::Mutex<()>,
     last_gc: Mutex<Option<Instant>>,
 }
@@ -77,7 +77,7 @@ impl std::fmt::Debug for Service {
 }
 
 impl Service {
-    /// Touches neither disk nor store yet, except to see how much is there.
+    /// Creates a registry without touching the disk or the store.
     #[must_use]
     pub fn new(config: Config) -> Self {
         let Config { dir, durable, quota_bytes, kv, peers } = config;
@@ -90,19 +90,19 @@ impl Service {
         }))
     }
 
-    /// Whether a path is one of this API.
+    /// Whether `path` belongs to the registry API.
     #[must_use]
     pub fn serves(path: &str) -> bool {
         path.strip_prefix(PREFIX).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
-    /// The answer to somebody whose credentials prove nothing.
+    /// The 401 response for a request with invalid credentials.
     #[must_use]
     pub fn unauthorized() -> Response<Body> {
         finish_response(Err(RegistryError::unauthorized()))
     }
 
-    /// Answers a request whose path [`Service::serves`].
+    /// Handles a request whose path [`Service::serves`].
     pub async fn handle(&self, access: &dyn Access, request: Request<Body>) -> Response<Body> {
         finish_response(self.route(access, request).await)
     }
@@ -112,7 +112,7 @@ impl Service {
         let path = parts.uri.path();
         let route = Route::parse(path.strip_prefix(PREFIX).unwrap_or(path))?;
         let Some((verb, repository)) = route.required_access(&parts.method) else {
-            // What tools ask first, to see whether they are to log in.
+            // Clients send this first, to find out whether they must log in.
             if access.is_anonymous() {
                 return Err(RegistryError::unauthorized());
             }
@@ -142,7 +142,7 @@ impl Service {
         }
     }
 
-    /// Looks for garbage in a while, unless somebody has just done so.
+    /// Starts a background garbage collection, unless one started recently.
     pub(crate) fn trigger_gc(&self) {
         let mut last_gc = self.0.last_gc.lock();
         if last_gc.is_some_and(|at| at.elapsed() < GC_INTERVAL_MIN) {
@@ -157,7 +157,7 @@ impl Service {
         });
     }
 
-    /// Removes what nobody can ask for any more.
+    /// Collects garbage: first metadata, then blobs that are no longer linked.
     pub(crate) async fn remove_unreferenced(&self, untagged_s: i64) -> Result<(), RegistryError> {
         let all = self.0.metadata.inventory().await?;
         let garbage_keys = garbage::find(&all, untagged_s, now_s());
@@ -175,7 +175,7 @@ impl Service {
     }
 }
 
-/// Lets a user pass; one who is nobody is told how to be somebody.
+/// Authorises a request. A denial is a 401 challenge for anonymous callers, and 403 otherwise.
 pub(crate) async fn check_access(
     access: &dyn Access,
     verb: &'static str,

@@ -1,4 +1,4 @@
-//! Tests of the registry as tools use it: uploads in pieces, mounts, deletions, a full disk.
+//! Tests the registry as clients use it: chunked uploads, mounts, deletions and a full disk.
 
 use std::time::{Duration, SystemTime};
 
@@ -91,7 +91,7 @@ impl Registry {
         self.ask("PUT", &format!("/v2/{repository}/manifests/{tag}"), manifest.to_string()).await.0
     }
 
-    /// Makes everything on disk as old as garbage must be.
+    /// Backdates all blobs so that they are old enough to be collected.
     fn age(&self) {
         for entry in std::fs::read_dir(self.dir.path().join("registry/blobs/sha256")).unwrap() {
             let file = std::fs::File::open(entry.unwrap().path()).unwrap();

@@ -1,4 +1,4 @@
-//! Blobs on their way here: at once, or piece by piece. An upload belongs to the master that began it.
+//! Blob uploads, monolithic or chunked. An upload is local to the master that started it.
 
 use axum::body::Body;
 use coracle_images::Digest;
@@ -24,7 +24,7 @@ fn digest(text: &str) -> Result<Digest, RegistryError> {
     })
 }
 
-/// That there is more to come, and from where on.
+/// The response for an upload in progress: its location and the range received.
 fn upload_status(status: StatusCode, repository: &Repository, id: &str, length: u64) -> http::Response<Body> {
     let headers = [
         ("location", format!("/v2/{}/blobs/uploads/{id}", repository.as_str())),
@@ -45,7 +45,7 @@ impl Service {
     ) -> HandlerResult {
         if let (Some(mount), Some(from)) = (parameter(parts, "mount"), parameter(parts, "from")) {
             let (mount, from) = (digest(&mount)?, Repository::parse(&from)?);
-            // Whoever may not read it there is answered as if it were not there.
+            // Without read access to the source repository, respond as if the blob were not there.
             if check_access(access, "get", Some(&from)).await.is_ok()
                 && let Some(link) = self.0.metadata.get_link(&from, &mount).await?
             {
@@ -66,7 +66,7 @@ impl Service {
         }
     }
 
-    /// Looks for garbage when what is about to come would not fit.
+    /// Collects garbage if the request's body would exceed the quota, and fails if it still would.
     async fn ensure_quota(&self, parts: &Parts) -> Result<(), RegistryError> {
         let length = parts.headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
         let length = length.unwrap_or(0);
@@ -79,7 +79,7 @@ impl Service {
         Ok(())
     }
 
-    /// Everything that can be done with an upload that has begun.
+    /// Handles GET, PATCH, PUT and DELETE on an existing upload.
     pub(crate) async fn handle_upload(
         &self,
         repository: &Repository,

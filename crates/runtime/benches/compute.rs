@@ -1,8 +1,8 @@
-//! What our limits cost a program that computes: `cargo bench -p coracle-runtime --bench compute`.
+//! Overhead of our limits for a CPU-bound program: `cargo bench -p coracle-runtime --bench compute`.
 //!
-//! Three loops run as containers, and in wasmtime alone with and without interruption by epochs, in turns,
-//! five times; the medians count. A container yields its processor at every tick, to be fair to others and
-//! to be stopped in time.
+//! Three loops run as containers and in bare wasmtime, with and without epoch interruption. Runs are
+//! interleaved, five rounds, and medians are reported. A container yields at every tick, for fairness and so
+//! that it can be stopped promptly.
 #![allow(clippy::unwrap_used, clippy::large_futures)]
 
 mod node;
@@ -76,7 +76,7 @@ async fn main() {
     node.stop().await;
 }
 
-/// How long a container runs.
+/// Runs a container to completion and returns its run time.
 async fn time_container(node: &mut Node, pod: &str, image: &str) -> Duration {
     let container_id = node.run(pod, image).await;
     loop {

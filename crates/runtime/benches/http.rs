@@ -1,9 +1,9 @@
-//! Requests per second of `hello`, and the server's CPU time for each, beside the smallest server that can be
-//! written on wasmtime-wasi-http: `cargo bench -p coracle-runtime --bench http`.
+//! Requests per second and server CPU time per request for `hello`, compared with a minimal
+//! wasmtime-wasi-http server: `cargo bench -p coracle-runtime --bench http`.
 //!
-//! Each server is a process of its own and serves a port of 127.0.0.1; all take turns, five times, and the
-//! medians count. The load is on the same processors. `own` gives each request an instance, `reused` an
-//! instance for a thousand.
+//! Each server is a separate process listening on 127.0.0.1. Runs are interleaved, five rounds, and medians
+//! are reported. The load generator shares the CPUs. `own` uses one instance per request, `reused` one per
+//! thousand requests.
 #![allow(clippy::unwrap_used, clippy::large_futures)]
 
 mod node;
@@ -33,7 +33,7 @@ const SERVERS: [&str; 3] = ["plain", "own", "reused"];
 const ROUNDS: usize = 5;
 const CONNECTIONS: usize = 16;
 const REQUESTS: usize = 20_000;
-/// Names the server that this process is to be.
+/// Environment variable that selects which server this process runs.
 const ROLE: &str = "CORACLE_BENCH_SERVER";
 
 fn main() {
@@ -120,7 +120,7 @@ fn tell(port: u16) {
     std::io::stdout().flush().unwrap();
 }
 
-/// A node with one pod, reached through a port of the host.
+/// Runs a node with one pod, exposed on a host port.
 async fn coracle(role: &str) {
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let mut node = Node::start().await;
@@ -141,7 +141,7 @@ async fn coracle(role: &str) {
     std::future::pending::<()>().await;
 }
 
-/// Sends nothing: `hello` only answers.
+/// Stub for outgoing requests: `hello` makes none.
 struct Outgoing;
 
 impl WasiHttpHooks for Outgoing {
@@ -174,7 +174,7 @@ impl WasiHttpView for Guest {
     }
 }
 
-/// An instance for each request, and nothing else: no limits, no log, no network of its own.
+/// The baseline: one instance per request, with no limits, logging or virtual network.
 async fn plain() {
     let mut config = Config::new();
     config.allocation_strategy(InstanceAllocationStrategy::Pooling(PoolingAllocationConfig::new()));

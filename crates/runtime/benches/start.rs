@@ -1,11 +1,10 @@
-//! How fast and how small: `cargo bench -p coracle-runtime --bench start`.
+//! Start-up latency and memory footprint: `cargo bench -p coracle-runtime --bench start`.
 //!
-//! Prints, for a node in this process driven over its socket as a kubelet drives it: the
-//! time to be ready, the time from CreateContainer to running with compiled code at hand,
-//! containers started per second, what a container costs in memory, and the CPU used while nothing
-//! happens. `CORACLE_BENCH_CONTAINERS=10000` starts another number of each kind than 500.
+//! Drives an in-process node over its CRI socket and prints: time to ready, time from CreateContainer to
+//! running with cached code, container starts per second, memory per container, and idle CPU usage.
+//! `CORACLE_BENCH_CONTAINERS=10000` overrides the default of 500 containers of each kind.
 #![allow(clippy::unwrap_used, missing_docs)]
-// The messages of CRI are large, and benchmarks await them where they stand.
+// CRI messages are large, and benchmarks do not box their futures.
 #![allow(clippy::large_futures)]
 
 mod node;

@@ -1,4 +1,4 @@
-//! Compiling an image before the first container wants it.
+//! Precompiles an image before any container needs it.
 
 use coracle_images::{ReadError, Store};
 
@@ -8,27 +8,27 @@ use crate::program::ProgramError;
 /// An image cannot be compiled.
 #[derive(Debug, thiserror::Error)]
 pub enum CompileError {
-    /// Nothing can be compiled here.
+    /// The wasm host could not be initialised.
     #[error(transparent)]
     Host(#[from] HostError),
     /// There is no such image.
     #[error("there is no image {0}")]
     NoImage(String),
-    /// It cannot be read.
+    /// The image cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
     /// One of its modules does not compile.
     #[error("{path}: {reason}")]
     Module {
-        /// Where it is in the image; empty for an image that is a module.
+        /// The module's path in the image; empty if the image is a bare module.
         path: String,
-        /// What is wrong with it.
+        /// The error message.
         reason: String,
     },
 }
 
-/// Compiles all modules of an image, unless their code is kept already. Nodes that share the store, or start with it
-/// later, have it then.
+/// Compiles every module of an image that is not in the code cache yet. Nodes that use the same store, now or
+/// later, reuse the code.
 ///
 /// # Errors
 /// [`CompileError`].

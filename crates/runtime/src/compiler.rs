@@ -1,9 +1,9 @@
-//! Compiles large modules in processes of their own. wasmtime can neither stop a compilation nor bound its memory:
-//! a process is killed when nobody wants the module any more, or when it grows beyond what such a module needs.
+//! Compiles large modules in child processes. wasmtime can neither cancel a compilation nor bound its memory,
+//! but a child can be killed when the module is no longer needed or it uses too much memory.
 //!
-//! The child is this same program under another name. It reads the module from its standard input, which stays open
-//! as long as somebody waits, and writes the compiled code to its standard output. Its argument, if it has one, is the
-//! processor of another machine to compile for.
+//! The child is this executable with a different `argv[0]`. It reads the module from stdin, which stays open
+//! while the parent waits, and writes the compiled code to stdout. Its optional argument is the processor to
+//! cross-compile for.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -20,27 +20,27 @@ use wasmtime::Engine;
 
 use crate::engine;
 
-/// The name by which this program knows that it is to compile.
+/// The `argv[0]` that makes this executable act as the compiler.
 const ARG0: &str = "coracle-compiler";
-/// How much lower than others' the child's priority is: what runs goes before what may run later.
+/// The child's nice increment: running containers take priority over compilation.
 const NICENESS: i32 = 10;
-/// Seconds of processor time after which a compilation is given up. The largest programs known take two minutes.
+/// CPU time limit of a compilation, in seconds. The largest known programs take two minutes.
 const CPU_S_MAX: u64 = 3600;
-/// What a compilation may hold: this many bytes for each byte of the module, of which wasmtime needs some 30, …
+/// Memory allowed per byte of the module; wasmtime needs about 30.
 const MEMORY_PER_BYTE: u64 = 96;
-/// … and this many besides.
+/// Memory allowed on top of the per-byte allowance.
 const MEMORY_BASE_BYTES: u64 = 512 << 20;
-/// How often that is looked at.
+/// How often the child's memory usage is checked.
 const MEMORY_POLL_PERIOD: Duration = Duration::from_millis(100);
-/// Bytes of a child's complaint that are read.
+/// Maximum bytes read from the child's stderr.
 const STDERR_BYTES_MAX: u64 = 4 << 10;
 
-/// Whether children of this process can compile.
+/// Whether this executable can be re-executed as the compiler.
 static IS_AVAILABLE: AtomicBool = AtomicBool::new(false);
 
-/// To be called first of all by a program that runs containers: in a child that is to compile a module it does
-/// that, and the program must end with the code that it returns. Programs that never call this compile in their own
-/// process, and refuse modules that would keep it busy for too long.
+/// Call this first in a program that runs containers. In a compiler child it compiles the module and returns
+/// the code that the program must exit with. Programs that never call it compile in-process, and reject
+/// modules that would take too long.
 #[must_use]
 pub fn compile_if_child() -> Option<ExitCode> {
     if std::env::args_os().next().as_deref() != Some(OsStr::new(ARG0)) {
@@ -50,7 +50,7 @@ pub fn compile_if_child() -> Option<ExitCode> {
     Some(match compile_input() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // Who started it may have gone.
+            // The parent may have exited.
             let _ = write!(io::stderr(), "{error:#}");
             ExitCode::FAILURE
         }
@@ -63,7 +63,7 @@ pub(crate) fn is_available() -> bool {
 }
 
 fn compile_input() -> wasmtime::Result<()> {
-    // As far as the system lets it: none of these is needed to compile.
+    // Best effort: compilation works without these.
     let _ = rustix::process::nice(NICENESS);
     let _ = fs::write("/proc/self/oom_score_adj", "1000");
     let limit = Rlimit { current: Some(CPU_S_MAX), maximum: Some(CPU_S_MAX) };
@@ -76,7 +76,7 @@ fn compile_input() -> wasmtime::Result<()> {
     input.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut wasm)?;
     drop(input);
     std::thread::spawn(|| {
-        // Its end is that of whoever waits.
+        // EOF on stdin means that the parent has stopped waiting.
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         std::process::exit(1);
     });
@@ -90,10 +90,10 @@ fn compile_input() -> wasmtime::Result<()> {
     Ok(())
 }
 
-/// The compiled code of a module, for this machine or for another `processor`. The child ends when this is dropped.
+/// Compiles a module for this machine, or for `processor`. Dropping the future kills the child.
 ///
 /// # Errors
-/// What the compiler says, or that the module takes too much.
+/// The compiler's error message, or a message that it exceeded its limits.
 pub(crate) async fn compile(wasm: &[u8], processor: Option<&str>) -> Result<Vec<u8>, String> {
     let text = |error: io::Error| format!("cannot start a compiler: {error}");
     let mut child = Command::new(current_exe().map_err(text)?)
@@ -116,7 +116,7 @@ pub(crate) async fn compile(wasm: &[u8], processor: Option<&str>) -> Result<Vec<
         let (mut code, mut message) = (Vec::new(), String::new());
         let mut stderr = stderr.take(STDERR_BYTES_MAX);
         let write = async {
-            // One that ended early says why.
+            // A child that exits early reports the reason on stderr.
             let _ = input.write_all(&(wasm.len() as u64).to_le_bytes()).await;
             let _ = input.write_all(wasm).await;
         };
@@ -139,12 +139,12 @@ pub(crate) async fn compile(wasm: &[u8], processor: Option<&str>) -> Result<Vec<
     }
 }
 
-/// This program; on Linux whatever has become of its file since it started.
+/// The path of this executable. On Linux it works even if the file was replaced or deleted.
 fn current_exe() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }
 
-/// Waits until a process holds more than `bytes_max` bytes of memory; for ever without `/proc`.
+/// Completes once the RSS of `pid` exceeds `bytes_max`; never without `/proc`.
 async fn memory_exceeded(pid: u32, bytes_max: u64) {
     let page_bytes = rustix::param::page_size() as u64;
     loop {

@@ -1,23 +1,23 @@
-//! What compiling may cost.
+//! Estimates and limits the cost of compiling a module.
 //!
-//! The compiler's time and memory grow with a function's branches times the values that live across them,
-//! not with its size: a megabyte that is made for it takes hours, and more memory than a node has. What people
-//! write is far from that: no function of CPython, Ruby, PHP or esbuild costs an eighth of what is allowed here.
+//! Compile time and memory grow with a function's branches times the values live across them, not with its
+//! size: a crafted megabyte takes hours, and more memory than a node has. Real programs are far below that:
+//! no function of CPython, Ruby, PHP or esbuild reaches an eighth of the limit.
 
 use wasmparser::{
     BinaryReaderError, BlockType, CompositeInnerType, Encoding, FunctionBody, Operator, Parser, Payload,
 };
 
-/// The most that one function may cost: some three seconds and 300 MB.
+/// Maximum cost of one function: about three seconds and 300 MB.
 const FUNCTION_MAX: u64 = 8 << 20;
-/// The most that all expensive functions of a module may cost.
+/// Maximum total cost of a module's expensive functions.
 const MODULE_MAX: u64 = 4 * FUNCTION_MAX;
-/// Functions that cost less are not added up: a large program has tens of thousands.
+/// Cheaper functions do not count towards the total: a large program has tens of thousands.
 const EXPENSIVE: u64 = 1 << 20;
-/// What a branch costs by itself, in values.
+/// Base cost of a branch, in live values.
 const BRANCH_COST: u64 = 64;
 
-/// A module that nobody wants to wait for.
+/// A module is invalid or too expensive to compile.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CostError {
     #[error("not valid WebAssembly: {0}")]
@@ -31,13 +31,13 @@ pub(crate) enum CostError {
     Module,
 }
 
-/// Refuses modules, and components with modules, that would keep the compiler busy for too long. Answers how many
-/// bytes of code there are to compile: with data and debug information, a module may have many times that.
+/// Rejects a module or component that would take too long to compile. Returns the size of its code in bytes,
+/// which with data and debug information may be a small part of the file.
 ///
 /// # Errors
 /// See [`CostError`].
 pub(crate) fn check(wasm: &[u8]) -> Result<usize, CostError> {
-    // Values that functions of a type take and give; the types of functions, imported ones first.
+    // Parameter plus result count of each type, and the type index of each defined function.
     let (mut types, mut functions): (Vec<u64>, Vec<u32>) = Default::default();
     let (mut index, mut sum, mut code_bytes) = (0, 0_u64, 0);
     for payload in Parser::new(0).parse_all(wasm) {
@@ -76,7 +76,7 @@ pub(crate) fn check(wasm: &[u8]) -> Result<usize, CostError> {
     Ok(code_bytes)
 }
 
-/// What a function costs, and how many local variables it has. `of` tells how many values go with a type.
+/// Returns a function's cost and number of locals. `arity` gives a type's parameter plus result count.
 fn cost(
     body: &FunctionBody<'_>,
     own_arity: u64,
@@ -86,7 +86,7 @@ fn cost(
     for local in body.get_locals_reader()? {
         locals += u64::from(local?.0);
     }
-    // A branch takes two bytes at least: most functions need no closer look.
+    // A branch takes at least two bytes, so most functions are too small to need a scan.
     if body.range().len() as u64 / 2 * (locals + BRANCH_COST) < EXPENSIVE {
         return Ok((0, locals));
     }
@@ -112,7 +112,7 @@ fn cost(
 mod tests {
     use super::*;
 
-    /// A module with one function of so many local variables and conditional branches.
+    /// A module with one function that has the given numbers of locals and conditional branches.
     fn module(locals: usize, branches: usize) -> Vec<u8> {
         let body = "block local.get 0 br_if 0 end ".repeat(branches);
         let locals = "i32 ".repeat(locals);

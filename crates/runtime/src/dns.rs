@@ -1,5 +1,5 @@
-//! What a sandbox's DNS configuration means to its guests: how their names are completed, and the
-//! `/etc/resolv.conf` that programs with a resolver of their own read.
+//! Applies a sandbox's DNS configuration: search domains for lookups, and an `/etc/resolv.conf` for programs
+//! that have their own resolver.
 
 use std::fmt::Write as _;
 
@@ -9,17 +9,17 @@ use coracle_network::Resolver;
 use crate::files::{MountPoint, MountSource};
 
 const PATH: &str = "/etc/resolv.conf";
-/// What resolv.conf(5) has without the option.
+/// The default of resolv.conf(5).
 const NDOTS_DEFAULT: usize = 1;
 
-/// How names are completed.
+/// Returns the search domains and `ndots` of a DNS configuration.
 pub(crate) fn resolver(dns: &DnsConfig) -> Resolver {
     let ndots = dns.options.iter().rev().find_map(|option| option.strip_prefix("ndots:")?.parse().ok());
     Resolver { searches: dns.searches.clone(), ndots: ndots.unwrap_or(NDOTS_DEFAULT) }
 }
 
-/// The mount of the file. Nobody changes it: names are looked up beside it. There is none where the
-/// configuration says nothing or the container mounts another.
+/// Returns the mount for `/etc/resolv.conf`, read-only because the runtime's lookups do not consult it.
+/// `None` if the configuration is empty or the container mounts its own.
 pub(crate) fn resolv_conf_mount(dns: &DnsConfig, others: &[MountPoint]) -> Option<MountPoint> {
     let content = content(dns);
     let is_needed = !content.is_empty() && others.iter().all(|mount| mount.target != PATH);

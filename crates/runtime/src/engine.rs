@@ -1,10 +1,9 @@
-//! How wasmtime is set up: one engine per process, whose settings are fixed, so that
-//! compiled code of one run serves the next.
+//! wasmtime configuration: one engine per process, with fixed settings so that compiled code can be reused
+//! across runs.
 //!
-//! Instances come from a pool of reserved address space: a slot costs no memory until it
-//! is used, and starting an instance maps its initial memory copy-on-write. Reservations
-//! keep their full 4 GiB, since smaller ones need bounds checks in every memory access;
-//! limits on what a guest may use are kept elsewhere, when its memory grows.
+//! Instances come from the pooling allocator: a slot reserves address space but costs no memory until used,
+//! and initial memory is mapped copy-on-write. Reservations are the full 4 GiB, since smaller ones need a
+//! bounds check on every access. Memory limits are enforced elsewhere, when a memory grows.
 
 use std::hash::{Hash, Hasher};
 use std::num::NonZeroUsize;
@@ -15,41 +14,41 @@ use wasmtime::{
     WasmBacktraceDetails,
 };
 
-/// Instances that may run at a time, where the system allows the address space (some 4 GiB each, of
-/// 128 TiB) and the memory maps for it. The next one fails to start, and says why. A slot's bookkeeping takes
-/// 330 bytes from the start, which counts on a device.
+/// Maximum concurrent instances, if the system allows enough address space (about 4 GiB each, of 128 TiB) and
+/// mappings. Further instances fail to start with an error. Each slot costs 330 bytes of bookkeeping up
+/// front, which matters on small devices.
 const SLOTS: u32 = if cfg!(feature = "small-pool") { 1_000 } else { 10_000 };
-/// Memory maps of a slot: its stack and the guard below, and of a running guest's memory what lies before,
-/// in and behind its initial content, and the reserve.
+/// Mappings per slot: the stack and its guard; linear memory before, in and after the initial image; and the
+/// rest of the reservation.
 const MAPS_PER_SLOT: u32 = 6;
-/// Memory maps that are left to everything else. Without any the whole process fails.
+/// Mappings left for the rest of the process, which fails as a whole if they run out.
 const OTHER_MAPS: u32 = 5_000;
-/// Memory maps of a process where the system does not say: Linux's default.
+/// Linux's default `vm.max_map_count`, assumed if the value cannot be read.
 const MAPS_DEFAULT: u32 = 65_530;
 /// Below this many slots a pool is not worth having, and instances are mapped one by one.
 const SLOTS_MIN: u32 = 64;
 /// Slots that keep their mappings for the next instance of the same module.
 const WARM_SLOTS: u32 = 64;
-/// Bytes at the start of a freed memory that are zeroed in place rather than given back:
-/// cheaper than the page faults of the next instance.
+/// Bytes at the start of a freed memory that are zeroed in place rather than returned to the OS: cheaper than
+/// page faults in the next instance.
 const MEMORY_RESIDENT_BYTES: usize = 256 << 10;
 /// The same for tables.
 const TABLE_RESIDENT_BYTES: usize = 32 << 10;
-/// Core instances and tables per component: shims that the compiler of a component adds are among them.
+/// Core instances and tables per component, including the shims that its toolchain adds.
 const CORE_INSTANCES_PER_SLOT: u32 = 4;
 const TABLES_PER_SLOT: u32 = 3;
-/// Memories, and tables, of one module. Few have more than one.
+/// Maximum memories, and tables, per module. Few have more than one.
 const MEMORIES_OR_TABLES_MAX: u32 = 16;
-/// Largest table, in elements; a module that wants more is refused.
+/// Maximum table size in elements; a module that needs more is rejected.
 pub(crate) const TABLE_ELEMENTS_MAX: usize = 100_000;
 /// Bytes of wasm stack. Deeper recursion traps.
 const STACK_BYTES: usize = 1 << 20;
-/// Frames of a trap's backtrace; those nearest to it.
+/// Maximum frames in a trap's backtrace; the innermost are kept.
 const FRAMES_MAX: usize = 16;
-/// Changes with what is compiled from a given module.
+/// Code cache version. Bump it whenever the code generated for a given module changes.
 pub(crate) const FORMAT: &str = "coracle-code-4";
 
-/// Makes the engine, with as large a pool as the system grants.
+/// Creates the engine, with as large a pool as the system allows.
 ///
 /// # Errors
 /// When wasmtime cannot run on this machine at all.
@@ -77,19 +76,19 @@ pub(crate) fn new() -> wasmtime::Result<Engine> {
     Engine::new(&config(None))
 }
 
-/// What compiled code must match to run here.
+/// The target that compiled code must match to run on this machine.
 pub(crate) fn target(engine: &Engine) -> Target {
     target_of(engine, processor())
 }
 
-/// What the code of an engine for that processor matches.
+/// The target of code that `engine` compiles for `processor`.
 pub(crate) fn target_of(engine: &Engine, processor: String) -> Target {
     let mut bytes = RecordingHasher(FORMAT.as_bytes().to_vec());
     engine.precompile_compatibility_hash().hash(&mut bytes);
     Target { processor, engine: Digest::of(&bytes.0) }
 }
 
-/// The features that code may use on an x86-64, of which there are many combinations.
+/// The optional x86-64 features that code may use, and whether this CPU has each.
 #[cfg(target_arch = "x86_64")]
 fn features() -> Vec<(&'static str, bool)> {
     use std::arch::is_x86_feature_detected as has;
@@ -122,10 +121,10 @@ fn processor() -> String {
     std::iter::once(std::env::consts::ARCH).chain(features).collect::<Vec<_>>().join(".")
 }
 
-/// The code of a module or a component, in the form in which it is kept. Blocks for as long as that takes.
+/// Precompiles a module or component into its serialised form. Blocking.
 ///
 /// # Errors
-/// When it is not valid.
+/// If `wasm` is invalid.
 pub(crate) fn compile(engine: &Engine, wasm: &[u8]) -> wasmtime::Result<Vec<u8>> {
     if wasmparser::Parser::is_component(wasm) {
         engine.precompile_component(wasm)
@@ -134,15 +133,15 @@ pub(crate) fn compile(engine: &Engine, wasm: &[u8]) -> wasmtime::Result<Vec<u8>>
     }
 }
 
-/// For a process that compiles and runs nothing: code is the same whatever the number of slots.
+/// Configuration for an engine that only compiles. The code does not depend on the pool size.
 pub(crate) fn compile_config() -> Config {
     config(None)
 }
 
-/// As [`to_compile`], for a Linux machine with a processor that [`Target::processor`] names.
+/// Like [`compile_config`], but targets Linux on a processor named as in [`Target::processor`].
 ///
 /// # Errors
-/// When there is no compiler for it, or it has a feature that is not known here.
+/// If the architecture is unsupported or a feature is unknown.
 pub(crate) fn cross_compile_config(processor: &str) -> wasmtime::Result<Config> {
     let mut parts = processor.split('.');
     let mut config = compile_config();
@@ -206,7 +205,7 @@ fn pool(slots: u32) -> PoolingAllocationConfig {
     pool
 }
 
-/// Collects what is hashed, for a digest that is the same in every run.
+/// A `Hasher` that records its input, to compute a digest that is stable across runs.
 struct RecordingHasher(Vec<u8>);
 
 impl Hasher for RecordingHasher {

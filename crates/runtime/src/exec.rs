@@ -1,9 +1,8 @@
-//! Programs that are started in a container that runs: another instance beside its own, with the same files, network
-//! and limits, which ends with the container. Users execute them, and other programs of the container do.
+//! Runs additional processes in a running container, for exec requests and for guests that spawn children.
+//! Each is another instance with the same files, network and limits, and ends with the container.
 //!
-//! The first word of a command names a program of the image, as a file or as one in the PATH. An image
-//! with one module has one program, whatever the command calls it: the word is only its name, as that
-//! of a link to BusyBox is.
+//! `argv[0]` names a program in the image, by path or via `PATH`. An image with a single module runs that
+//! module whatever `argv[0]` is, as with a link to BusyBox.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +22,8 @@ use crate::spawn::{Container, Environment, SpawnError};
 use crate::stdio::{PIPE_BYTES, Pipe, Sink, Stdin, Stdio};
 use crate::workload::{Invocation, Workload};
 
-/// Bytes of output that are kept of a program that is run to its end, as CRI says; the rest is
-/// dropped. Some room is left for the message around it.
+/// Maximum output captured for `ExecSync`, per CRI, less some room for the enclosing message. The excess is
+/// discarded.
 const OUTPUT_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (64 << 10);
 
 /// Why a command cannot be executed.
@@ -48,13 +47,13 @@ pub(crate) enum ExecError {
     TimedOut(Duration),
 }
 
-/// What is to be executed in a container.
+/// A resolved program and its arguments.
 pub(crate) struct Command {
     program: Arc<Program>,
     args: Vec<String>,
 }
 
-/// A program that somebody executes. It ends when this is dropped, and so does what it has started.
+/// A process started by an exec request. Dropping it kills the process and its children.
 #[derive(Debug)]
 pub(crate) struct ExecProcess {
     pub(crate) stdin: Option<Pipe>,
@@ -72,7 +71,7 @@ impl Drop for ExecProcess {
     }
 }
 
-/// What a program was when it ended.
+/// The output and exit code of a finished process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Output {
     pub(crate) stdout: Vec<u8>,
@@ -81,17 +80,17 @@ pub(crate) struct Output {
 }
 
 impl ExecProcess {
-    /// Waits for the end.
+    /// Waits for the process to exit.
     pub(crate) async fn wait(&mut self) -> Exit {
         (&mut self.guest).await.unwrap_or_else(|_| Exit::signalled(KILLED))
     }
 }
 
 impl Workload {
-    /// The command that these words are.
+    /// Resolves `args[0]` to a program of the image.
     ///
     /// # Errors
-    /// When they name no program of the image, or one that cannot be executed.
+    /// If the image has no such program, or it is not executable.
     pub(crate) async fn resolve_command(&self, args: Vec<String>) -> Result<Command, ExecError> {
         let name = args.first().ok_or(ExecError::NoCommand)?;
         let spec = self.spec();
@@ -109,8 +108,8 @@ impl Workload {
         }
     }
 
-    /// Starts a command as a process of its own, which `parent` has started; its id, and how it will have ended.
-    /// `streams` are dropped when it has.
+    /// Spawns a command as a child of `parent`. Returns its PID and a handle to its exit status. `streams` is
+    /// dropped when it exits.
     ///
     /// # Errors
     /// [`ExecError::TooMany`].
@@ -154,7 +153,7 @@ impl Workload {
         Ok((id, task))
     }
 
-    /// Starts a command for a client.
+    /// Starts a command for an exec client, with piped stdio.
     ///
     /// # Errors
     /// [`ExecError`].
@@ -181,7 +180,7 @@ impl Workload {
         Ok(ExecProcess { stdin, stdout, stderr, signals, guest: AbortOnDropHandle::new(task) })
     }
 
-    /// Runs a command to its end; without `limit` that may be never.
+    /// Runs a command to completion and captures its output. Without `timeout` it may never return.
     ///
     /// # Errors
     /// [`ExecError`].
@@ -243,7 +242,7 @@ impl Container for Workload {
     }
 }
 
-/// Everything that a program writes, as far as there is room.
+/// Drains `pipe`, keeping as many bytes as `budget` allows.
 async fn collect(pipe: &Pipe, budget: &Semaphore) -> Vec<u8> {
     let mut all = Vec::new();
     while let Some(bytes) = pipe.recv(PIPE_BYTES).await {
@@ -255,7 +254,7 @@ async fn collect(pipe: &Pipe, budget: &Semaphore) -> Vec<u8> {
     all
 }
 
-/// Ends a client's streams with the program that it executes, whoever else writes to them.
+/// Closes an exec client's streams when its process exits, even if others still write to them.
 struct StreamsGuard {
     stdin: Option<Pipe>,
     outputs: [Pipe; 2],

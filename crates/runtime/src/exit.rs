@@ -1,4 +1,4 @@
-//! How a container ended, in the terms that Kubernetes users know.
+//! A container's exit status: code, reason and message, as Kubernetes reports them.
 
 use std::fmt::Write;
 
@@ -8,20 +8,20 @@ use wasmtime_wasi::I32Exit;
 /// Longest message kept, in bytes; kubelets cut at 4 KiB.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
-/// Killed without being asked, or after it did not comply (128 + SIGKILL).
+/// Killed, immediately or after the grace period (128 + SIGKILL).
 pub(crate) const KILLED: i32 = 137;
-/// Asked to stop and gone (128 + SIGTERM).
+/// Terminated by a stop request (128 + SIGTERM).
 pub(crate) const TERMINATED: i32 = 143;
-/// Ended by its user's Ctrl-C (128 + SIGINT).
+/// Interrupted by Ctrl-C (128 + SIGINT).
 pub(crate) const INTERRUPTED: i32 = 130;
 /// A trap (128 + SIGSEGV).
 const TRAPPED: i32 = 139;
-/// It never ran.
+/// The container failed to start.
 const NOT_STARTED: i32 = 128;
-/// Nobody saw how it ended.
+/// The exit was not observed.
 const UNKNOWN: i32 = 255;
 
-/// What ContainerStatus says of an exited container.
+/// The termination state reported in ContainerStatus.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Exit {
     pub(crate) code: i32,
@@ -39,7 +39,7 @@ impl Exit {
         Self { code, reason: reason.to_owned(), message }
     }
 
-    /// It ended by itself with an exit code.
+    /// A normal exit with `code`.
     pub(crate) fn with_code(code: i32) -> Self {
         let reason = if code == 0 { "Completed" } else { "Error" };
         Self::new(code, reason, "")
@@ -54,7 +54,7 @@ impl Exit {
         Self::new(KILLED, "OOMKilled", format!("memory limit{limit} exceeded"))
     }
 
-    /// The runtime was gone while it ran.
+    /// The runtime restarted while the container was running.
     pub(crate) fn lost() -> Self {
         Self::new(UNKNOWN, "Unknown", "the container runtime was restarted while it ran")
     }
@@ -63,7 +63,7 @@ impl Exit {
         Self::new(KILLED, "Error", "the pod left the network")
     }
 
-    /// From what a command's call returned.
+    /// Converts the result of calling a command's entry point.
     pub(crate) fn from_result(result: wasmtime::Result<Result<(), ()>>) -> Self {
         match result {
             Ok(Ok(())) => Self::with_code(0),
@@ -78,7 +78,7 @@ impl Exit {
     }
 }
 
-/// An error of a guest: what it was, and where in the guest.
+/// Formats a guest error with its wasm backtrace, if any.
 pub(crate) fn describe(error: &wasmtime::Error) -> String {
     let mut text = match error.downcast_ref::<Trap>() {
         Some(trap) => trap.to_string(),

@@ -1,5 +1,4 @@
-//! Commands as functions: what they read from their standard input is given, what they write to
-//! their standard output is the result. They have no files, no network and no environment.
+//! Runs WASI commands as functions from stdin to stdout, with no files, network or environment.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,21 +18,21 @@ use crate::http::TrustStore;
 use crate::process::{MAIN_PID, Process, Signals};
 use crate::program::{Program, ProgramSource};
 
-/// Most bytes that a function may return; writing more is an error to it.
+/// Maximum size of a result; further writes fail in the guest.
 const RESULT_BYTES_MAX: usize = 4 << 20;
-/// Bytes of its complaints that are kept.
+/// Maximum bytes of stderr that are captured.
 const STDERR_BYTES_MAX: usize = 4 << 10;
 
-/// What one call may take.
+/// Resource limits of one call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// From its start to its end.
+    /// Wall-clock time limit.
     pub timeout: Duration,
-    /// Of memory, in bytes.
+    /// Memory limit in bytes.
     pub memory_bytes: u64,
 }
 
-/// Why a call has no result.
+/// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FunctionError {
     /// There is no such image.
@@ -44,18 +43,18 @@ pub enum FunctionError {
     Program {
         /// The image.
         image: String,
-        /// What is wrong with it.
+        /// The error message.
         reason: String,
     },
-    /// It was stopped.
+    /// The call exceeded its time limit.
     #[error("it did not end within {0:?}")]
     TimedOut(Duration),
-    /// It failed.
+    /// The function exited with a non-zero code or trapped.
     #[error("it ended with code {code}: {message}")]
     Failed {
         /// The exit code; 139 for traps.
         code: i32,
-        /// What it said, or where it trapped.
+        /// Its stderr, or a description of the trap.
         message: String,
     },
 }
@@ -75,7 +74,7 @@ impl fmt::Debug for Functions {
 }
 
 impl Functions {
-    /// Functions are the commands among these images.
+    /// Creates a runner for the command images in `images`.
     ///
     /// # Errors
     /// When the process cannot run guests.
@@ -84,7 +83,7 @@ impl Functions {
         Ok(Self { host: Host::shared()?, images, net })
     }
 
-    /// Calls an image with `input`. A call that is dropped ends.
+    /// Calls an image with `input` on stdin. Dropping the future aborts the call.
     ///
     /// # Errors
     /// [`FunctionError`].

@@ -1,9 +1,9 @@
-//! Lets programs of Go run that call `signal.Notify`, as nearly every server does.
+//! Works around a hang in Go programs that call `signal.Notify`, as nearly every server does.
 //!
-//! WASI has no signals. Go's port waits for one all the same, in a goroutine that yields in a loop (`notetsleepg` of
-//! its runtime), and its scheduler polls the network only when no goroutine can run. Such a program takes a whole
-//! processor and never answers. So the functions that wait are emptied before the module is compiled; `Notify` and
-//! `Stop` then return, and no signal ever comes.
+//! WASI has no signals, but Go's port still waits for one, in a goroutine that yields in a loop
+//! (`notetsleepg`). Go's scheduler polls the network only when no goroutine is runnable, so the program spins
+//! on a CPU and never responds. The waiting functions are therefore stubbed out before compilation: `Notify`
+//! and `Stop` return, and no signal is ever delivered.
 //!
 //! Functions are found by the table that Go's own stack traces read (`pclntab`), since `-ldflags=-s` drops the name
 //! section. Its layout is the same from Go 1.21, the first for WASI, to 1.27. A module with another is left as it is.
@@ -16,23 +16,23 @@ use wasmparser::{Data, DataKind, ElementItems, Operator, Parser, Payload, TypeRe
 
 /// The goroutine that `Notify` starts, and what `Stop` calls to wait for that one.
 const SIGNAL_WAITERS: [&str; 2] = ["os/signal.loop", "os/signal.signalWaitUntilIdle"];
-/// Every program has this function, and it does nothing: its code shows how one of Go returns.
+/// A no-op function in every Go program, whose body is the template for the stubs.
 const NOOP_FUNCTION: &str = "runtime.publicationBarrier";
-/// How the table begins: its version, the size of an instruction and that of a pointer.
+/// The start of `pclntab`: version, instruction size and pointer size.
 const TABLE_MAGIC: [u8; 8] = [0xf1, 0xff, 0xff, 0xff, 0, 0, 1, 8];
-/// Where its header has the number of functions, and the offsets of their names and of their entries.
+/// Offsets of the header fields for the function count, the name table and the entry table.
 const COUNT_OFFSET: usize = 8;
 const NAMES_OFFSET: usize = 32;
 const ENTRIES_OFFSET: usize = 64;
 const NOP: u8 = 0x01;
 
-/// The module with those functions emptied, if it has any. All else keeps its place.
+/// Returns the module with the signal-waiting functions, if any, stubbed out. No offsets change.
 pub(crate) fn without_signal_loop(wasm: &[u8]) -> Cow<'_, [u8]> {
     let module = memmem::find(wasm, SIGNAL_WAITERS[0].as_bytes()).and_then(|_| GoModule::read(wasm));
     module.and_then(|module| module.patch(wasm)).map_or(Cow::Borrowed(wasm), Cow::Owned)
 }
 
-/// What is needed of a module that Go has linked.
+/// The parts of a Go module needed to patch it.
 struct GoModule {
     /// Where the body of each function is in the module, in the order of its table for indirect calls. That is Go's
     /// order even after `wasm-opt` has sorted and merged the code.
@@ -70,7 +70,7 @@ impl GoModule {
         Some(module)
     }
 
-    /// Copies a segment to its place, unless that lies beyond `bytes_max`.
+    /// Copies a data segment into `memory`, unless it ends beyond `bytes_max`.
     fn load_segment(&mut self, segment: &Data<'_>, bytes_max: usize) {
         let DataKind::Active { offset_expr, .. } = &segment.kind else { return };
         let Ok(Operator::I32Const { value }) = offset_expr.get_operators_reader().read() else { return };
@@ -83,7 +83,7 @@ impl GoModule {
     }
 
     fn patch(&self, wasm: &[u8]) -> Option<Vec<u8>> {
-        // A program may carry another one as data.
+        // A program may embed another Go program as data.
         let mut tables = memmem::find_iter(&self.memory, &TABLE_MAGIC).map(|offset| &self.memory[offset..]);
         let table = tables.find(|table| read_u32(table, COUNT_OFFSET) == Some(self.bodies.len()))?;
         let body = |name| {
@@ -105,8 +105,8 @@ impl GoModule {
     }
 }
 
-/// Whether a function has this name; `None` where the table is damaged. Each entry is
-/// two numbers, of which the second leads to a record whose second number leads to the name.
+/// Whether a function has this name; `None` if the table is corrupt. Each entry is two `u32`s; the second is
+/// the offset of a record whose second `u32` is the offset of the name.
 fn is_named(table: &[u8], function: usize, name: &str) -> Option<bool> {
     let entries = table.get(read_u32(table, ENTRIES_OFFSET)?..)?;
     let record = entries.get(read_u32(entries, 8 * function + 4)?..)?;
@@ -114,7 +114,7 @@ fn is_named(table: &[u8], function: usize, name: &str) -> Option<bool> {
     Some(text.strip_prefix(name.as_bytes()).is_some_and(|rest| rest.starts_with(&[0])))
 }
 
-/// 32 bits, the least first. Of the header's numbers, which have 64, that is all that can be set.
+/// Reads a little-endian `u32`. Header fields are 64 bits wide, but their upper half is always zero.
 fn read_u32(bytes: &[u8], offset: usize) -> Option<usize> {
     usize::try_from(u32::from_le_bytes(*bytes.get(offset..)?.first_chunk()?)).ok()
 }

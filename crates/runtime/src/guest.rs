@@ -1,5 +1,5 @@
-//! What one running instance owns on the host's side, and the linker through which it
-//! reaches it. A guest can name nothing that is not in its own [`Guest`].
+//! The host-side state of one instance, and the linkers that expose it. A guest can access nothing outside
+//! its own [`Guest`].
 
 use std::sync::Arc;
 
@@ -38,9 +38,9 @@ pub(crate) struct Guest {
     table: ResourceTable,
     capabilities: Capabilities,
     memory: MemoryLimiter,
-    /// What a module has open; a component has handles.
+    /// A core module's file descriptors; components use `table`.
     preview1: preview1::State,
-    /// Whether what it was called for has ended as it should.
+    /// Whether the current call has returned normally.
     has_finished: bool,
 }
 
@@ -57,13 +57,13 @@ pub(crate) struct Capabilities {
     /// None for functions.
     pub(crate) files: Option<ContainerFs>,
     pub(crate) net: PodNet,
-    /// Whom its HTTPS requests believe.
+    /// The CAs trusted for outgoing HTTPS requests.
     pub(crate) trust: Arc<TrustStore>,
-    /// What `wasi:config` tells it: its environment.
+    /// The values served by `wasi:config`: the guest's environment variables.
     pub(crate) config: Arc<WasiConfigVariables>,
-    /// What it runs as.
+    /// The process that the instance belongs to.
     pub(crate) process: Arc<Process>,
-    /// By which it starts others; none for functions.
+    /// Spawns child processes; `None` for functions.
     pub(crate) spawner: Option<Spawner>,
 }
 
@@ -91,18 +91,18 @@ impl Guest {
         store
     }
 
-    /// It is called. If it ends before [`Self::finish`], so do the messages that it has begun to send, and
-    /// whoever reads one sees that.
+    /// Marks the start of a call. If the guest is dropped before [`Self::finish`], its unfinished HTTP bodies
+    /// are aborted, so that readers see an error.
     pub(crate) fn begin(&mut self) {
         self.has_finished = false;
     }
 
-    /// It has returned.
+    /// Marks the call as having returned normally.
     pub(crate) fn finish(&mut self) {
         self.has_finished = true;
     }
 
-    /// Its share of the container's memory.
+    /// The instance's charge against the container's memory limit.
     pub(crate) fn memory(&self) -> &MemoryLimiter {
         &self.memory
     }
@@ -178,7 +178,7 @@ impl WasiHttpView for Guest {
     }
 }
 
-/// What guests may import, by their kind.
+/// The linkers for components and for core modules.
 pub(crate) struct Linkers {
     /// WASI 0.2 and the like. What it defines is listed in `imports`.
     pub(crate) components: Linker<Guest>,
@@ -209,8 +209,9 @@ fn component_linker(engine: &Engine) -> wasmtime::Result<Linker<Guest>> {
     Ok(linker)
 }
 
-/// What the world `wasi:cli/command` has beyond `wasi:http/proxy`, but for files and sockets: those are the
-/// container's and the pod's. wasmtime-wasi adds its own only together with the rest, and they take long to compile.
+/// Adds what `wasi:cli/command` has beyond `wasi:http/proxy`, except files and sockets, which this crate
+/// implements. wasmtime-wasi only offers these bundled with its own files and sockets, which are slow to
+/// compile.
 fn add_command_interfaces(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     use wasmtime_wasi::p2::bindings::{cli, random, sockets};
 
@@ -223,7 +224,7 @@ fn add_command_interfaces(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     cli::terminal_stdin::add_to_linker::<Guest, WasiCli>(linker, WasiCliView::cli)?;
     cli::terminal_stdout::add_to_linker::<Guest, WasiCli>(linker, WasiCliView::cli)?;
     cli::terminal_stderr::add_to_linker::<Guest, WasiCli>(linker, WasiCliView::cli)?;
-    // The handle of the only network there is, which says nothing.
+    // The `network` handle is only a placeholder: there is just one network.
     let options = sockets::network::LinkOptions::default();
     sockets::network::add_to_linker::<Guest, WasiSockets>(linker, &options, WasiSocketsView::sockets)?;
     sockets::instance_network::add_to_linker::<Guest, WasiSockets>(linker, WasiSocketsView::sockets)

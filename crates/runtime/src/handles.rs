@@ -1,17 +1,16 @@
-//! Handles of guests whose type in wasmtime-wasi's bindings is not what they lead to here.
+//! Casts between the resource types of wasmtime-wasi's bindings and our own table entries.
 //!
-//! The bindings' resource types are tags of wasmtime-wasi's own sockets and files, which cannot be made
-//! outside of it. A handle is only a number with such a tag, so entries of other types are kept in the
-//! table under those numbers.
+//! The bindings use wasmtime-wasi's own socket and file types, which cannot be constructed outside that
+//! crate. A handle is only a table index with a type tag, so we store our own types at those indices.
 
 use wasmtime::component::Resource;
 
-/// The same handle under the type that its entry in the table really has.
+/// Casts a handle to a borrowed handle of its table entry's real type.
 pub(crate) fn retag<From: 'static, To: 'static>(handle: &Resource<From>) -> Resource<To> {
     Resource::new_borrow(handle.rep())
 }
 
-/// Hands an entry to the guest under the bindings' type, or takes it back.
+/// Casts to an owned handle, to pass an entry to the guest or to delete it from the table.
 pub(crate) fn retag_owned<From: 'static, To: 'static>(handle: &Resource<From>) -> Resource<To> {
     Resource::new_own(handle.rep())
 }

@@ -1,5 +1,5 @@
-//! What all guests of a process share: the engine, the threads that they run on, the
-//! epoch clock, and the programs that are loaded. Nodes of one process share one host.
+//! State shared by all guests in a process: the engine, guest threads, epoch ticker and loaded programs.
+//! Nodes in one process share one host.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -23,28 +23,28 @@ use crate::program::{Code, Origin, Program, ProgramError, ProgramSource};
 use crate::remote::{self, RemoteCompiler};
 use crate::{compiler, cost, engine};
 
-/// Modules that are compiled in this process at a time; each takes as many threads as there are cores.
+/// Maximum concurrent in-process compilations; each uses one thread per core.
 const COMPILING_MAX: usize = 2;
-/// Bytes of the largest module that does not wait for larger ones. Children compile one module of either kind at a
-/// time: with more, none would be done sooner.
+/// Modules up to this size have their own queue, so they do not wait behind larger ones. Each queue runs one
+/// compiler child at a time: more would not finish sooner.
 const MEDIUM_MODULE_BYTES: usize = 32 << 20;
-/// Most bytes of code that are compiled in this process, which takes a second or two.
+/// Largest code size that is compiled in-process, which takes a second or two.
 const SMALL_CODE_BYTES: usize = 1 << 20;
 /// Threads for guests' blocking file operations; more operations wait.
 const BLOCKING_THREADS_MAX: usize = 32;
-/// Polls of guests between looks at timers and sockets: few, since one that computes
-/// keeps the thread for a whole tick.
+/// Task polls between checks of timers and sockets. Low, because a CPU-bound guest holds the thread for a
+/// whole tick.
 const EVENT_INTERVAL: u32 = 3;
-/// Programs kept although no container uses them.
+/// Cache size above which unused programs are evicted.
 const IDLE_PROGRAMS_MAX: usize = 64;
 
 /// The process could not be made ready to run guests.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    /// wasmtime does not work here.
+    /// The wasmtime engine could not be created.
     #[error("cannot set up the WebAssembly engine: {0}")]
     Engine(String),
-    /// The system gives no more threads.
+    /// A thread could not be spawned.
     #[error("cannot start the threads that guests run on")]
     Threads(#[from] std::io::Error),
 }
@@ -56,7 +56,7 @@ pub(crate) struct Host {
     scheduler: CpuScheduler,
     guest_runtime: Option<Runtime>,
     compile_permits: Semaphore,
-    /// Turns of children: for middling modules, and for large ones.
+    /// Permits for compiler children: one for medium modules, one for large ones.
     child_permits: [Semaphore; 2],
     programs: Mutex<HashMap<ProgramSource, Entry>>,
 }
@@ -80,13 +80,13 @@ impl Entry {
     }
 }
 
-/// Keeps the engine of this process, so that a runtime which starts later finds it made.
+/// Keeps this process's engine alive for a runtime that starts later.
 pub struct WarmEngine(#[expect(dead_code, reason = "it is only kept")] Arc<Host>);
 
-/// Makes the engine ahead of the first runtime. It blocks for tens of milliseconds, in which its pool is mapped.
+/// Creates the engine ahead of the first runtime. Blocks for tens of milliseconds to map the pool.
 ///
 /// # Errors
-/// Those that the start of a runtime would have.
+/// If the engine or its threads cannot be created.
 pub fn warm_engine() -> Result<WarmEngine, HostError> {
     Host::shared().map(WarmEngine)
 }
@@ -95,7 +95,7 @@ pub fn warm_engine() -> Result<WarmEngine, HostError> {
 static SHARED: Mutex<Weak<Host>> = Mutex::new(Weak::new());
 
 impl Host {
-    /// The process's host; made when nobody has it.
+    /// Returns the process's host, creating it if there is none.
     pub(crate) fn shared() -> Result<Arc<Self>, HostError> {
         let mut shared = SHARED.lock();
         if let Some(host) = shared.upgrade() {
@@ -136,7 +136,7 @@ impl Host {
         &self.scheduler
     }
 
-    /// The threads for guests, apart from those of the control plane.
+    /// The tokio runtime for guests, separate from the control plane's.
     pub(crate) fn guest_runtime(&self) -> &Handle {
         match &self.guest_runtime {
             Some(runtime) => runtime.handle(),
@@ -144,12 +144,13 @@ impl Host {
         }
     }
 
-    /// Whether a program is made already.
+    /// Whether a program is already loaded.
     pub(crate) fn has_program(&self, source: &ProgramSource) -> bool {
         matches!(self.programs.lock().get(source), Some(Entry::Compiled(_)))
     }
 
-    /// The program in a module. Made once, however many ask at the same time, and as long as any of them waits.
+    /// Loads the program in a module. Concurrent callers share one compilation, which runs while any of them
+    /// waits.
     pub(crate) fn program(
         self: &Arc<Self>,
         images: &coracle_images::Store,
@@ -174,7 +175,7 @@ impl Host {
             let mut programs = host.programs.lock();
             match &loaded {
                 Ok(program) => drop(programs.insert(source, Entry::Compiled(Arc::clone(program)))),
-                // Whoever asks next tries again.
+                // Failures are not cached: the next caller retries.
                 Err(_) => drop(programs.remove(&source)),
             }
             loaded.map_err(Arc::new)
@@ -199,10 +200,10 @@ impl Host {
         Program::new(&self.linkers, code, source, origin)
     }
 
-    /// The code of a module: that which is kept, or else compiled now; and whether it was kept.
+    /// Returns a module's code, from the cache or freshly compiled, and whether it was cached.
     ///
     /// # Errors
-    /// When it is not valid, or takes too much.
+    /// If the module is invalid or too expensive to compile.
     pub(crate) async fn load_or_compile(
         self: &Arc<Self>,
         images: &coracle_images::Store,
@@ -273,13 +274,13 @@ impl Host {
     }
 }
 
-/// Does work that takes long in a thread of its own.
+/// Runs slow work on a dedicated thread.
 async fn in_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ProgramError> + Send + 'static,
 ) -> Result<T, ProgramError> {
     let (sender, receiver) = oneshot::channel();
     let thread = thread::Builder::new().name("compile".to_owned()).spawn(move || {
-        // Whoever asked may have gone; the code is in the cache all the same.
+        // The caller may have been cancelled; the code is cached regardless.
         let _ = sender.send(work());
     });
     thread.map_err(|error| compile_error(&error))?;
@@ -292,8 +293,7 @@ fn compile_error(reason: &dyn fmt::Display) -> ProgramError {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // Its threads end by themselves; waiting for them here would block a caller that
-        // may itself be asynchronous.
+        // The threads exit on their own; joining them here could block an async caller.
         if let Some(guest_runtime) = self.guest_runtime.take() {
             guest_runtime.shutdown_background();
         }

@@ -1,4 +1,4 @@
-//! Who the programs of a container are: the user and the groups that its configuration names, else the image's.
+//! Resolves the user and groups that a container runs as: from its configuration, else from its image.
 
 use coracle_cri::NON_ROOT;
 use coracle_cri::runtime::v1::ContainerConfig;
@@ -7,12 +7,12 @@ use coracle_images::Image;
 use crate::files::{Credentials, read_image_file};
 use crate::spec::SpecError;
 
-/// Whoever is nobody in particular, as Linux has it.
+/// The UID and GID of `nobody` on Linux.
 const NOBODY: u32 = 65_534;
-/// Largest file of users or groups that is read, in bytes.
+/// Maximum size of `/etc/passwd` or `/etc/group`.
 const ACCOUNTS_BYTES_MAX: u64 = 1 << 20;
 
-/// A container's programs, and to whom the files of its image belong.
+/// A container's credentials, and the owner of its image's files.
 pub(crate) struct Identity {
     pub(crate) credentials: Credentials,
     pub(crate) image_owner: (u32, u32),
@@ -20,7 +20,7 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// # Errors
-    /// For a group without a user, as CRI demands.
+    /// If a group is set without a user, as CRI requires.
     pub(crate) fn new(config: &ContainerConfig, image: &Image) -> Result<Self, SpecError> {
         let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let number = |value: i64| u32::try_from(value).unwrap_or(NOBODY);
@@ -46,7 +46,7 @@ impl Identity {
     }
 }
 
-/// The user and the group of `USER` in an image: numbers, or names that the image has in its files.
+/// Resolves an image's `USER` (`user[:group]`, as numbers or names) to a UID and GID.
 fn resolve_user(text: &str, image: &Image) -> (u32, u32) {
     let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
     if user.is_empty() {
@@ -68,7 +68,7 @@ fn resolve_user(text: &str, image: &Image) -> (u32, u32) {
     (user, group.unwrap_or(own_group))
 }
 
-/// The group that the image's files give a user; root's where they say nothing.
+/// The user's primary group in the image's `/etc/passwd`, or 0 if not listed.
 fn primary_group(user: u32, image: &Image) -> u32 {
     let user = user.to_string();
     let found = find_entry(image, "/etc/passwd", |fields| fields.get(2) == Some(&user.as_str()));
@@ -79,7 +79,7 @@ fn id_field(fields: &[String], index: usize) -> u32 {
     fields.get(index).and_then(|text| text.parse().ok()).unwrap_or(NOBODY)
 }
 
-/// The first line of `passwd` or `group` that is wanted.
+/// Returns the fields of the first line of `passwd` or `group` that matches `predicate`.
 fn find_entry(image: &Image, path: &str, predicate: impl Fn(&[&str]) -> bool) -> Option<Vec<String>> {
     let text = read_image_file(image.root.as_ref()?, path, ACCOUNTS_BYTES_MAX).ok()?;
     let text = String::from_utf8_lossy(&text).into_owned();

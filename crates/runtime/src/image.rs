@@ -1,5 +1,5 @@
-//! What an image says about its program, under what the container's configuration says: the rules of
-//! Docker and Kubernetes for entry point, arguments, environment and working directory.
+//! Merges an image's defaults into a container's configuration, by the Docker and Kubernetes rules for entry
+//! point, arguments, environment and working directory.
 
 use coracle_cri::runtime::v1::{ContainerConfig, KeyValue};
 use coracle_images::{Image, PATH_DEFAULT};
@@ -7,14 +7,14 @@ use coracle_images::{Image, PATH_DEFAULT};
 use crate::program::ProgramSource;
 use crate::spec::SpecError;
 
-/// What a container of an image starts.
+/// The program that a container runs, and its effective configuration.
 pub(crate) struct ResolvedConfig {
     pub(crate) source: ProgramSource,
-    /// The container's own, completed from the image.
+    /// The container's configuration with the image's defaults applied.
     pub(crate) config: ContainerConfig,
 }
 
-/// Completes a container's configuration from its image. One that is complete stays as it is.
+/// Applies an image's defaults to a container's configuration. Idempotent.
 ///
 /// # Errors
 /// When the command names none of several modules.
@@ -37,7 +37,7 @@ pub(crate) fn resolve_config(
     let path = path.map_or_else(|| PATH_DEFAULT.to_owned(), |pair| pair.value.clone());
     let (path, working_dir) = (path.as_str(), config.working_dir.clone());
     if config.command.is_empty() && image.root.is_some() {
-        // Without an entry point the first argument is the program, as long as it is one.
+        // Without an entry point, the first argument is the program if it names one.
         match config
             .args
             .first()
@@ -52,7 +52,7 @@ pub(crate) fn resolve_config(
     Ok(ResolvedConfig { source: ProgramSource::new(module, name), config })
 }
 
-/// The image's variables, as far as the container does not set them.
+/// Adds the image's environment variables that the container does not set.
 fn add_environment(envs: &mut Vec<KeyValue>, image_env: &[String]) {
     let missing: Vec<KeyValue> = image_env
         .iter()

@@ -1,12 +1,11 @@
-//! What a guest may import, and what to say of the rest: which import it is, and what
-//! would satisfy it.
+//! Validates a guest's imports. Errors name the unsupported import and suggest a fix.
 
 use wasmtime::Engine;
 use wasmtime::component::Component;
 
 use crate::preview1;
 
-/// Instances that the linker defines, up to their version.
+/// The interfaces that the linker defines, without versions.
 const SUPPORTED: [&str; 28] = [
     "coracle:lifecycle/stop",
     "coracle:permissions/permissions",
@@ -45,7 +44,7 @@ const SUPPORTED_SOCKETS: [&str; 4] = [
     "wasi:sockets/udp-create-socket",
 ];
 
-/// Interfaces that are drafts: only this version of them.
+/// Draft interfaces, supported only at these exact versions.
 const DRAFTS: [&str; 4] = [
     "wasi:config/store@0.2.0-rc.1",
     "wasi:keyvalue/atomics@0.2.0-draft",
@@ -53,7 +52,7 @@ const DRAFTS: [&str; 4] = [
     "wasi:keyvalue/store@0.2.0-draft",
 ];
 
-/// A guest imports what this runtime does not offer.
+/// A guest has an import that this runtime does not provide.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("it imports {import}, which this runtime does not offer: {advice}")]
 pub(crate) struct UnsupportedImport {

@@ -1,9 +1,9 @@
-//! `wasi:keyvalue` (0.2.0-draft): values by key for guests.
+//! Implements `wasi:keyvalue` (0.2.0-draft).
 //!
-//! The bucket with the empty name is the pod's: in memory, shared by its containers, gone with it. Any
-//! other name is the absolute path of a directory among the container's files: on a volume, values stay as
-//! long as that does. Keys have at most some 80 to 250 bytes, by what is in them; numbers that are
-//! incremented are kept as their digits.
+//! The empty name opens the pod's bucket: in memory, shared by its containers and deleted with the pod. Any
+//! other name is the absolute path of a directory in the container; on a volume, values last as long as the
+//! volume. Keys are limited to about 80 to 250 bytes, depending on escaping. Counters are stored as decimal
+//! text.
 
 use wasmtime::component::{HasData, Linker, Resource, ResourceTable};
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
@@ -23,12 +23,12 @@ mod generated {
 use generated::wasi::keyvalue::store::{Error, KeyResponse};
 use generated::wasi::keyvalue::{atomics, batch, store};
 
-/// Keys that are listed at a time.
+/// Page size of `list_keys`.
 const KEYS_PER_PAGE: usize = 1000;
 
 type HostResult<T> = wasmtime::Result<Result<T, Error>>;
 
-/// A guest's buckets: what the bindings are implemented for.
+/// Host state for the `wasi:keyvalue` bindings.
 pub(crate) struct KeyValues<'a> {
     pub(crate) root: Option<&'a ContainerFs>,
     pub(crate) table: &'a mut ResourceTable,
@@ -57,7 +57,7 @@ fn to_error(code: ErrorCode) -> Error {
 }
 
 impl KeyValues<'_> {
-    /// Does something with a bucket where waiting for the disk holds up nobody else.
+    /// Runs a bucket operation on the blocking pool.
     async fn with_bucket<T: Send + 'static>(
         &mut self,
         bucket: &Resource<Bucket>,

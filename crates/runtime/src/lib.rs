@@ -8,36 +8,33 @@
 //!
 //! # How it fits together
 //!
-//! - `service` is CRI on the wire; `node` is what its operations do; `record` is what of
-//!   it is on disk.
-//! - `program` makes a module ready to start, once per process; `imports` refuses what cannot be offered, and
-//!   `compiler` compiles large modules in processes of their own. `go` mends what Go cannot do in WASI.
-//! - `image` says which module of an image a container starts, and with what; pulling is in
-//!   `coracle-images`, reached through `service::images`.
+//! - `service` is the CRI gRPC layer; `node` implements its operations; `record` persists their state.
+//! - `program` prepares a module for instantiation, once per process; `imports` rejects unsupported imports,
+//!   and `compiler` compiles large modules in child processes. `go` patches Go's signal handling.
+//! - `image` resolves a container's module, arguments and environment; pulling is in `coracle-images`,
+//!   reached through `service::images`.
 //! - `workload` runs a container: a command once, an HTTP component through
 //!   `workload::server` with an instance per request.
-//! - `process` is what runs in a container; by `spawn` its programs start each other.
-//! - `exec` starts programs beside it; `streaming` is how clients reach their standard
-//!   streams (`stdio`) and the pod's ports.
-//! - `guest` is what an instance can reach: wasmtime's WASI, with the container's own files
-//!   (`files`), and the sockets (`sockets`) and outgoing HTTP (`http`) of the pod's own network, in
-//!   place of the host's; beside it `keyvalue`, `lifecycle` and `permissions`. `preview1` shows the same to core
-//!   modules. `identity` says who its programs are.
-//! - `dns` is how names are completed, and the file that says so.
-//! - `cpu` is how guests share the processors; `account` is what a container uses and may.
+//! - `process` tracks a container's processes; `spawn` lets them start children.
+//! - `exec` starts additional processes; `streaming` connects clients to their standard streams (`stdio`) and
+//!   to the pod's ports.
+//! - `guest` is an instance's host state: wasmtime's WASI, but with the container's file system (`files`) and
+//!   the pod network's sockets (`sockets`) and outgoing HTTP (`http`), plus `keyvalue`, `lifecycle` and
+//!   `permissions`. `preview1` exposes the same to core modules. `identity` resolves the container's user and
+//!   groups.
+//! - `dns` provides search domains and `/etc/resolv.conf`.
+//! - `cpu` schedules guests; `account` tracks a container's usage and limits.
 //! - `functions` runs commands outside of pods, as functions from bytes to bytes.
-//! - `host` is shared by all nodes of a process: the engine, and the threads that guests
-//!   run on, apart from those that serve CRI.
+//! - `host` is shared by all nodes in a process: the engine, and the guest threads, which are separate from
+//!   those that serve CRI.
 //!
 //! # Invariants
 //!
-//! - Nothing of the host reaches a guest that its pod does not name: no environment, no
-//!   directory, no socket.
-//! - A guest that never yields is stopped all the same: every loop of compiled code looks
-//!   at the epoch, which makes it yield, and its future is then dropped.
-//! - Every instance charges its memory to its container's account, and gives all of it
-//!   back.
-//! - While no guest is on a thread, nothing here wakes up.
+//! - A guest sees no host environment, directory or socket unless its pod specifies it.
+//! - Even a guest that never yields can be stopped: compiled loops check the epoch, which forces a yield, and
+//!   its future is then dropped.
+//! - Every instance charges its memory to its container's account, and releases all of it.
+//! - While no guest is running, nothing here wakes up.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

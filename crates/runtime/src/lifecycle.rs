@@ -1,5 +1,5 @@
-//! `coracle:lifecycle/stop`: guests that want to end in order when their container is to stop. The
-//! interface and its promises are in `wit/lifecycle.wit`.
+//! `coracle:lifecycle/stop`: graceful shutdown for guests. The interface and its guarantees are in
+//! `wit/lifecycle.wit`.
 
 use tokio_util::sync::CancellationToken;
 use wasmtime::StoreContextMut;
@@ -11,7 +11,7 @@ use crate::process::Signals;
 
 const INTERFACE: &str = "coracle:lifecycle/stop@0.1.0";
 
-/// That the container is to stop.
+/// A pollable that becomes ready when the container is asked to stop.
 struct Stop(CancellationToken);
 
 #[async_trait]
@@ -21,7 +21,7 @@ impl Pollable for Stop {
     }
 }
 
-/// A guest's view of that.
+/// Host state for `coracle:lifecycle`.
 pub(crate) struct Lifecycle<'a> {
     pub(crate) signals: &'a Signals,
     pub(crate) table: &'a mut ResourceTable,

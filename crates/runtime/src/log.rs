@@ -1,6 +1,6 @@
-//! A container's log file in the form that kubelets read (KEP "CRI container log
-//! format"): `<RFC 3339 time> <stdout|stderr> <F|P> <text>`, where `P` marks text that no
-//! newline followed: a piece of a line that is longer than [`LINE_BYTES_MAX`], or the last words.
+//! A container's log file in the format that kubelets read (KEP "CRI container log format"):
+//! `<RFC 3339 time> <stdout|stderr> <F|P> <text>`. `P` marks a partial line: a piece of one longer than
+//! [`LINE_BYTES_MAX`], or final output without a newline.
 //!
 //! Writing is synchronous: a line that a guest has written is in the file, whatever
 //! happens to the guest next.
@@ -26,7 +26,7 @@ pub(crate) enum Source {
     Stderr,
 }
 
-/// A container's log. Without a path, lines go nowhere.
+/// A container's log. Without a path, output is discarded.
 #[derive(Debug)]
 pub(crate) struct ContainerLog {
     inner: Mutex<Inner>,
@@ -50,20 +50,20 @@ struct LogFile {
 }
 
 impl ContainerLog {
-    /// Opens, or continues, the file.
+    /// Opens the file for appending, creating it if needed.
     ///
     /// # Errors
-    /// When it or its directory cannot be made.
+    /// If the file or its directory cannot be created.
     pub(crate) fn open(path: Option<&Path>) -> io::Result<Self> {
         let file = path.map(LogFile::open).transpose()?;
         let inner = Inner { file, stdout: Vec::new(), stderr: Vec::new(), bytes_max: FILE_BYTES_MAX };
         Ok(Self { inner: Mutex::new(inner) })
     }
 
-    /// Goes on in a new file of the same name, after the old one was renamed.
+    /// Reopens the log file after rotation.
     ///
     /// # Errors
-    /// When it cannot be made. The old one takes what is written until one can be.
+    /// If the new file cannot be created. Output goes to the old one until it can be.
     pub(crate) fn reopen(&self) -> io::Result<()> {
         let mut inner = self.inner.lock();
         if let Some(open) = &mut inner.file {
@@ -73,7 +73,7 @@ impl ContainerLog {
         Ok(())
     }
 
-    /// Appends what a guest wrote. What is not ended by a newline waits for the rest.
+    /// Appends guest output. An incomplete line is buffered.
     pub(crate) fn write(&self, source: Source, bytes: &[u8]) {
         let mut inner = self.inner.lock();
         let mut records = Vec::with_capacity(bytes.len() + 64);
@@ -81,7 +81,7 @@ impl ContainerLog {
         inner.append(&records);
     }
 
-    /// Writes out what still waits for a newline.
+    /// Flushes buffered incomplete lines.
     pub(crate) fn finish(&self) {
         let mut inner = self.inner.lock();
         let mut records = Vec::new();
@@ -162,7 +162,7 @@ impl LogFile {
         Ok(Self { path: path.to_path_buf(), file, bytes, is_rotated: false })
     }
 
-    /// Opens the new file, if there is to be one.
+    /// Opens a new file if the current one was rotated.
     fn reopen_if_rotated(&mut self) -> io::Result<()> {
         if self.is_rotated {
             *self = Self::open(&self.path)?;
@@ -266,7 +266,7 @@ mod tests {
         let log = ContainerLog::open(Some(&path)).unwrap();
         log.inner.lock().bytes_max = 10;
         log.write(Source::Stdout, b"one\n");
-        // A directory of this name keeps the new file from being made.
+        // A directory at this path makes reopening fail.
         std::fs::rename(&path, &older).unwrap();
         std::fs::create_dir(&path).unwrap();
         assert!(log.reopen().is_err());

@@ -1,12 +1,11 @@
-//! What a container's configuration mounts, as its files take it.
+//! Converts the mounts in a container's CRI configuration to mount points of its file system.
 //!
-//! A directory of the host is used where it is, and made where there is nothing, as other runtimes do: a
-//! `hostPath` without a type counts on it. A single file gets a second name beside the container's folder,
-//! so that it stays the file that it was when the container was created, as Kubernetes promises of
-//! `subPath`: whoever replaces the first name later changes nothing. Where file systems differ there is no
-//! second name, and the file is used where it is.
+//! A host directory is used in place, and created if missing, as in other runtimes: an untyped `hostPath`
+//! relies on that. A single file is pinned by a hard link next to the container's directory, so that
+//! replacing the original later has no effect, as Kubernetes specifies for `subPath`. Across file systems no
+//! link is possible, and the file is used in place.
 //!
-//! Four annotations of a container, which Coracle's kubelet sets, say what CRI has no field for:
+//! Coracle's kubelet sets four container annotations for what CRI has no field for:
 //!
 //! | annotation | value |
 //! |---|---|
@@ -30,10 +29,10 @@ use crate::spec::SpecError;
 
 /// Bytes that a container may write outside of its volumes when nothing sets a limit.
 const EPHEMERAL_BYTES_DEFAULT: u64 = 1 << 30;
-/// Links that the path of one mount may lead through.
+/// Maximum symlinks followed while resolving a mount's host path.
 const LINKS_MAX: usize = 40;
 
-/// A volume in memory, as the annotation names it.
+/// An in-memory volume, as described by the annotation.
 #[derive(Deserialize)]
 struct MemoryVolume {
     volume: String,
@@ -42,22 +41,22 @@ struct MemoryVolume {
     path: String,
 }
 
-/// Where mounts come from.
+/// Resolves the sources of a container's mounts.
 pub(crate) struct MountResolver<'a> {
     pub(crate) images: &'a coracle_images::Store,
-    /// The pod's volumes in memory.
+    /// The pod's in-memory volumes.
     pub(crate) volumes: &'a Volumes,
-    /// The container's own; second names of files are beside it.
+    /// The container's writable layer; hard links to mounted files go next to it.
     pub(crate) upper_dir: &'a Path,
-    /// Whether a guest that runs can put links into a directory of the host.
+    /// Whether a running guest can write to a host directory, and so plant symlinks there.
     pub(crate) is_guest_writable: &'a dyn Fn(&Path) -> bool,
 }
 
 impl MountResolver<'_> {
-    /// Everything that a container mounts.
+    /// Resolves all mounts and devices of a container.
     ///
     /// # Errors
-    /// When a path is not absolute or its source cannot be had.
+    /// If a path is not absolute or a source is unavailable.
     pub(crate) fn mount_points(&self, config: &ContainerConfig) -> Result<Vec<MountPoint>, SpecError> {
         let in_memory: HashMap<String, MemoryVolume> =
             annotation(config, MEMORY_VOLUMES)?.unwrap_or_default();
@@ -72,7 +71,7 @@ impl MountResolver<'_> {
         points.chain(config.devices.iter().map(device)).collect()
     }
 
-    /// A file gets a second name by its number, if it has one.
+    /// Resolves one mount. With an `index`, a host file is pinned by a hard link named after it.
     fn mount_point(
         &self,
         mount: &Mount,
@@ -145,7 +144,7 @@ fn annotation<T: for<'a> Deserialize<'a>>(
     text.transpose().map_err(|error| SpecError::Annotation { name, problem: error.to_string() })
 }
 
-/// An absolute path below the root, without what says nothing.
+/// Normalises a mount path. Rejects relative paths, `..` and the root itself.
 fn mount_path(path: &str) -> Result<String, SpecError> {
     let invalid = || SpecError::MountPath(path.to_owned());
     let mut clean = String::new();
@@ -162,9 +161,9 @@ fn mount_path(path: &str) -> Result<String, SpecError> {
     if clean.is_empty() { Err(invalid()) } else { Ok(clean) }
 }
 
-/// Where a path of the host leads, and whether that is a directory. It is one that is made where nothing is.
+/// Canonicalises a host path and reports whether it is a directory. Creates a directory if it is missing.
 fn resolve_or_create(path: &Path, is_guest_writable: &dyn Fn(&Path) -> bool) -> io::Result<(PathBuf, bool)> {
-    // Hardly any path leads through links.
+    // Fast path: few paths contain symlinks.
     if let Some(found) = files::stat_without_links(path) {
         return Ok((path.to_owned(), found.is_dir()));
     }
@@ -179,8 +178,8 @@ fn resolve_or_create(path: &Path, is_guest_writable: &dyn Fn(&Path) -> bool) -> 
     }
 }
 
-/// Where a path of the host leads. Links are followed only from directories that no guest can write to:
-/// one could put a link to anywhere in the place of a directory that another container mounts.
+/// Canonicalises a host path. Rejects symlinks in guest-writable directories: a guest could replace a
+/// directory that another container mounts with a link to anywhere.
 fn real_path(path: &Path, is_guest_writable: &dyn Fn(&Path) -> bool) -> io::Result<PathBuf> {
     let mut real = PathBuf::from("/");
     let names =
@@ -246,7 +245,7 @@ mod tests {
         assert_eq!(found[0].target, "/etc/key");
         fs::write(dir.path().join("new"), "new").unwrap();
         fs::rename(dir.path().join("new"), dir.path().join("key")).unwrap();
-        // The same at the second time, when the container starts.
+        // The result is the same the second time, when the container starts.
         for _ in 0..2 {
             let MountSource::File(path) = &found[0].source else { panic!("a file") };
             assert_eq!(fs::read_to_string(path).unwrap(), "old");

@@ -19,11 +19,11 @@ mod generated {
 
 use generated::coracle::permissions::permissions::{self, ErrorCode, FilePermissions, Host, Identity};
 
-/// Bits of a mode that guests may set: those that change who a program runs as would mean nothing to a guest, and
-/// something to the host.
+/// Mode bits that guests may set. Setuid and setgid are excluded: meaningless to a guest, but effective on
+/// the host.
 pub(crate) const SETTABLE_MODE_BITS: u32 = 0o1777;
 
-/// A guest's files, as the bindings see them. Without a root there are none.
+/// Host state for the `coracle:permissions` bindings. Without `root` the guest has no files.
 pub(crate) struct PermissionsView<'a> {
     pub(crate) root: Option<&'a ContainerFs>,
 }
@@ -54,7 +54,7 @@ impl From<FileError> for ErrorCode {
     }
 }
 
-/// Does something with an absolute path, where waiting for the disk holds up nobody.
+/// Runs an operation on an absolute path, on the blocking pool.
 pub(crate) async fn with_path<T: Send + 'static>(
     root: Option<&ContainerFs>,
     path: String,

@@ -18,14 +18,14 @@ use crate::preview1;
 
 /// The function that starts a module.
 const START: &str = "_start";
-/// The function that a module wants to be called before any other, where it has no [`START`].
+/// A reactor module's initialiser, called before any entry point other than [`START`].
 const INITIALIZE: &str = "_initialize";
 
 /// A module that can be started, in at least one of two ways.
 pub(crate) struct Program {
-    /// Runs once.
+    /// The entry point that runs to completion, if any.
     pub(crate) command: Option<Command>,
-    /// Answers requests, through `wasi:http/incoming-handler`.
+    /// The `wasi:http/incoming-handler` export, if any.
     pub(crate) http: Option<ProxyPre<Guest>>,
     pub(crate) origin: Origin,
 }
@@ -37,31 +37,32 @@ pub(crate) struct Origin {
     pub(crate) is_cached: bool,
     /// How long compiling or loading took.
     pub(crate) load_time: Duration,
-    /// What the module says about itself, once somebody has asked.
+    /// The module's metadata, parsed on first use.
     pub(crate) info: OnceLock<Option<Box<ModuleInfo>>>,
 }
 
-/// What runs once.
+/// An entry point that runs to completion.
 pub(crate) enum Command {
-    /// From `wasi:cli/run`.
+    /// A component that exports `wasi:cli/run`.
     Component(CommandPre<Guest>),
-    /// A core module, which has WASI 0.1.
+    /// A core module, using WASI 0.1.
     Module {
         linked: InstancePre<Guest>,
         /// The exported function that starts it.
         start: String,
-        /// Whether it can serve at sockets that were opened for it.
+        /// Whether it can serve on preopened sockets.
         accepts_connections: bool,
     },
 }
 
 impl Command {
-    /// Whether it can serve at sockets that were opened for it.
+    /// Whether it can serve on preopened sockets.
     pub(crate) fn accepts_connections(&self) -> bool {
         matches!(self, Self::Module { accepts_connections: true, .. })
     }
 
-    /// Runs to the end; the inner result is what a component answers. `sockets` are for a module that accepts.
+    /// Runs to completion; the inner result is that of a component's `run`. `sockets` are preopened for a
+    /// core module.
     ///
     /// # Errors
     /// A trap, or the exit code as [`wasmtime_wasi::I32Exit`].
@@ -89,7 +90,7 @@ impl Command {
     }
 }
 
-/// A module, and what of it is run.
+/// Identifies a program: a module and its entry point.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ProgramSource {
     pub(crate) module: Digest,
@@ -98,7 +99,7 @@ pub(crate) struct ProgramSource {
 }
 
 impl ProgramSource {
-    /// Of a command's first word, where a function may be named behind `#`, as runwasi has it.
+    /// `command` is `argv[0]`, which may name an entry function after `#`, as in runwasi.
     pub(crate) fn new(module: Digest, command: &str) -> Self {
         let function = command.split_once('#').map(|(_, function)| function);
         Self { module, function: function.filter(|name| *name != START).map(str::to_owned) }
@@ -129,7 +130,7 @@ pub(crate) enum ProgramError {
     Read(#[from] coracle_images::ReadError),
 }
 
-/// Code of this machine.
+/// Native code loaded for this machine.
 pub(crate) enum Code {
     Component(Component),
     Module(Module),
@@ -139,7 +140,7 @@ impl Program {
     /// Links a module's code.
     ///
     /// # Errors
-    /// When it imports what is not offered, or has nothing to start.
+    /// If it has an unsupported import or no entry point.
     pub(crate) fn new(
         linkers: &Linkers,
         code: Code,
@@ -218,18 +219,18 @@ fn link_error(error: wasmtime::Error) -> ProgramError {
 }
 
 impl Code {
-    /// Compiles a module, in the form in which code is kept. Blocks for as long as that takes.
+    /// Precompiles a module into its serialised form. Blocking.
     ///
     /// # Errors
-    /// When it is not valid.
+    /// If `wasm` is invalid.
     pub(crate) fn compile(engine: &Engine, wasm: &[u8]) -> Result<Vec<u8>, ProgramError> {
         crate::engine::compile(engine, wasm).map_err(|error| ProgramError::Compile(format!("{error:#}")))
     }
 
-    /// Takes code that this program has compiled, here or on a master, and keeps it for the next start.
+    /// Loads code compiled by Coracle, locally or on a master, and stores it in the cache.
     ///
     /// # Errors
-    /// When it is no code of this engine.
+    /// If the code is incompatible with this engine.
     pub(crate) fn load_and_cache(
         engine: &Engine,
         code: &[u8],
@@ -238,7 +239,7 @@ impl Code {
         target: &Target,
     ) -> Result<Self, ProgramError> {
         let loaded = Self::load(engine, code).map_err(|error| ProgramError::Compile(format!("{error:#}")))?;
-        // A cache that cannot be written costs time later, and nothing now.
+        // A failed cache write only costs a recompilation later.
         if let Err(error) = cache.put(module, target, code) {
             tracing::warn!(%module, %error, "compiled code not kept");
         }

@@ -1,4 +1,4 @@
-//! What the runtime must know after a restart: one journal of its sandboxes and containers.
+//! State that survives a runtime restart: a journal of sandboxes and containers.
 //!
 //! ```text
 //! <dir>/lock               held by the running runtime
@@ -16,11 +16,11 @@
 //! | 8 | 1: a sandbox, 2: a container, 3: a sandbox is gone, 4: a container is gone, 5: more of a container |
 //! | 9– | the record, a protobuf message whose fields are below, or more of its fields; the id of what is gone |
 //!
-//! The last record of an id counts, with what came after it. Before format 3 nothing did: to its readers a
-//! container that has started since is one that has not, which kubelets make anew. Nothing is synced: after a
-//! power loss no container runs, and an entry that was lost or torn is one that nothing needs. An entry costs
-//! one write and makes no file, since a pod's start has several. The journal is written anew when it is
-//! opened, and when it has grown.
+//! The last record for an id wins, plus any later patches (type 5). Readers older than format 3 ignore
+//! patches and see a started container as only created, which kubelets recreate. Nothing is fsynced: no
+//! container survives a power loss, so lost or torn entries do not matter. An entry costs one write and
+//! creates no file, since starting a pod takes several. The journal is compacted on open and when it has
+//! grown.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -35,24 +35,23 @@ use prost::Message;
 const FORMAT: u32 = 3;
 const VERSION: &str = r#"{"format":3,"oldest_reader":2}"#;
 const JOURNAL: &str = "journal";
-/// The byte of an entry with more of a container.
+/// The entry type of a container patch.
 const CONTAINER_PATCH: u8 = 5;
-/// Bytes of an entry before its kind: length and checksum.
+/// Size of an entry's header: length and checksum.
 const HEADER_BYTES: usize = 8;
-/// The journal is written anew when it is this large, in bytes, and twice what was left of it the
-/// last time.
+/// The journal is compacted once it exceeds both this size and twice its size after the last compaction.
 const JOURNAL_BYTES_MAX: u64 = 4 << 20;
 
-/// How format 1 kept records: a file for each, which began so.
+/// Format 1 stored one file per record, starting with this magic.
 const FORMAT_1_MAGIC: &[u8; 4] = b"CRC1";
-/// Where those files were.
+/// The directories of format 1 records.
 const FORMAT_1_DIRS: [(&str, RecordType); 2] =
     [("sandboxes", RecordType::Sandbox), ("containers", RecordType::Container)];
 
 /// The state directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
-    /// Another runtime has it.
+    /// Another runtime holds its lock.
     #[error("{0} is in use by another runtime")]
     Locked(PathBuf),
     /// A newer version wrote it.
@@ -63,7 +62,7 @@ pub enum StateError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -99,7 +98,7 @@ pub(crate) struct ContainerRecord {
     /// `sha256:…` of the module.
     #[prost(string, tag = "4")]
     pub(crate) image_id: String,
-    /// The digested or tagged name that the image had.
+    /// The image's reference, by tag or digest.
     #[prost(string, tag = "5")]
     pub(crate) image_ref: String,
     #[prost(int64, tag = "6")]
@@ -116,7 +115,7 @@ pub(crate) struct ContainerRecord {
     pub(crate) message: String,
 }
 
-/// What an entry is about.
+/// The kind of object that an entry describes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum RecordType {
     Sandbox = 1,
@@ -124,7 +123,7 @@ enum RecordType {
 }
 
 impl RecordType {
-    /// The byte of an entry that says that one is gone.
+    /// The entry type of a deletion of this kind of record.
     const fn tombstone(self) -> u8 {
         self as u8 + 2
     }
@@ -135,14 +134,14 @@ impl RecordType {
 pub(crate) struct Records {
     dir: PathBuf,
     open: Mutex<Option<OpenFiles>>,
-    /// What the last runtime left, until it is asked for.
+    /// Records recovered at open, until they are taken.
     recovered: Mutex<ById>,
 }
 
 /// The newest record of each id, not decoded.
 type ById = BTreeMap<(RecordType, String), Vec<u8>>;
 
-/// What a runtime has open until it lets go.
+/// The files held until `release`.
 #[derive(Debug)]
 struct OpenFiles {
     journal: Journal,
@@ -153,7 +152,7 @@ struct OpenFiles {
 struct Journal {
     file: File,
     bytes: u64,
-    /// Beyond it the journal is written anew.
+    /// The size that triggers compaction.
     bytes_max: u64,
 }
 
@@ -182,17 +181,17 @@ impl Records {
         })
     }
 
-    /// Leaves the directory to the next runtime.
+    /// Closes the journal and unlocks the directory for the next runtime.
     pub(crate) fn release(&self) {
         self.open.lock().take();
     }
 
-    /// The sandboxes that the last runtime left; told once.
+    /// Takes the sandboxes recovered at open; later calls return none.
     pub(crate) fn take_sandboxes(&self) -> Vec<SandboxRecord> {
         self.take_recovered(RecordType::Sandbox)
     }
 
-    /// The containers that the last runtime left; told once.
+    /// Takes the containers recovered at open; later calls return none.
     pub(crate) fn take_containers(&self) -> Vec<ContainerRecord> {
         self.take_recovered(RecordType::Container)
     }
@@ -214,7 +213,7 @@ impl Records {
         self.append(RecordType::Container as u8, |out| record.encode_raw(out))
     }
 
-    /// Adds to the record of a container whatever is neither zero nor empty here.
+    /// Merges the non-default fields of `patch` into a container's record.
     pub(crate) fn patch_container(&self, patch: &ContainerRecord) -> Result<(), StateError> {
         self.append(CONTAINER_PATCH, |out| patch.encode_raw(out))
     }
@@ -223,10 +222,10 @@ impl Records {
         self.remove(RecordType::Sandbox, id);
     }
 
-    /// Forgets a container that has this many mounts, with all its files.
+    /// Deletes a container's record and files. `mounts` is its number of mounts.
     pub(crate) fn remove_container(&self, id: &str, mounts: usize) {
         let dir = self.files_dir(id);
-        // Few containers write anything, and few mounts are files.
+        // These usually do not exist: few containers write anything, and few mounts are files.
         let _ = fs::remove_dir_all(&dir);
         for index in 0..mounts {
             let _ = fs::remove_file(mount_link_path(&dir, index));
@@ -240,12 +239,12 @@ impl Records {
         }
     }
 
-    /// The folder for what a container writes. Not there until it does.
+    /// The directory of a container's writable layer, created on its first write.
     pub(crate) fn files_dir(&self, id: &str) -> PathBuf {
         self.dir.join("files").join(id)
     }
 
-    /// Removes the files of all containers but those that are to be kept.
+    /// Deletes the files of every container whose id `is_kept` rejects.
     pub(crate) fn retain_files(&self, is_kept: impl Fn(&str) -> bool) {
         for entry in fs::read_dir(self.dir.join("files")).into_iter().flatten().flatten() {
             let path = entry.path();
@@ -270,21 +269,21 @@ impl Records {
     fn append(&self, kind: u8, content: impl FnOnce(&mut Vec<u8>)) -> Result<(), StateError> {
         let entry = encode_entry(kind, content);
         let mut open = self.open.lock();
-        // After the release the directory is another's, and what happens here is over.
+        // After `release` the directory belongs to another runtime; drop the entry.
         let Some(open) = open.as_mut() else { return Ok(()) };
         let path = self.dir.join(JOURNAL);
         open.journal.append(&path, &entry).map_err(io_error(&path))
     }
 }
 
-/// The second name of a file that is a container's mount of this number: beside the container's folder, since
-/// most have no other use for one.
+/// The path of the hard link that pins a container's file mount `index`. It is next to the container's
+/// directory, which most containers never need.
 pub(crate) fn mount_link_path(dir: &Path, index: usize) -> PathBuf {
     dir.with_extension(format!("mount-{index}"))
 }
 
 impl Journal {
-    /// Writes a journal that holds nothing but these.
+    /// Replaces the journal with one that holds only `records`.
     fn write(path: &Path, records: &ById) -> io::Result<Self> {
         let mut all = Vec::new();
         for ((kind, _), record) in records {
@@ -296,7 +295,7 @@ impl Journal {
     }
 
     fn append(&mut self, path: &Path, entry: &[u8]) -> io::Result<()> {
-        // Not at the end of the file: there may be a part of an entry that a full disk refused.
+        // Write at the known length, not at EOF: a full disk may have left a partial entry.
         self.file.write_all_at(entry, self.bytes)?;
         self.bytes += entry.len() as u64;
         if self.bytes > self.bytes_max {
@@ -324,7 +323,7 @@ fn encode_entry(kind: u8, content: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     out
 }
 
-/// What a journal says in the end. An entry that is torn or damaged ends it.
+/// Replays a journal and returns the live records. Stops at the first torn or corrupt entry.
 fn replay(mut journal: &[u8]) -> ById {
     let mut all = BTreeMap::new();
     while let Some((head, rest)) = journal.split_first_chunk::<HEADER_BYTES>() {
@@ -349,7 +348,7 @@ fn replay(mut journal: &[u8]) -> ById {
             && let Some(id) = id_of(content)
             && let Some(record) = all.get_mut(&(RecordType::Container, id))
         {
-            // Protobuf messages in a row are one, in which the last value of a field counts.
+            // Concatenated protobuf messages merge, and the last value of a field wins.
             record.extend_from_slice(content);
         }
         journal = rest;
@@ -387,7 +386,7 @@ fn replace(path: &Path, content: &[u8]) -> Result<(), StateError> {
     write_atomically(path, content).map(drop).map_err(io_error(path))
 }
 
-/// Puts a new file in the place of another, and leaves it open.
+/// Replaces a file by writing a temporary one and renaming it. Returns the open file.
 fn write_atomically(path: &Path, content: &[u8]) -> io::Result<File> {
     let mut temp_path = path.as_os_str().to_owned();
     temp_path.push(".tmp");
@@ -425,9 +424,9 @@ fn check_version(dir: &Path) -> Result<(), StateError> {
         Ok(bytes) => match serde_json::from_slice::<VersionFile>(&bytes) {
             Ok(version) if version.oldest_reader > FORMAT => Err(StateError::Newer(path)),
             Ok(version) if version.format == FORMAT => Ok(()),
-            // Of an older format, whose records are taken over.
+            // An older format, whose records are migrated.
             Ok(_) => replace(&path, VERSION.as_bytes()),
-            // Torn by a power loss: nothing runs, and this version's records follow.
+            // Torn by a power loss: no container is running, so continue in the current format.
             Err(_) => replace(&path, VERSION.as_bytes()),
         },
     }
@@ -481,7 +480,7 @@ mod tests {
         }
         drop(records);
         let started = ContainerRecord { started_at: 2, ..created };
-        // At the second time from the journal that the first has written anew.
+        // The second iteration reads the journal that the first one compacted.
         for _ in 0..2 {
             assert_eq!(Records::open(dir.path()).unwrap().take_containers(), std::slice::from_ref(&started));
         }

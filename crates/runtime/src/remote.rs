@@ -1,5 +1,5 @@
-//! Compiling on one machine for another, whose processor may be of another kind: a small device has neither the
-//! memory nor the time for it. How module and code travel is the program's matter.
+//! Remote, possibly cross-architecture, compilation for small devices that lack the memory and time to
+//! compile. Transporting the module and code is up to the embedding program.
 
 use std::sync::OnceLock;
 
@@ -11,12 +11,12 @@ use crate::{compiler, engine};
 
 static COMPILER: OnceLock<Box<dyn RemoteCompiler>> = OnceLock::new();
 
-/// Gets code from another machine.
+/// Compiles modules on another machine.
 pub trait RemoteCompiler: Send + Sync {
-    /// The code of a module of `images` for a target, whose name [`ForeignTarget::parse`] reads.
+    /// Compiles a module of `images` for `target`, a name that [`ForeignTarget::parse`] accepts.
     ///
-    /// The code is run as it is, outside of any sandbox. An implementation must prove that it is what
-    /// [`ForeignTarget::compile`] made of this very module.
+    /// The returned native code is trusted completely. An implementation must verify that it is the output of
+    /// [`ForeignTarget::compile`] for exactly this module.
     fn compile<'a>(
         &'a self,
         images: &'a Store,
@@ -25,7 +25,8 @@ pub trait RemoteCompiler: Send + Sync {
     ) -> BoxFuture<'a, Result<Vec<u8>, String>>;
 }
 
-/// Has every runtime of this process ask `compiler` before it compiles by itself. The first call counts.
+/// Makes every runtime in this process try `compiler` before compiling locally. Only the first call has an
+/// effect.
 pub fn use_compiler(compiler: impl RemoteCompiler + 'static) {
     let _ = COMPILER.set(Box::new(compiler));
 }
@@ -34,20 +35,21 @@ pub(crate) fn compiler() -> Option<&'static dyn RemoteCompiler> {
     COMPILER.get().map(|compiler| &**compiler)
 }
 
-/// What a machine asks for: `coracle-code-4+aarch64.lse.fp16`. wasmtime checks its own version when it loads the code.
+/// The name of a target in requests, such as `coracle-code-4+aarch64.lse.fp16`. wasmtime checks its own
+/// version when loading the code.
 pub(crate) fn target_name(target: &Target) -> String {
     format!("{}+{}", engine::FORMAT, target.processor)
 }
 
-/// The machine that is compiled for.
+/// A cross-compilation target.
 #[derive(Debug, Clone)]
 pub struct ForeignTarget(Target);
 
 impl ForeignTarget {
-    /// Reads the name that a [`RemoteCompiler`] was given.
+    /// Parses the target name passed to a [`RemoteCompiler`].
     ///
     /// # Errors
-    /// When this program has no compiler for that processor, or is of a version that compiles otherwise.
+    /// If this build cannot compile for that processor, or has a different code format.
     pub fn parse(name: &str) -> Result<Self, String> {
         let Some((engine::FORMAT, processor)) = name.split_once('+') else {
             return Err(format!("this master makes {}, not {name}", engine::FORMAT));
@@ -57,16 +59,16 @@ impl ForeignTarget {
         Ok(Self(engine::target_of(&engine, processor.to_owned())))
     }
 
-    /// What its code is kept by.
+    /// The target's key in the code cache.
     #[must_use]
     pub fn key(&self) -> &Target {
         &self.0
     }
 
-    /// Compiles in a child process of bounded memory and time, which ends when this is dropped.
+    /// Compiles in a child process with memory and time limits. Dropping the future kills it.
     ///
     /// # Errors
-    /// What the compiler says, or that the module takes too much.
+    /// The compiler's error message, or a message that it exceeded its limits.
     pub async fn compile(&self, wasm: &[u8]) -> Result<Vec<u8>, String> {
         if !compiler::is_available() {
             return Err("this program starts no compilers".to_owned());
@@ -81,7 +83,7 @@ mod tests {
 
     #[test]
     fn there_is_a_compiler_for_either_processor() {
-        // The fields of an ELF header that say EM_X86_64 and EM_AARCH64.
+        // The ELF header's `e_machine`: EM_X86_64 and EM_AARCH64.
         for (processor, machine) in
             [("x86_64.sse42.avx.avx2.avx512", [62, 0]), ("aarch64.lse.paca.fp16", [183, 0])]
         {

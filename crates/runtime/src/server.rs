@@ -1,4 +1,4 @@
-//! The component: its configuration, its life, its errors.
+//! The runtime service: configuration, lifecycle and errors.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::record::{Records, StateError};
 use crate::service::Cri;
 use crate::streaming::StreamingServer;
 
-/// How long guests may take to be gone when the runtime stops.
+/// How long to wait for guests to exit at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long clients may take to close their connections then.
+/// How long to wait for clients to disconnect at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Where a runtime serves and keeps its state.
@@ -31,9 +31,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct Config {
     /// The unix socket of CRI and NodeNetwork.
     pub socket: PathBuf,
-    /// Directory of sandboxes' and containers' records; made when absent.
+    /// Directory for sandbox and container records; created if missing.
     pub state_dir: PathBuf,
-    /// Accept containers in privileged mode. They get what they mount of the host, as others do, and nothing more.
+    /// Whether to accept privileged containers. Like others, they get their host mounts and nothing more.
     pub allow_privileged: bool,
 }
 
@@ -41,13 +41,13 @@ pub struct Config {
 pub struct Service {
     socket: PathBuf,
     cri: Arc<Cri>,
-    /// The same, and the node network API, for who speaks gRPC.
+    /// The gRPC routes for CRI and the node network API.
     routes: Routes,
-    /// Ends streams that have no end of their own.
+    /// Ends long-lived streams at shutdown.
     stop: CancellationToken,
 }
 
-/// A runtime could not start or go on.
+/// The runtime failed to start or to keep serving.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Guests cannot run here.
@@ -56,21 +56,20 @@ pub enum Error {
     /// The state directory cannot be used.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The socket cannot be served.
+    /// The socket cannot be bound.
     #[error(transparent)]
     Bind(#[from] coracle_cri::BindError),
-    /// The server ended by itself.
+    /// The gRPC server failed.
     #[error("the runtime's server failed")]
     Serve(#[from] tonic::transport::Error),
 }
 
 impl Service {
-    /// Takes up the state that an earlier process left: sandboxes return to the network
-    /// under their addresses, containers that ran are exited.
+    /// Creates a runtime and restores persisted state: sandboxes are reattached with their old addresses, and
+    /// containers that were running are marked exited.
     ///
-    /// The images may be shared with other nodes of the process, as a store (which asks registries as
-    /// they are by default) or with settings of their own; the fabric is this node's, and is run by
-    /// whoever made it.
+    /// `images` is a store (pulled with default registry settings) or a configured puller, and may be shared
+    /// with other nodes in the process. `fabric` is this node's; the caller runs it.
     ///
     /// # Errors
     /// When guests cannot run here, or the state directory cannot be used.
@@ -94,25 +93,25 @@ impl Service {
         Ok(Self { socket: config.socket, cri, routes: routes.prepare(), stop })
     }
 
-    /// The same services for clients in this process. They are of use while the runtime runs.
+    /// Returns the services for in-process clients. They are usable while the runtime runs.
     #[must_use]
     pub fn services(&self) -> Services {
         let (runtime, images) = (Arc::clone(&self.cri), Arc::clone(&self.cri));
         Services { runtime, images, network: Channel::Direct(self.routes.clone()) }
     }
 
-    /// Serves until `shutdown`; then ends every guest.
+    /// Serves until `shutdown`, then kills all guests.
     ///
     /// # Errors
     /// When the socket cannot be served.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
-        // Compiled here, not in each crate that awaits it.
+        // Boxed so that the future is compiled here, not in each crate that awaits it.
         Box::pin(self.serve(shutdown))
     }
 
     async fn serve(self, shutdown: CancellationToken) -> Result<(), Error> {
         let stop = self.stop;
-        // However this ends, streams do too: clients in this process would follow theirs for ever.
+        // End all streams on any exit, or in-process clients would wait forever.
         let _stop_guard = stop.clone().drop_guard();
         let incoming = coracle_cri::bind(&self.socket).await?;
         let stop_streams = stop.clone();
@@ -121,7 +120,7 @@ impl Service {
                 shutdown.cancelled().await;
                 stop_streams.cancel();
             });
-        // Clients that do not hang up when told are not waited for.
+        // Do not wait indefinitely for clients to disconnect.
         let drain_deadline = async {
             stop.cancelled().await;
             tokio::time::sleep(DRAIN_TIMEOUT).await;

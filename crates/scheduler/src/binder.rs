@@ -1,4 +1,4 @@
-//! Writes what the scheduler decided: many bindings at a time, each on its own.
+//! The binding cycle: writes scheduling decisions concurrently, one task per pod.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,33 +19,32 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tracing::{debug, error, warn};
 
-/// Bindings that are being written at once. The scheduler decides no further pod while so
-/// many are under way: more in flight would only wait in the API server.
+/// Maximum bindings in flight. Scheduling pauses at this limit, since more would only queue in the API
+/// server.
 const BINDINGS_MAX: usize = 128;
-/// Pods that wait for their volumes at once, beside those; more wait in the queue.
+/// Maximum pods waiting for their volumes, counted separately; further pods stay in the queue.
 const WAITING_MAX: usize = 4096;
-/// How long one write may take.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long provisioners may take to make a pod's volumes (kube-scheduler's figure).
+/// Timeout for provisioning a pod's volumes, as in kube-scheduler.
 const VOLUMES_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The bindings under way.
+/// The bindings in flight.
 pub(crate) struct Binder {
     client: kube::Client,
     claims: Informer<PersistentVolumeClaim>,
     tasks: JoinSet<Outcome>,
-    /// Those of the tasks that wait for volumes.
+    /// How many of the tasks are waiting for volumes.
     waiting: Arc<AtomicUsize>,
 }
 
-/// What became of a binding.
+/// The result of a binding.
 pub(crate) struct Outcome {
     pub(crate) pod: Arc<PodInfo>,
     pub(crate) node: Arc<str>,
     pub(crate) result: Result<(), BindError>,
 }
 
-/// A binding was not written, or nobody knows whether it was.
+/// A binding that failed, or whose result is unknown.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BindError {
     #[error("the pod is gone")]
@@ -72,7 +71,7 @@ impl Binder {
         waiting < WAITING_MAX && self.tasks.len().saturating_sub(waiting) < BINDINGS_MAX
     }
 
-    /// Starts to carry out the actions that bind a pod.
+    /// Spawns a task that executes a pod's binding actions.
     pub(crate) fn start(&mut self, pod: Arc<PodInfo>, node: Arc<str>, actions: Vec<Action>) {
         let task = BindingTask {
             client: self.client.clone(),
@@ -87,7 +86,7 @@ impl Binder {
         });
     }
 
-    /// Deletes pods to make room for another; each is told why.
+    /// Deletes the victims of a preemption, setting each one's `DisruptionTarget` condition first.
     pub(crate) fn preempt(&self, pod: &PodInfo, victims: Vec<Arc<PodInfo>>, now: Timestamp) {
         let scheduler = pod.spec().and_then(|spec| spec.scheduler_name.as_deref());
         let scheduler = scheduler.unwrap_or(crate::DEFAULT_NAME);
@@ -96,14 +95,14 @@ impl Binder {
             let (client, message) = (self.client.clone(), message.clone());
             tokio::spawn(async move {
                 if let Err(error) = with_timeout(delete_victim(client, &victim, message, now)).await {
-                    // The pod that wanted the room is tried again, and finds whom it finds then.
+                    // The preemptor is retried and selects its victims again.
                     warn!(pod = victim.name(), %error, "a less important pod stays");
                 }
             });
         }
     }
 
-    /// The next one that ends; waits for ever while none is under way. Cancel safe.
+    /// Waits for the next binding to finish; pends forever if none is in flight. Cancel safe.
     pub(crate) async fn next(&mut self) -> Outcome {
         loop {
             match self.tasks.join_next().await {
@@ -114,7 +113,7 @@ impl Binder {
         }
     }
 
-    /// The next one that has ended already.
+    /// The next finished binding, without waiting.
     pub(crate) fn try_next(&mut self) -> Option<Outcome> {
         loop {
             match self.tasks.try_join_next()? {
@@ -125,18 +124,18 @@ impl Binder {
     }
 }
 
-/// One binding under way.
+/// One binding in flight.
 struct BindingTask {
     client: kube::Client,
     claims: Informer<PersistentVolumeClaim>,
     waiting: Arc<AtomicUsize>,
-    /// Claims whose provisioners were told the node.
+    /// Claims that were annotated with the selected node.
     selected: Vec<String>,
-    /// The resourceVersion of the last of them: what is older says nothing.
+    /// The highest resourceVersion of those writes; an older cache is ignored.
     revision_min: u64,
 }
 
-/// Counts a pod that waits for its volumes, for as long as it lives.
+/// Counts a pod as waiting for volumes until dropped.
 struct WaitingGuard(Arc<AtomicUsize>);
 
 impl Drop for WaitingGuard {
@@ -191,7 +190,7 @@ impl BindingTask {
         Ok(())
     }
 
-    /// Waits until all claims have their volumes, or one gave its node up.
+    /// Waits until all claims are bound. Fails if one is deleted or loses its selected node.
     async fn wait_for_claims(&self, namespace: &str, claims: &[String]) -> Result<(), BindError> {
         let mut revision = self.claims.revision();
         loop {
@@ -219,7 +218,7 @@ impl BindingTask {
     }
 }
 
-/// Tells a pod that it is to go, and deletes it with its own grace.
+/// Marks a victim as `DisruptionTarget` and deletes it with its own grace period.
 async fn delete_victim(client: kube::Client, pod: &PodInfo, message: String, now: Timestamp) {
     let pods: Api<Pod> = Api::namespaced(client, pod.namespace());
     let uid = &pod.pod.metadata.uid;
@@ -237,7 +236,7 @@ async fn delete_victim(client: kube::Client, pod: &PodInfo, message: String, now
     }
 }
 
-/// One write, within its time.
+/// Applies the write timeout to a request.
 async fn with_timeout<T>(response: impl Future<Output = T>) -> Result<T, BindError> {
     tokio::time::timeout(WRITE_TIMEOUT, response).await.map_err(|_| BindError::TimedOut)
 }

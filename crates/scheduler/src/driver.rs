@@ -1,5 +1,5 @@
-//! The scheduler's loop: receives what changed, decides for pods while there are any and
-//! bindings have room, then sleeps until something happens.
+//! The scheduling loop: applies changes, schedules pods while the binder has capacity, then sleeps until the
+//! next event.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,8 +21,7 @@ use crate::DEFAULT_NAME;
 use crate::binder::{BindError, Binder, Outcome};
 use crate::reporter::Reporter;
 
-/// Pods that are decided before the loop looks at what changed meanwhile, and lets other
-/// tasks of its thread run.
+/// Pods scheduled before the loop applies new changes and yields to other tasks.
 const BATCH: usize = 32;
 
 /// The task's state.
@@ -34,16 +33,16 @@ pub(crate) struct Scheduler {
     binder: Binder,
     reporter: Reporter,
     budgets: Informer<PodDisruptionBudget>,
-    /// Where the next cycle of a large cluster begins.
+    /// The node index at which the next cycle starts in a large cluster.
     next_start_index: usize,
-    /// The origin of the queue's time.
+    /// The epoch of the queue's timestamps.
     started: Instant,
 }
 
 /// The informers have been shut down.
 struct InformersEnded;
 
-/// Something that the loop slept for.
+/// The event that woke the loop.
 enum Wakeup {
     Pod(Change<Pod>),
     Node(Change<Node>),
@@ -54,7 +53,7 @@ enum Wakeup {
     Deadline,
 }
 
-/// What the scheduler watches.
+/// The scheduler's informers.
 pub(crate) struct Sources {
     pods: Informer<Pod>,
     nodes: Informer<Node>,
@@ -64,11 +63,11 @@ pub(crate) struct Sources {
     classes: Informer<StorageClass>,
 }
 
-/// What it has not taken in yet of it.
+/// Subscriptions to those informers.
 struct Changes {
     pods: Subscription<Pod>,
     nodes: Subscription<Node>,
-    /// Nothing wakes for a namespace: its labels only matter when a pod is decided on.
+    /// Namespace changes do not wake the loop: their labels matter only while scheduling a pod.
     namespaces: Subscription<Namespace>,
     claims: Subscription<PersistentVolumeClaim>,
     volumes: Subscription<PersistentVolume>,
@@ -87,7 +86,7 @@ impl Sources {
         }
     }
 
-    /// Waits until everything that there was is known.
+    /// Waits for all informers to sync.
     pub(crate) async fn synced(&self) {
         tokio::join!(
             self.pods.synced(),
@@ -144,7 +143,7 @@ impl Scheduler {
         }
     }
 
-    /// Applies everything that has changed; pods last, since they are decided on by the rest.
+    /// Applies all pending changes; pods last, since scheduling them depends on the rest.
     fn apply_changes(&mut self, changes: &mut Changes) {
         while let Some(change) = changes.namespaces.try_next() {
             self.namespace_changed(&change);
@@ -199,7 +198,7 @@ impl Scheduler {
         Ok(())
     }
 
-    /// Records what became of a node.
+    /// Applies a node change to the cache and the queue.
     pub(crate) fn node_changed(&mut self, change: &Change<Node>) {
         let node = match change {
             Change::Added(node) | Change::Updated { new: node, .. } => node,
@@ -255,13 +254,13 @@ impl Scheduler {
         self.queue.on_event(&self.framework, &ClusterEvent::StorageChanged(claim), now);
     }
 
-    /// Records what became of a pod.
+    /// Applies a pod change to the cache and the queue.
     pub(crate) fn pod_changed(&mut self, change: &Change<Pod>) {
         match change {
             Change::Deleted(pod) => self.remove_pod(&uid(pod)),
             Change::Added(pod) => self.upsert_pod(pod),
             Change::Updated { old, new } => {
-                // Most changes of a running pod are of its status.
+                // Most updates of a running pod change only its status.
                 let placed = node_name(new).is_some() && node_name(old) == node_name(new);
                 let (was, is) = (&old.metadata, &new.metadata);
                 let same = placed
@@ -306,7 +305,7 @@ impl Scheduler {
     }
 
     fn enqueue(&mut self, info: Arc<PodInfo>) {
-        // Bound, only the informer does not know yet.
+        // Already bound; the informer has not caught up yet.
         if self.cluster.has_pod(&info.uid) && !self.queue.contains(&info.uid) {
             return;
         }
@@ -334,8 +333,7 @@ impl Scheduler {
         self.queue.on_event(&self.framework, &ClusterEvent::PodLeft(info), now);
     }
 
-    /// Bindings that were written and never seen: whether they took is not known, so the pods
-    /// are looked up and, if they still wait, put back.
+    /// Expires assumed pods whose binding was written but never observed, and requeues those still unbound.
     fn expire_assumed(&mut self, pods: &Informer<Pod>) {
         let now = self.now();
         for info in self.cluster.expire(now) {
@@ -347,7 +345,7 @@ impl Scheduler {
         }
     }
 
-    /// Decides for a batch of pods.
+    /// Schedules up to one batch of pods.
     pub(crate) fn schedule_batch(&mut self) {
         for _ in 0..BATCH {
             if !self.binder.has_capacity() {
@@ -375,7 +373,7 @@ impl Scheduler {
         }
     }
 
-    /// Has less important pods leave a node for this one; the node, where that helps.
+    /// Preempts lower-priority pods for this one. Returns the nominated node, if preemption helps.
     fn preempt(&mut self, pod: &Arc<PodInfo>, failure: &mut Failure) -> Option<Arc<str>> {
         let Failure::Unfit(unfit) = failure else { return None };
         let budgets = self.budgets.list();
@@ -393,14 +391,14 @@ impl Scheduler {
     fn assume_and_bind(&mut self, pod: &Arc<PodInfo>, placement: Placement) {
         let Placement { node, state, .. } = placement;
         let actions = self.framework.binding(&state, pod, &node);
-        // It shares the cluster's counts, which would be copied for the change.
+        // The state shares the cluster's counts, which would otherwise be copied on write.
         drop(state);
         self.cluster.storage_mut().assume_bindings(&pod.uid, &actions);
         self.cluster.assume(Arc::clone(pod), Arc::clone(&node));
         self.binder.start(Arc::clone(pod), node, actions);
     }
 
-    /// Records what became of a binding.
+    /// Handles the result of a binding.
     pub(crate) fn finish_binding(&mut self, outcome: Outcome) {
         let Outcome { pod, node, result } = outcome;
         let now = self.now();
@@ -429,7 +427,7 @@ impl Scheduler {
     }
 }
 
-/// What there is of an object after a change.
+/// The object after a change; `None` if it was deleted.
 fn current<K>(change: &Change<K>) -> Option<Arc<K>> {
     match change {
         Change::Added(object) | Change::Updated { new: object, .. } => Some(Arc::clone(object)),

@@ -1,12 +1,11 @@
-//! kube-scheduler: gives every pod that waits for one a node.
+//! kube-scheduler: assigns pending pods to nodes.
 //!
-//! One task owns the queue and the picture of the cluster (`plan::scheduler`), keeps both up
-//! to date from informers, and decides for one pod after the other; what it decides is
-//! written by others beside it, many at a time, so that no decision waits for the API. It
-//! sleeps until something happens: no timer runs while no pod waits.
+//! One task owns the queue and the cluster cache (`plan::scheduler`), updates both from informers, and
+//! schedules one pod at a time. Bindings are written concurrently by other tasks, so no decision waits for
+//! the API. The task is event-driven: no timer runs while no pod is pending.
 //!
-//! State owned: nothing that a restart could lose. A cluster runs one scheduler of a name at
-//! a time; whoever starts several elects one of them first.
+//! State owned: nothing that a restart could lose. Only one scheduler of a name may run at a time; leader
+//! election is up to the caller.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod binder;
@@ -22,17 +21,17 @@ use crate::binder::Binder;
 use crate::driver::{Scheduler, Sources};
 use crate::reporter::Reporter;
 
-/// The name of the scheduler that pods get where they do not ask for another.
+/// The `schedulerName` of pods that do not set one.
 pub const DEFAULT_NAME: &str = "default-scheduler";
 
-/// What a scheduler needs to know.
+/// Scheduler configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Pods whose `schedulerName` is this are its own.
+    /// It schedules the pods with this `schedulerName`.
     pub scheduler_name: String,
-    /// Where it runs, as its events tell.
+    /// The reporting instance in its events.
     pub instance: String,
-    /// The time of its events and conditions.
+    /// The clock for event and condition timestamps.
     pub clock: coracle_clock::Clock,
 }
 
@@ -45,12 +44,12 @@ impl Default for Config {
 /// Why a scheduler ended before its shutdown.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Without informers nothing would be noticed any more.
+    /// The informers stopped, so changes would go unnoticed.
     #[error("the informers ended before the scheduler; they must live at least as long")]
     InformersEnded,
 }
 
-/// A scheduler. Cheap to clone: one that leads again starts from a fresh copy.
+/// A scheduler. Cheap to clone: each leadership term runs a fresh copy.
 #[derive(Clone)]
 pub struct Service {
     config: Config,

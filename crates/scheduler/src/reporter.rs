@@ -1,5 +1,4 @@
-//! Tells users what became of their pods: events, and the `PodScheduled` condition. Never
-//! makes the scheduler wait.
+//! Reports scheduling results as events and the `PodScheduled` condition, without blocking the scheduler.
 
 use coracle_client::chain;
 use coracle_client::events::{Recorder, Type};
@@ -16,10 +15,10 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tracing::debug;
 
-/// Conditions that wait to be written. Beyond it they are dropped: a pod that still has no
-/// node is reported again after its next try.
+/// Maximum queued condition updates. Further ones are dropped: a pod that stays pending is reported again
+/// after its next attempt.
 const WAITING_MAX: usize = 4096;
-/// Conditions that are written at once.
+/// Maximum concurrent condition writes.
 const WRITERS_MAX: usize = 16;
 
 /// Reports for one scheduler.
@@ -51,7 +50,7 @@ impl Reporter {
         self.recorder.event(&reference(&pod.pod), Type::Normal, "Scheduled", &message);
     }
 
-    /// `nominated` is the node where others make room for it.
+    /// Reports an unschedulable pod. `nominated` is the node on which it has preempted others.
     pub(crate) fn unschedulable(&self, pod: &PodInfo, message: &str, nominated: Option<&str>) {
         self.recorder.event(&reference(&pod.pod), Type::Warning, "FailedScheduling", message);
         self.condition(pod, UNSCHEDULABLE, message, nominated);
@@ -83,7 +82,7 @@ impl Reporter {
             patch["status"]["nominatedNodeName"] = json!(node);
         }
         if let Some(uid) = &pod.pod.metadata.uid {
-            // A successor of the same name must not get it.
+            // The UID keeps the patch from applying to a recreated pod of the same name.
             patch["metadata"] = json!({ "uid": uid });
         }
         let update = Update { namespace: pod.namespace().to_owned(), name: pod.name().to_owned(), patch };

@@ -1,5 +1,5 @@
-//! Puts per second with 1 and with 64 clients, what they cost in CPU, reads, the time to
-//! open, and the disk's fsync time beside them.
+//! Measures put throughput and CPU cost with 1 and 64 clients, reads, and the time to open the store, with
+//! the disk's fsync latency for comparison.
 //!
 //! `cargo bench -p coracle-store [-- --dir DIR --seconds N --value BYTES]`; without `--dir`
 //! it uses the temporary directory, so set it to measure the disk that matters.
@@ -32,7 +32,7 @@ fn options() -> Options {
             "--dir" => options.dir = args.next().map(Into::into),
             "--seconds" => options.seconds = args.next().and_then(|n| n.parse().ok()).unwrap_or(3),
             "--value" => options.value = args.next().and_then(|n| n.parse().ok()).unwrap_or(256),
-            // What `cargo bench` itself passes.
+            // Ignore the arguments that `cargo bench` adds.
             _ => {}
         }
     }
@@ -140,7 +140,7 @@ async fn run(options: &Options, dir: Option<PathBuf>) {
     let status = kv.status().await.unwrap();
     println!("state file: {} KiB, revision {}", status.db_bytes / 1024, status.revision);
     if let Some(dir) = &dir {
-        // As a crash would leave it: the copy is the disk as of now.
+        // Simulate a crash by copying the files while the store is open.
         let copy = dir.with_extension("crashed");
         std::fs::create_dir(&copy).unwrap();
         for name in ["VERSION", "log.wal", "state.redb"] {

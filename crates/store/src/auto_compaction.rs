@@ -1,33 +1,31 @@
-//! When history is forgotten without being asked: etcd's two modes of automatic compaction,
-//! as a machine that is told the time and the revision and answers what to compact.
+//! etcd's two auto-compaction modes, as a state machine that takes the time and the current revision and
+//! returns the revision to compact to.
 
 use std::{collections::VecDeque, time::Duration};
 
-/// How often a store that keeps a number of revisions looks whether it has more (etcd's
-/// interval).
+/// Check interval in revision mode, as in etcd.
 const REVISIONS_INTERVAL: Duration = Duration::from_secs(300);
-/// Revisions are noted this many times per period, or per hour if the period is longer.
+/// The revision is sampled this many times per period, or per hour if the period is longer.
 const SAMPLES_PER_PERIOD: u32 = 10;
-/// Longest time between two compactions of a store that keeps a period.
+/// Maximum interval between compactions in periodic mode.
 const PERIOD_INTERVAL_MAX: Duration = Duration::from_secs(3_600);
-/// Most notes that are kept: with a period so long that there would be more, they are taken
-/// less often.
+/// Maximum number of samples. Very long periods are sampled less often to stay within it.
 const SAMPLES_MAX: usize = 10_000;
 
-/// When history is forgotten without being asked.
+/// The retention policy for automatic compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AutoCompaction {
     /// Keep this many revisions.
     Revisions(i64),
-    /// Keep the revisions of this long.
+    /// Keep revisions for this long.
     Period(Duration),
 }
 
-/// What is remembered between two looks.
+/// Decides when to compact, and to which revision.
 #[derive(Debug)]
 pub(crate) struct AutoCompactor {
     mode: AutoCompaction,
-    /// Time and newest revision then, oldest first.
+    /// Pairs of time and current revision, oldest first.
     samples: VecDeque<(Duration, i64)>,
     last_compaction: Option<Duration>,
 }
@@ -37,7 +35,7 @@ impl AutoCompactor {
         Self { mode, samples: VecDeque::new(), last_compaction: None }
     }
 
-    /// How long to wait between two looks.
+    /// The interval between calls to `observe`.
     pub(crate) fn interval(&self) -> Duration {
         match self.mode {
             AutoCompaction::Revisions(_) => REVISIONS_INTERVAL,

@@ -1,5 +1,4 @@
-//! What is refused before it is proposed: the request checks of etcd's front (its
-//! `v3rpc` layer), as pure functions.
+//! Request validation before proposing: the checks of etcd's `v3rpc` layer, as pure functions.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +9,12 @@ use crate::kv::{
     TXN_OPS_MAX, TxnRequest,
 };
 
-/// Checks a read.
+/// Validates a range request.
 pub(crate) fn range(request: &RangeRequest) -> Result<(), Error> {
     key_range(&request.range)
 }
 
-/// Checks a key range; the empty key is none, except as the begin of everything.
+/// Validates a key range. An empty key is allowed only as a range bound.
 pub(crate) fn key_range(range: &KeyRange) -> Result<(), Error> {
     let (first, last): (&[u8], &[u8]) = match range {
         KeyRange::Key(k) if k.is_empty() => return Err(Error::EmptyKey),
@@ -29,11 +28,11 @@ pub(crate) fn key_range(range: &KeyRange) -> Result<(), Error> {
     }
 }
 
-/// Checks a transaction, with everything nested in it.
+/// Validates a transaction, including nested ones.
 pub(crate) fn txn(request: &TxnRequest) -> Result<(), Error> {
     txn_ops(request, TXN_OPS_MAX)?;
     for branch in [&request.success, &request.failure] {
-        // Most have one operation, which cannot meet another.
+        // Fast path: most branches have a single operation, which cannot conflict.
         if branch.len() > 1 || matches!(&branch[..], [Op::Txn(_)]) {
             duplicates(branch)?;
         }
@@ -44,7 +43,7 @@ pub(crate) fn txn(request: &TxnRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// `room` shrinks with each level of nesting, which bounds both depth and total.
+/// Validates the operations. `budget` shrinks with each nesting level, bounding depth and total.
 fn txn_ops(request: &TxnRequest, budget: usize) -> Result<(), Error> {
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
     let budget = budget.checked_sub(ops).ok_or(Error::TooManyOps)?;
@@ -56,7 +55,7 @@ fn txn_ops(request: &TxnRequest, budget: usize) -> Result<(), Error> {
             Op::Range(read) => range(read)?,
             Op::Put(write) => put(write)?,
             Op::Delete(delete) => key_range(&delete.range)?,
-            // An empty nested transaction costs room too, or nesting would have no bound.
+            // An empty nested transaction also uses up budget, or nesting would be unbounded.
             Op::Txn(nested) => txn_ops(nested, budget.checked_sub(1).ok_or(Error::TooManyOps)?)?,
         }
     }
@@ -92,9 +91,8 @@ impl WriteSet {
     }
 }
 
-/// A key may be put once per branch, and not where the same branch deletes: one revision
-/// holds one change per key. The two branches of a nested transaction never both run, so
-/// between them the same key is fine.
+/// Rejects a branch that puts a key twice, or both puts and deletes it: a revision holds one change per key.
+/// The two branches of a nested transaction never both run, so they may share keys.
 fn duplicates(ops: &[Op]) -> Result<WriteSet, Error> {
     let mut touched = WriteSet::default();
     for op in ops {
@@ -125,14 +123,14 @@ fn duplicates(ops: &[Op]) -> Result<WriteSet, Error> {
     Ok(touched)
 }
 
-/// Size of a transaction: its keys and values, and a little for each operation.
+/// Approximate size of a transaction: keys and values plus a fixed overhead per operation.
 pub(crate) fn txn_bytes(request: &TxnRequest) -> usize {
     let compares: usize = request.compare.iter().map(compare_bytes).sum();
     let ops: usize = request.success.iter().chain(&request.failure).map(op_bytes).sum();
     OP_BYTES + compares + ops
 }
 
-/// What an operation weighs beside its keys and values.
+/// Overhead per operation, in addition to its keys and values.
 const OP_BYTES: usize = 32;
 
 fn compare_bytes(compare: &Compare) -> usize {
@@ -175,7 +173,7 @@ pub(crate) fn has_puts(request: &TxnRequest) -> bool {
     })
 }
 
-/// Whether a read-only transaction is content with local, possibly stale, state.
+/// Whether a read-only transaction may be served from local, possibly stale, state.
 pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| match op {
         Op::Range(read) => read.serializable,

@@ -1,4 +1,4 @@
-//! Time, injected: leases run out by a clock that tests can hold in their hands.
+//! An injectable clock, so that tests can control lease expiry.
 
 use std::{
     sync::Arc,
@@ -8,9 +8,9 @@ use std::{
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 
-/// A clock that only goes forward, and has nothing to do with the calendar.
+/// A monotonic clock, unrelated to wall-clock time.
 pub trait Clock: Send + Sync + 'static {
-    /// Time since the clock's own beginning.
+    /// Time elapsed since the clock's origin.
     fn now(&self) -> Duration;
 
     /// Waits until [`Self::now`] is at least `deadline`.
@@ -35,7 +35,7 @@ impl Clock for SystemClock {
     }
 
     fn sleep_until(&self, deadline: Duration) -> BoxFuture<'static, ()> {
-        // Beyond what an Instant can hold, there is nothing to wait for.
+        // A deadline that overflows `Instant` never arrives.
         match self.origin.checked_add(deadline) {
             Some(at) => Box::pin(tokio::time::sleep_until(at.into())),
             None => Box::pin(std::future::pending()),
@@ -43,7 +43,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that moves only when told to. Clones are the same clock.
+/// A manually advanced clock. Clones share the same time.
 #[derive(Debug, Clone)]
 pub struct ManualClock {
     now: Arc<watch::Sender<Duration>>,
@@ -56,7 +56,7 @@ impl Default for ManualClock {
 }
 
 impl ManualClock {
-    /// Moves the clock forward, which wakes those whose time has come.
+    /// Advances the clock and wakes the sleepers whose deadline has been reached.
     pub fn advance(&self, by: Duration) {
         self.now.send_modify(|now| *now += by);
     }

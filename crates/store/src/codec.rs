@@ -1,9 +1,8 @@
-//! Bytes on disk: the primitives that every format of this crate is made of.
+//! Encoding primitives shared by all binary formats of this crate.
 //!
-//! Integers are unsigned LEB128 ("varint"); an `i64` travels as the `u64` with the same
-//! bits, byte strings as their length and then themselves. Each record begins with a format
-//! byte of its own. Nothing here allocates from a length that was not checked against what
-//! is there.
+//! Integers are unsigned LEB128 ("varint"), an `i64` is encoded as the `u64` with the same bits, and byte
+//! strings are length-prefixed. Each record starts with its own format byte. Lengths are checked against the
+//! remaining input before anything is allocated.
 
 use bytes::Bytes;
 
@@ -13,7 +12,7 @@ use bytes::Bytes;
 pub(crate) struct DecodeError {
     /// Kind of record or field.
     pub(crate) what: &'static str,
-    /// What is wrong with it.
+    /// Why decoding failed.
     pub(crate) reason: &'static str,
 }
 
@@ -26,12 +25,12 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut n: u64) {
     out.push(n as u8);
 }
 
-/// Appends a signed integer by its bits.
+/// Appends a signed integer as the varint of its bit pattern.
 pub(crate) fn put_i64(out: &mut Vec<u8>, n: i64) {
     put_varint(out, n as u64);
 }
 
-/// Appends a byte string with its length.
+/// Appends a length-prefixed byte string.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
@@ -45,12 +44,12 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// Reads `buffer`, which holds a `what`.
+    /// Creates a reader over `buffer`. `what` names the record type in errors.
     pub(crate) fn new(what: &'static str, buffer: Bytes) -> Self {
         Self { buffer, offset: 0, what }
     }
 
-    /// An error about what is being read.
+    /// Builds a decode error for this record.
     pub(crate) fn error(&self, reason: &'static str) -> DecodeError {
         DecodeError { what: self.what, reason }
     }
@@ -98,8 +97,8 @@ impl Reader {
         Ok(bytes)
     }
 
-    /// A count of items that take at least one byte each, so that a damaged count cannot
-    /// make the caller reserve more than the record's size.
+    /// Reads a count of items that take at least one byte each. It is checked against the remaining input, so
+    /// a corrupt count cannot make the caller allocate more than the record's size.
     pub(crate) fn count(&mut self) -> Result<usize, DecodeError> {
         let n = usize::try_from(self.varint()?).map_err(|_| self.error("count too large"))?;
         if n > self.buffer.len() - self.offset {
@@ -108,19 +107,19 @@ impl Reader {
         Ok(n)
     }
 
-    /// Checks a format byte.
+    /// Reads a format byte and fails unless it is `expected`.
     pub(crate) fn expect_format(&mut self, expected: u8) -> Result<(), DecodeError> {
         if self.u8()? == expected { Ok(()) } else { Err(self.error("unknown format byte")) }
     }
 
-    /// Everything that is left.
+    /// Consumes and returns the remaining bytes.
     pub(crate) fn rest(&mut self) -> Bytes {
         let rest = self.buffer.slice(self.offset..);
         self.offset = self.buffer.len();
         rest
     }
 
-    /// Refuses bytes after the end.
+    /// Fails if there are trailing bytes.
     pub(crate) fn expect_end(&self) -> Result<(), DecodeError> {
         if self.offset == self.buffer.len() { Ok(()) } else { Err(self.error("bytes after the end")) }
     }

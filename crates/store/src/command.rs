@@ -1,6 +1,6 @@
-//! What goes through consensus: the commands, their answers, and the commands' bytes.
+//! The commands replicated through Raft, their replies, and their encoding.
 //!
-//! A command must mean the same on every member, so it holds no clock and no randomness.
+//! Commands must apply deterministically on every member, so none depends on a clock or randomness.
 
 use std::{fmt, sync::Arc};
 
@@ -15,9 +15,9 @@ use crate::{
     },
 };
 
-/// Level of commands that this version understands; see [`Command::level`].
+/// The highest command level that this version supports; see [`Command::level`].
 pub(crate) const LEVEL: u64 = 2;
-/// Level that every version understands.
+/// The command level that every version supports.
 pub(crate) const LEVEL_MIN: u64 = 1;
 
 /// A change of the replicated state.
@@ -27,18 +27,18 @@ pub(crate) enum Command {
     Txn(TxnRequest),
     /// Grants a lease; id 0 lets the state machine choose.
     LeaseGrant { id: i64, ttl_s: i64 },
-    /// Ends a lease, by request or because it ran out, and deletes its keys.
+    /// Revokes a lease, on request or on expiry, and deletes its keys.
     LeaseRevoke { id: i64 },
-    /// Notes how much time leases have left, for whoever leads after a restart: pairs of id
-    /// and seconds, 0 seconds meaning the full time to live.
+    /// Persists the remaining TTLs of leases for the leader after a restart. Pairs of lease id and seconds,
+    /// where 0 means the full TTL.
     LeaseCheckpoint { remaining: Vec<(i64, i64)> },
-    /// Forgets history.
+    /// Compacts history up to `revision`.
     Compact { revision: i64 },
     /// Raises or clears an alarm of a member.
     Alarm { member: u64, kind: AlarmKind, raised: bool },
 }
 
-/// What an alarm says.
+/// The type of an alarm (etcd's `AlarmType`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AlarmKind {
     /// The member's state file reached its quota; nothing is written until it is cleared.
@@ -48,7 +48,7 @@ pub enum AlarmKind {
 }
 
 impl AlarmKind {
-    /// The byte that stands for it, etcd's number.
+    /// The encoded value, which is the same as etcd's.
     pub(crate) fn byte(self) -> u8 {
         match self {
             Self::NoSpace => 1,
@@ -56,7 +56,7 @@ impl AlarmKind {
         }
     }
 
-    /// The kind that a byte stands for.
+    /// Decodes an alarm type; `None` if it is unknown.
     pub(crate) fn from_byte(byte: u8) -> Option<Self> {
         match byte {
             1 => Some(Self::NoSpace),
@@ -66,7 +66,7 @@ impl AlarmKind {
     }
 }
 
-/// A command on its way through the log; cloning shares it.
+/// A command proposed to the Raft log. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Proposal {
     command: Arc<Command>,
@@ -87,7 +87,7 @@ impl Proposal {
         &self.command
     }
 
-    /// About how much memory it holds.
+    /// Approximate size in memory.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -107,21 +107,20 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What applying a command answered.
+/// The result of applying a command.
 #[derive(Debug)]
 pub(crate) enum Reply {
-    /// To [`Command::Txn`].
+    /// The result of [`Command::Txn`].
     Txn(Result<TxnResponse, Error>),
-    /// To [`Command::LeaseGrant`].
+    /// The result of [`Command::LeaseGrant`].
     Lease(Result<Lease, Error>),
-    /// To everything else.
+    /// The result of any other command.
     Done(Result<(), Error>),
 }
 
 impl Command {
-    /// What a member must know to apply it: 1 is what the first version wrote, 2 adds
-    /// alarms, and orders and bounds of revisions in ranges. Nothing is proposed that a
-    /// voter does not know.
+    /// The capability level needed to apply this command: 1 is the original set; 2 adds alarms, and sorting
+    /// and revision filters in ranges. A command is proposed only if every voter supports it.
     pub(crate) fn level(&self) -> u64 {
         match self {
             Self::Alarm { .. } => 2,
@@ -130,7 +129,7 @@ impl Command {
         }
     }
 
-    /// Appends the command's bytes (see the crate's documentation).
+    /// Appends the encoded command. The crate documentation describes the format.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Txn(txn) => {
@@ -190,8 +189,8 @@ impl Command {
     }
 }
 
-/// Deepest nesting of transactions that is decoded; the request check allows less, so only
-/// damaged bytes reach it.
+/// Maximum transaction nesting when decoding. Request validation allows less, so only corrupt input reaches
+/// it.
 const NESTING_MAX: usize = crate::kv::TXN_OPS_MAX;
 
 fn put_txn(out: &mut Vec<u8>, txn: &TxnRequest) {
@@ -296,7 +295,7 @@ fn decode_compare(reader: &mut Reader) -> Result<Compare, DecodeError> {
 const KEYS_ONLY: u8 = 1;
 const COUNT_ONLY: u8 = 2;
 const SERIALIZABLE: u8 = 4;
-/// The order and the bounds of revisions follow.
+/// Flag: the sort order and revision filters follow.
 const EXTENDED: u8 = 8;
 const PREV_KV: u8 = 1;
 const IGNORE_VALUE: u8 = 2;
@@ -341,7 +340,7 @@ fn put_range_request(out: &mut Vec<u8>, read: &RangeRequest) {
     }
 }
 
-/// Target and order as one byte, from 1.
+/// Encodes sort target and order as one non-zero byte.
 fn sort_byte(sort: Sort) -> u8 {
     let target = match sort.target {
         SortTarget::Key => 0,

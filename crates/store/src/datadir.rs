@@ -1,5 +1,4 @@
-//! The data directory: made for us alone, locked while we use it, and marked with the
-//! format of what is in it.
+//! The data directory: private to its owner, locked while in use, and marked with a format version.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -15,38 +14,38 @@ pub(crate) const FORMAT: u32 = 2;
 /// Oldest format whose readers can read what this version writes.
 const OLDEST_READER: u32 = 2;
 
-/// Name of the raft log.
+/// File name of the Raft log.
 pub(crate) const LOG_FILE: &str = "log.wal";
-/// Name of the raft log in format 1.
+/// File name of the Raft log in format 1.
 pub(crate) const LOG_FILE_FORMAT_1: &str = "log.redb";
-/// Name of the keyspace's file.
+/// File name of the state file, which holds the keyspace.
 pub(crate) const STATE_FILE: &str = "state.redb";
 const LOCK: &str = "LOCK";
 const VERSION: &str = "VERSION";
 
-/// Most bytes of a `LOCK` or `VERSION` file that are read.
+/// Read limit for the `LOCK` and `VERSION` files.
 const FILE_BYTES_MAX: u64 = 4_096;
 
-/// Why a store cannot be opened. The texts say what to do.
+/// An error opening a store. The messages tell the user what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The directory cannot be made or written.
+    /// The directory cannot be created or written.
     #[error("the store's directory {} is not writable: {source}", path.display())]
     NotWritable {
         /// The directory or the file in it.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Somebody else has it open.
+    /// The directory is locked by another instance.
     #[error("the store in {} is in use by {holder}; stop it, or choose another data directory", path.display())]
     Locked {
         /// The directory.
         path: PathBuf,
-        /// Who locked it, as far as it says.
+        /// The lock holder, as recorded in the `LOCK` file.
         holder: String,
     },
-    /// It was written by a version that this one does not know.
+    /// The directory was written by a newer, incompatible version.
     #[error(
         "the store in {} has format {found} (readable from format {oldest_reader} on), this version knows up to {FORMAT}; \
          use a newer version",
@@ -60,7 +59,7 @@ pub enum OpenError {
         /// Oldest format whose readers can read it.
         oldest_reader: u32,
     },
-    /// It holds something that no version writes.
+    /// The directory's contents are corrupt.
     #[error("the store in {} is damaged: {reason}", path.display())]
     Damaged {
         /// The directory or the file in it.
@@ -68,26 +67,25 @@ pub enum OpenError {
         /// What is wrong.
         reason: String,
     },
-    /// Consensus did not start.
+    /// Raft failed to start.
     #[error("the store does not start: {0}")]
     Raft(String),
 }
 
-/// A directory that is ours until this is dropped.
+/// A locked data directory. Dropping it releases the lock.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     _lock: File,
 }
 
 impl DataDir {
-    /// Makes the directory if it is not there (mode 0700), locks it, and checks or writes
-    /// its `VERSION`.
+    /// Creates the directory if needed (mode 0700), locks it, and checks or writes its `VERSION`.
     pub(crate) fn open(path: &Path) -> Result<Self, OpenError> {
         DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|e| not_writable(path, e))?;
         let lock = lock(path)?;
         match read(&path.join(VERSION))? {
             None => write_version(path)?,
-            // From here on it holds what an older version cannot read.
+            // Upgrade: from now on the directory holds data that older versions cannot read.
             Some(text) if check_version(path, &text)? < FORMAT => write_version(path)?,
             Some(_) => {}
         }
@@ -124,7 +122,7 @@ fn lock(dir: &Path) -> Result<File, OpenError> {
         }
         Err(e) => return Err(not_writable(&path, e.into())),
     }
-    // For whoever finds it locked; the lock itself is the kernel's.
+    // The PID is only for error messages; `flock` does the locking.
     let write = file.set_len(0).and_then(|()| writeln!(file, "process {}", std::process::id()));
     write.map_err(|e| not_writable(&path, e))?;
     Ok(file)
@@ -138,13 +136,13 @@ fn write_version(dir: &Path) -> Result<(), OpenError> {
         write!(file, "format {FORMAT}\noldest-reader {OLDEST_READER}\n")?;
         file.sync_all()?;
         fs::rename(&temporary, &path)?;
-        // The directory holds the name, and those of the files made before.
+        // Sync the directory to persist the rename, and the entries of files created earlier.
         File::open(dir)?.sync_all()
     };
     write().map_err(|e| not_writable(&path, e))
 }
 
-/// Refuses what this version cannot read; answers with its format.
+/// Returns the directory's format, or an error if this version cannot read it.
 fn check_version(dir: &Path, text: &str) -> Result<u32, OpenError> {
     let field =
         |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u32>().ok());

@@ -1,5 +1,5 @@
-//! A redb file that can be shared, closed and opened again: redb's handle cannot be cloned,
-//! closes only when it is dropped, and refuses everything once a write has failed.
+//! A redb database that can be shared, closed and reopened. redb's own handle cannot be cloned, closes only
+//! on drop, and fails every operation after a failed write.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -19,27 +19,27 @@ use crate::{
     memory::SparseMemory,
 };
 
-/// Ranges written since the last sync that are kept apart; more become one.
+/// Maximum number of unsynced ranges tracked. Beyond it they are merged into one.
 const RANGES_MAX: usize = 4_096;
 
-/// Where a database's bytes are.
+/// The storage behind a database.
 #[derive(Debug)]
 pub(crate) enum Source {
     /// A file, created with mode 0600 if it is not there.
     File(PathBuf),
-    /// Such a file, whose writes are left to the system to sync.
+    /// Like `File`, but without fsync.
     Unsynced(PathBuf),
-    /// Somebody else's storage.
+    /// A backend supplied by the caller.
     Backend(Box<dyn StorageBackend>),
 }
 
 impl Source {
-    /// Memory that goes away with the database.
+    /// In-memory storage, freed with the database.
     pub(crate) fn memory() -> Self {
         Self::Backend(Box::new(SparseMemory::default()))
     }
 
-    /// Opens it, or makes it; in that case, what is left to do when the database is whole.
+    /// Opens or creates the storage. A new file is staged: call `finish` once it is initialised.
     pub(crate) fn open(self) -> io::Result<(SharedBackend, Option<StagedFile>)> {
         let mut staged = None;
         let syncs = !matches!(self, Self::Unsynced(_));
@@ -66,8 +66,8 @@ impl Source {
     }
 }
 
-/// A file that gets its name when what is in it is whole: one that lost power while it was
-/// made could not be told from one that is damaged.
+/// A new file that is renamed into place once initialised. Otherwise a power loss during creation could not
+/// be distinguished from corruption.
 pub(crate) struct StagedFile {
     temp_path: PathBuf,
     path: PathBuf,
@@ -84,11 +84,11 @@ impl StagedFile {
     }
 }
 
-/// Bytes at the beginning of every database, not zero.
+/// Length of the non-zero magic number at the start of every database.
 const MAGIC_BYTES: usize = 9;
 
-/// Lets storage that lost power while its database was made begin again: the first bytes
-/// are the last that are written then, and nothing is kept before they are there.
+/// Truncates storage whose initialisation was interrupted by a power loss. The magic number is written last,
+/// and no data is stored before it exists.
 fn truncate_if_uninitialised(storage: &dyn StorageBackend) -> io::Result<()> {
     let length = storage.len()?;
     let mut magic = [0; MAGIC_BYTES];
@@ -97,7 +97,7 @@ fn truncate_if_uninitialised(storage: &dyn StorageBackend) -> io::Result<()> {
     if length > 0 && magic == [0; MAGIC_BYTES] { storage.set_len(0) } else { Ok(()) }
 }
 
-/// A file. Whoever opens it holds the lock of its directory.
+/// A file backend. The caller must hold the data directory's lock.
 #[derive(Debug)]
 struct FileStorage {
     file: File,
@@ -126,13 +126,13 @@ impl StorageBackend for FileStorage {
     }
 }
 
-/// A backend that outlives the database that uses it, so that it can be opened again.
+/// A backend that outlives its database, so that the database can be reopened.
 ///
-/// What was written before a sync that failed may not be on the disk even when a later one
-/// succeeds, since systems forget it. So it is written once more before the next sync.
+/// After a failed fsync the kernel may drop the dirty pages, so a later successful fsync does not make them
+/// durable. They are therefore rewritten before the next sync.
 ///
-/// A patient one never fails a write: whoever writes waits until the disk takes it. So redb
-/// does not learn of a full disk, after which it would refuse reads too.
+/// With retries enabled, a write blocks until it succeeds. This hides a full disk from redb, which would
+/// otherwise fail reads too.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedBackend {
     storage: Arc<dyn StorageBackend>,
@@ -163,12 +163,12 @@ impl Unsynced {
 }
 
 impl SharedBackend {
-    /// Lets writes wait for the disk from now on.
+    /// From now on, retries failed writes until they succeed.
     pub(crate) fn enable_retries(&self, disk_health: DiskHealth, file: DiskFile) {
         *self.retry.write() = Some((disk_health, file));
     }
 
-    /// Does something that only the disk can fail, in the way that this one has.
+    /// Runs a disk write, with retries if they are enabled.
     pub(crate) fn with_retries<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         let retry = self.retry.read().clone();
         match retry {
@@ -177,7 +177,7 @@ impl SharedBackend {
         }
     }
 
-    /// Writes what may as well not be there; tells whether it is.
+    /// A best-effort write without retries. Returns whether it succeeded.
     pub(crate) fn try_write(&self, offset: u64, data: &[u8]) -> bool {
         self.storage.write(offset, data).is_ok()
     }
@@ -242,7 +242,7 @@ impl StorageBackend for SharedBackend {
 
 enum Handle {
     Open(Box<Database>),
-    /// It failed and does not open again yet.
+    /// The database failed and has not been reopened yet.
     Broken,
     Closed,
 }
@@ -257,7 +257,7 @@ impl Handle {
     }
 }
 
-/// The handle; clones are the same database.
+/// A database handle. Clones share the database.
 #[derive(Clone)]
 pub(crate) struct Db {
     inner: Arc<RwLock<Handle>>,
@@ -267,8 +267,8 @@ pub(crate) struct Db {
 }
 
 impl Db {
-    /// Opens or creates the database. A file larger than `compact_beyond` bytes gives back
-    /// the space that it does not use.
+    /// Opens or creates the database. A file larger than `compact_beyond` bytes is compacted to release
+    /// unused space.
     pub(crate) fn open(source: Source, cache_bytes: usize, compact_beyond: u64) -> Result<Self, Fault> {
         let path = match &source {
             Source::File(path) | Source::Unsynced(path) => Some(Arc::from(path.as_path())),
@@ -286,38 +286,37 @@ impl Db {
         Ok(Self { inner, backend: Arc::new(RwLock::new(backend)), path, cache_bytes })
     }
 
-    /// Begins a read of the state as of now.
+    /// Begins a read transaction on the current state.
     pub(crate) fn read(&self) -> Result<ReadTransaction, Fault> {
         Ok(self.inner.read().get()?.begin_read()?)
     }
 
-    /// Begins a write; there is one at a time.
+    /// Begins a write transaction. Only one runs at a time.
     pub(crate) fn write(&self) -> Result<WriteTransaction, Fault> {
         Ok(self.inner.read().get()?.begin_write()?)
     }
 
-    /// After a failure: goes back to what was last committed for good. Reads that began
-    /// before fail from now on.
+    /// Reopens the database after a failure, rolling back to the last durable commit. Existing read
+    /// transactions fail from then on.
     pub(crate) fn reopen(&self) -> Result<(), Fault> {
         let mut handle = self.inner.write();
         if matches!(*handle, Handle::Closed) {
             return Err(Fault::closed());
         }
-        // The old handle's lock on the file has to go first.
+        // Drop the old handle first to release its file lock.
         *handle = Handle::Broken;
         *handle = Handle::Open(Box::new(open_database(&self.backend.read(), self.cache_bytes)?));
         Ok(())
     }
 
-    /// Lets another database take this one's place, which is given back still open. One that
-    /// is closed stays so.
+    /// Swaps in `other` and returns the old database, still open. A closed handle stays closed.
     pub(crate) fn replace(&self, other: &Self) -> Option<Database> {
         let new = std::mem::replace(&mut *other.inner.write(), Handle::Closed);
         let mut handle = self.inner.write();
         if matches!(*handle, Handle::Closed) {
             return None;
         }
-        // What a failure goes back to is the new one, too.
+        // Swap the backend too, so that `reopen` opens the new database.
         let backend = other.backend.read().clone();
         let retry = self.backend.read().retry.read().clone();
         *backend.retry.write() = retry;
@@ -328,25 +327,25 @@ impl Db {
         }
     }
 
-    /// Where its bytes are.
+    /// The storage backend.
     pub(crate) fn backend(&self) -> SharedBackend {
         self.backend.read().clone()
     }
 
-    /// Closes the database. Transactions under way fail or end by themselves.
+    /// Closes the database. Transactions in progress fail or finish on their own.
     pub(crate) fn close(&self) {
         *self.inner.write() = Handle::Closed;
     }
 
-    /// Where it is, if it is a file.
+    /// The path, if the database is file-backed.
     pub(crate) fn path(&self) -> Option<&Path> {
         self.path.as_deref()
     }
 
-    /// Bytes of disk that the file takes, or the size of whatever is in its place.
+    /// The disk space allocated to the file, or the length of another backend.
     pub(crate) fn bytes(&self) -> u64 {
         match &self.path {
-            // The file is longer than what is allocated: it grows by doubling, and sparsely.
+            // Count blocks, not length: the file is sparse and grows by doubling.
             Some(path) => path.metadata().map_or(0, |file| file.blocks() * 512),
             None => self.backend.read().len().unwrap_or(0),
         }
@@ -357,8 +356,7 @@ fn open_database(backend: &SharedBackend, cache_bytes: usize) -> Result<Database
     Ok(Builder::new().set_cache_size(cache_bytes).create_with_backend(backend.clone())?)
 }
 
-/// Runs what touches files: in the caller if it is `inline`, where nothing may leave the
-/// caller's thread, else where blocking does no harm.
+/// Runs blocking file I/O on the blocking pool, or on the calling thread if `inline` is set.
 pub(crate) async fn blocking<T: Send + 'static>(
     inline: bool,
     work: impl FnOnce() -> T + Send + 'static,
@@ -373,13 +371,13 @@ pub(crate) async fn blocking<T: Send + 'static>(
 mod tests {
     use super::*;
 
-    /// Storage that forgets what was not synced when a sync fails, as systems do.
+    /// Storage that drops unsynced writes when a sync fails, as kernels do.
     #[derive(Debug, Clone, Default)]
     struct Forgetful(Arc<Disk>);
 
     #[derive(Debug, Default)]
     struct Disk {
-        /// What reads see, and what is on the disk.
+        /// The page cache and the durable contents.
         seen: Mutex<(Vec<u8>, Vec<u8>)>,
         dirty: Mutex<Vec<Range<usize>>>,
         fail: Mutex<bool>,
@@ -443,7 +441,7 @@ mod tests {
             db.reopen().unwrap();
             write(n).unwrap();
         }
-        // The power goes: only what is on the disk is left.
+        // Simulate a power loss: only durable data survives.
         let disk = storage.0.seen.lock().1.clone();
         let left = Disk { seen: Mutex::new((disk.clone(), disk)), ..Disk::default() };
         let left = Source::Backend(Box::new(Forgetful(Arc::new(left))));

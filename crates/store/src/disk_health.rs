@@ -1,5 +1,5 @@
-//! What is wrong with the disk at the moment. Whoever writes waits until a full or failing
-//! disk takes it; until then new writes are refused.
+//! Tracks disk write failures. On a full or failing disk, writes in progress are retried until they succeed,
+//! and new writes are rejected meanwhile.
 
 use std::{
     io,
@@ -19,18 +19,18 @@ use crate::{
     kv::Error,
 };
 
-/// How long to wait before a write that failed is tried again: at first, and at most.
+/// Initial and maximum backoff between retries of a failed write.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
-/// How often whoever waits looks whether the store is being closed.
+/// How often a writer that is backing off checks for shutdown.
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Shared by everything that writes to the same disk; clones are the same.
+/// The error state shared by all writers to one disk. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DiskHealth(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Of the log and of the state file.
+    /// The current errors of the log and the state file, indexed by `DiskFile`.
     errors: RwLock<[Option<Error>; 2]>,
     shutting_down: AtomicBool,
 }
@@ -52,7 +52,7 @@ impl DiskFile {
 }
 
 impl DiskHealth {
-    /// Why writes are refused at the moment.
+    /// The error to reject writes with, or `None` if the disk is healthy.
     pub(crate) fn error(&self) -> Option<Error> {
         self.0.errors.read().iter().flatten().next().cloned()
     }
@@ -104,8 +104,8 @@ impl DiskHealth {
         }
     }
 
-    /// Tries some work once, for callers that must not block; after an earlier failure it calls `recover` first. A
-    /// failure of the disk [is recorded](Self::has_error), and the caller retries later.
+    /// Runs `work` once, for callers that must not block. After an earlier failure, calls `recover` first. A
+    /// disk error [is recorded](Self::has_error), and the caller retries later.
     pub(crate) fn try_once<T>(
         &self,
         file: DiskFile,
@@ -133,7 +133,7 @@ impl DiskHealth {
     }
 }
 
-/// What a fault means to whoever wants to write, if it is the disk's and may pass.
+/// Maps a fault to a client error if it is a disk error that may be transient.
 fn transient_error(file: DiskFile, fault: &Fault) -> Option<Error> {
     match fault.redb() {
         redb::Error::Io(e) if e.kind() == io::ErrorKind::InvalidData => None,
@@ -145,7 +145,7 @@ fn transient_error(file: DiskFile, fault: &Fault) -> Option<Error> {
     }
 }
 
-/// What whoever wants to write is told meanwhile.
+/// Maps an I/O error to the error that writes are rejected with.
 fn client_error(file: DiskFile, e: &io::Error) -> Error {
     if is_full(e) { Error::NoSpace } else { Error::Io(format!("{}: {e}", file.description())) }
 }

@@ -1,41 +1,41 @@
-//! One error for everything that a redb file can do to us.
+//! A single error type for all redb failures.
 
 use std::{fmt, io};
 
 use crate::codec::DecodeError;
 
-/// A database failed or holds what we cannot read. Not a request's fault: openraft stops
-/// when it sees one, since state that cannot be read or written must not be guessed.
+/// A database failure or unreadable data, as opposed to a request error. It is fatal to openraft, which must
+/// not continue on state that cannot be read or written.
 #[derive(Debug)]
 pub(crate) struct Fault(Box<redb::Error>);
 
 impl Fault {
-    /// For databases used after they were closed.
+    /// The error for using a closed database.
     pub(crate) fn closed() -> Self {
         redb::StorageError::DatabaseClosed.into()
     }
 
-    /// For databases that hold what they must not.
+    /// The error for corrupt data.
     pub(crate) fn corrupted(reason: impl Into<String>) -> Self {
         redb::StorageError::Corrupted(reason.into()).into()
     }
 
-    /// The error of redb.
+    /// The underlying redb error.
     pub(crate) fn redb(&self) -> &redb::Error {
         &self.0
     }
 
-    /// Whether the system failed it, now or before; then the file has to be opened again.
+    /// Whether this or an earlier I/O operation failed, so that the file must be reopened.
     pub(crate) fn is_io(&self) -> bool {
         matches!(self.redb(), redb::Error::Io(_) | redb::Error::PreviousIo)
     }
 
-    /// For databases that failed and do not open again yet.
+    /// The error for a failed database that has not been reopened yet.
     pub(crate) fn broken() -> Self {
         redb::StorageError::PreviousIo.into()
     }
 
-    /// The error of redb, to keep.
+    /// Unwraps the redb error.
     pub(crate) fn into_inner(self) -> redb::Error {
         *self.0
     }

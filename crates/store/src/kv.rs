@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
-/// A key with its value and history marks. All revisions are store revisions (≥ 1).
+/// A key with its value and MVCC metadata. All revisions are store revisions (≥ 1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyValue {
     /// The key, at most [`KEY_BYTES_MAX`] bytes.
@@ -31,17 +31,15 @@ pub struct KeyValue {
 
 /// Largest key, in bytes. Longer keys are refused with [`Error::KeyTooLong`].
 pub const KEY_BYTES_MAX: usize = 8 * 1024;
-/// Largest request, in bytes: keys, values and a little per operation; over gRPC, the
-/// encoded message (etcd's `--max-request-bytes` default). Beyond it:
-/// [`Error::RequestTooLarge`].
+/// Maximum request size (etcd's `--max-request-bytes` default): keys, values and an overhead per operation;
+/// over gRPC, the encoded message. Larger requests fail with [`Error::RequestTooLarge`].
 pub const REQUEST_BYTES_MAX: usize = 3 * 512 * 1024;
-/// Most operations in one transaction (etcd's `--max-txn-ops`). Beyond it: [`Error::TooManyOps`].
+/// Maximum operations per transaction (etcd's `--max-txn-ops`); see [`Error::TooManyOps`].
 pub const TXN_OPS_MAX: usize = 128;
-/// Longest time to live of a lease, in seconds (etcd's bound). Beyond it:
-/// [`Error::LeaseTtlTooLarge`].
+/// Maximum lease TTL in seconds, as in etcd; see [`Error::LeaseTtlTooLarge`].
 pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
 
-/// The keys a request speaks of.
+/// The keys that a request applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyRange {
     /// One key.
@@ -82,9 +80,9 @@ impl KeyRange {
 /// A read (etcd `RangeRequest`).
 #[derive(Debug, Clone)]
 pub struct RangeRequest {
-    /// Which keys.
+    /// The keys to read.
     pub range: KeyRange,
-    /// Most keys to return; 0 means all.
+    /// Maximum number of keys to return; 0 means no limit.
     pub limit: usize,
     /// Revision to read at; 0 means the newest.
     pub revision: i64,
@@ -92,9 +90,9 @@ pub struct RangeRequest {
     pub keys_only: bool,
     /// Return only the count.
     pub count_only: bool,
-    /// Answer from local state without asking the leader: may be stale.
+    /// Read local state without contacting the leader. The result may be stale.
     pub serializable: bool,
-    /// Order of the answer, before the limit cuts it; `None` is ascending by key.
+    /// The sort order, applied before `limit`; `None` is ascending by key.
     pub sort: Option<Sort>,
     /// Leave out keys last changed before this revision; 0 means none.
     pub min_mod_revision: i64,
@@ -126,16 +124,16 @@ impl RangeRequest {
     }
 }
 
-/// How an answer is sorted. Keys that are equal by the target stay in ascending order.
+/// How a range response is sorted. Ties stay in ascending key order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sort {
-    /// What is compared.
+    /// The field to sort by.
     pub target: SortTarget,
-    /// Which end comes first.
+    /// The sort direction.
     pub order: SortOrder,
 }
 
-/// What an answer is sorted by.
+/// The field that a range response is sorted by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SortTarget {
     /// The key.
@@ -150,25 +148,25 @@ pub enum SortTarget {
     Value,
 }
 
-/// Which end of an answer comes first.
+/// The sort direction of a range response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SortOrder {
-    /// The smallest.
+    /// Smallest first.
     Ascend,
-    /// The greatest.
+    /// Largest first.
     Descend,
 }
 
-/// Answer to a [`RangeRequest`]; keys in ascending order unless asked otherwise.
+/// The response to a [`RangeRequest`]. Keys are in ascending order by default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RangeResponse {
-    /// The store's revision when the read was answered (not the one read at).
+    /// The store's current revision, which may differ from the requested one.
     pub revision: i64,
     /// The keys.
     pub kvs: Vec<KeyValue>,
     /// Whether more keys lie beyond `limit`.
     pub more: bool,
-    /// How many keys the range holds in all, whatever the limit and the bounds of revisions.
+    /// The total number of keys in the range, ignoring the limit and revision filters.
     pub count: i64,
 }
 
@@ -176,15 +174,15 @@ pub struct RangeResponse {
 /// as an empty value, except that [`CompareTarget::Value`] on a missing key is false.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Compare {
-    /// Which key, or every key of a range.
+    /// The key to compare. For a range, the comparison must hold for every key.
     pub range: KeyRange,
-    /// How what is stored relates to the given operand.
+    /// The comparison operator.
     pub result: CompareResult,
     /// What is compared, with its operand.
     pub target: CompareTarget,
 }
 
-/// How a comparison must turn out.
+/// The operator that compares the stored value with the operand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CompareResult {
     /// Stored equals operand.
@@ -230,7 +228,7 @@ pub struct PutRequest {
 }
 
 impl PutRequest {
-    /// Writes `value` to `key`, without lease and without asking for what was there.
+    /// A put without a lease or `prev_kv`.
     #[must_use]
     pub fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         Self {
@@ -247,7 +245,7 @@ impl PutRequest {
 /// A deletion (etcd `DeleteRangeRequest`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteRequest {
-    /// Which keys.
+    /// The keys to delete.
     pub range: KeyRange,
     /// Return what was deleted.
     pub prev_kv: bool,
@@ -277,34 +275,34 @@ pub struct TxnRequest {
     pub failure: Vec<Op>,
 }
 
-/// Answer to one [`Op`].
+/// The response to one [`Op`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OpResponse {
-    /// Of a read.
+    /// The result of a read.
     Range(RangeResponse),
-    /// Of a put: what it replaced, if asked for.
+    /// The previous key-value, if requested and present.
     Put(Option<KeyValue>),
-    /// Of a deletion: how many keys went, and which if asked for.
+    /// The number of deleted keys, and their key-values if requested.
     Delete(i64, Vec<KeyValue>),
-    /// Of a nested transaction.
+    /// The result of a nested transaction.
     Txn(TxnResponse),
 }
 
-/// Answer to a [`TxnRequest`].
+/// The response to a [`TxnRequest`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TxnResponse {
     /// The store's revision after the transaction.
     pub revision: i64,
     /// Whether the comparisons held.
     pub succeeded: bool,
-    /// One answer per operation that ran, in order.
+    /// One response per executed operation, in order.
     pub responses: Vec<OpResponse>,
 }
 
 /// What to watch (etcd `WatchCreateRequest`).
 #[derive(Debug, Clone)]
 pub struct WatchRequest {
-    /// Which keys.
+    /// The keys to watch.
     pub range: KeyRange,
     /// First revision to report; 0 means from now on.
     pub start_revision: i64,
@@ -314,8 +312,8 @@ pub struct WatchRequest {
     pub progress_notify: bool,
     /// Which kinds of changes to leave out.
     pub filters: WatchFilters,
-    /// Number that the caller gives to watches of which it asks progress together, by
-    /// [`Kv::watch_progress`]; 0 for none.
+    /// A caller-chosen id for watches whose progress is requested together with [`Kv::watch_progress`]; 0 for
+    /// none.
     pub group: u64,
 }
 
@@ -404,20 +402,20 @@ pub struct Lease {
     pub ttl_s: i64,
 }
 
-/// What is left of a lease (etcd `LeaseTimeToLiveResponse`).
+/// The current state of a lease (etcd `LeaseTimeToLiveResponse`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaseInfo {
     /// Its id.
     pub id: i64,
     /// Time to live as granted, in seconds.
     pub granted_ttl_s: i64,
-    /// Seconds until it runs out, rounded up.
+    /// Seconds until it expires, rounded up.
     pub remaining_ttl_s: i64,
     /// The keys attached to it in ascending order, when asked for.
     pub keys: Vec<Bytes>,
 }
 
-/// Figures about the store.
+/// The status of a member (a subset of etcd's `StatusResponse`, plus the compact revision).
 #[derive(Debug, Clone, Default)]
 pub struct StoreStatus {
     /// Newest revision.
@@ -426,7 +424,7 @@ pub struct StoreStatus {
     pub compact_revision: i64,
     /// Bytes of the state file.
     pub db_bytes: u64,
-    /// Raft term, index applied and whether this member leads.
+    /// The current Raft term.
     pub term: u64,
     /// Last applied raft index.
     pub applied_index: u64,
@@ -461,10 +459,10 @@ pub enum Error {
     /// An empty key.
     #[error("etcdserver: key is not provided")]
     EmptyKey,
-    /// A value beside `ignore_value`.
+    /// A value was given together with `ignore_value`.
     #[error("etcdserver: value is provided")]
     ValueProvided,
-    /// A lease beside `ignore_lease`.
+    /// A lease was given together with `ignore_lease`.
     #[error("etcdserver: lease is provided")]
     LeaseProvided,
     /// The same key put twice in one transaction.
@@ -488,25 +486,25 @@ pub enum Error {
     /// The database reached its quota.
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
-    /// Somebody raised the alarm that members hold different data.
+    /// The `CORRUPT` alarm is active: members hold different data.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
-    /// More requests wait than the server keeps.
+    /// Too many requests are in flight.
     #[error("etcdserver: too many requests")]
     TooManyRequests,
-    /// The request is for the leader, which this member is not.
+    /// The request must be sent to the leader.
     #[error("etcdserver: not leader")]
     NotLeader,
-    /// Leadership cannot go to that member.
+    /// Leadership cannot be transferred to that member.
     #[error("etcdserver: bad leader transferee")]
     BadLeaderTransferee,
-    /// Some member is of a version that does not know this yet.
+    /// A member's version does not support this request.
     #[error("etcdserver: not capable")]
     NotCapable,
-    /// A learner does not serve this.
+    /// Learners do not serve this request.
     #[error("etcdserver: rpc not supported for learner")]
     NotSupportedForLearner,
-    /// The cluster, or too few of its members, is not well enough for this.
+    /// Too few members are healthy for this request.
     #[error("etcdserver: unhealthy cluster")]
     Unhealthy,
     /// A member of that id exists.
@@ -515,19 +513,19 @@ pub enum Error {
     /// Another member has that address.
     #[error("etcdserver: Peer URLs already exists")]
     PeerUrlExists,
-    /// Without the members that are up, the change would lose the quorum.
+    /// Too few members are running to keep a quorum after the change.
     #[error("etcdserver: re-configuration failed due to not enough started members")]
     NotEnoughStarted,
-    /// An address that cannot be one.
+    /// A member URL is invalid.
     #[error("etcdserver: given member URLs are invalid")]
     BadMemberUrls,
     /// No such member.
     #[error("etcdserver: member not found")]
     MemberNotFound,
-    /// Promoting what is no learner.
+    /// The member to promote is not a learner.
     #[error("etcdserver: can only promote a learner member")]
     NotLearner,
-    /// Promoting a learner that lags.
+    /// The learner to promote has not caught up with the leader.
     #[error("etcdserver: can only promote a learner member which is in sync with leader")]
     LearnerNotReady,
     /// Another learner has to be promoted or removed first.
@@ -536,7 +534,7 @@ pub enum Error {
     /// A key longer than [`KEY_BYTES_MAX`].
     #[error("key of {0} bytes is longer than {KEY_BYTES_MAX}")]
     KeyTooLong(usize),
-    /// An external etcd cannot be reached; nothing happened.
+    /// An external etcd is unreachable; the request was not executed.
     #[error("etcd cannot be reached: {0}")]
     Unavailable(String),
     /// The watcher did not keep up and its queue is full; watch again from the last revision seen.
@@ -545,7 +543,7 @@ pub enum Error {
     /// The store is shutting down.
     #[error("store is closed")]
     Closed,
-    /// The disk refused; the text names file and cause.
+    /// An I/O or internal error. For disk errors, the message names the file and the cause.
     #[error("store I/O: {0}")]
     Io(String),
     /// This member is not part of the cluster any more.
@@ -553,17 +551,16 @@ pub enum Error {
     MemberRemoved,
 }
 
-/// How somebody who keeps a copy of a part of the keyspace, fed by a watch, can know that the
-/// copy is as new as a revision that the store told.
+/// How a watch cache of part of the keyspace can tell that it has caught up with a given revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tracking {
-    /// By a watch of the whole keyspace, which hears of every revision.
+    /// By watching the whole keyspace, which yields every revision.
     Everything,
-    /// By [`Kv::watch_progress`]: the keyspace is shared with others, whose changes are not
-    /// the watcher's business.
+    /// With [`Kv::watch_progress`], because the keyspace is shared with other clients whose changes the cache
+    /// does not watch.
     Progress,
-    /// Not at all, unless a change of its own has that revision: the keyspace is shared, and
-    /// the server cannot tell progress reliably. What must be new is read from the store.
+    /// It cannot, unless one of its own events has that revision: the keyspace is shared and progress
+    /// notifications are unreliable. Consistent reads must go to the store.
     Reads,
 }
 
@@ -581,8 +578,8 @@ pub trait Kv: Send + Sync + 'static {
     /// Runs a transaction; it takes one revision if it changes anything, none otherwise.
     ///
     /// # Errors
-    /// The request checks ([`Error::EmptyKey`] and following), [`Error::LeaseNotFound`],
-    /// [`Error::NoSpace`], and those of consensus.
+    /// Validation errors ([`Error::EmptyKey`] and following), [`Error::LeaseNotFound`], [`Error::NoSpace`],
+    /// or a Raft error.
     fn txn(&self, request: TxnRequest) -> BoxFuture<'_, Result<TxnResponse, Error>>;
 
     /// Starts a watch. Events of revisions from `start_revision` on arrive exactly once, in
@@ -592,19 +589,19 @@ pub trait Kv: Send + Sync + 'static {
     /// [`Error::Compacted`] when the start lies in compacted history.
     fn watch(&self, request: WatchRequest) -> BoxFuture<'_, Result<WatchStream, Error>>;
 
-    /// Sends every watch of `group` that is up to date a [`WatchMessage::Progress`] after
-    /// everything that it reported so far. One that still reads history gets none: ask again.
+    /// Queues a [`WatchMessage::Progress`] for every synced watch of `group`, behind its earlier events. A
+    /// watch that is still reading history gets none, so the caller must retry.
     ///
     /// # Errors
     /// [`Error::Closed`].
     fn watch_progress(&self, group: u64) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// How a copy of a part of the keyspace is kept and known to be new.
+    /// How a watch cache over this store can tell that it is up to date.
     fn tracking(&self) -> Tracking {
         Tracking::Everything
     }
 
-    /// Grants a lease; `id` 0 lets the store choose. When it runs out its keys are deleted.
+    /// Grants a lease; `id` 0 lets the store choose. Its keys are deleted when it expires.
     ///
     /// # Errors
     /// [`Error::LeaseExists`], [`Error::LeaseTtlTooLarge`].
@@ -619,29 +616,29 @@ pub trait Kv: Send + Sync + 'static {
     /// Renews a lease for its full time to live.
     ///
     /// # Errors
-    /// [`Error::LeaseNotFound`] when it has run out or never was.
+    /// [`Error::LeaseNotFound`] if it has expired or never existed.
     fn lease_keep_alive(&self, id: i64) -> BoxFuture<'_, Result<Lease, Error>>;
 
-    /// How long a lease still lives, and its keys if `keys`.
+    /// Returns a lease's remaining TTL, and its attached keys if `keys` is set.
     ///
     /// # Errors
-    /// [`Error::LeaseNotFound`] when it has run out or never was.
+    /// [`Error::LeaseNotFound`] if it has expired or never existed.
     fn lease_time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<LeaseInfo, Error>>;
 
     /// Ids of all leases, ascending.
     ///
     /// # Errors
-    /// Those of consensus.
+    /// A Raft error, such as `NoLeader` or `Timeout`.
     fn lease_list(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>>;
 
-    /// Forgets what `revision` and older ones overwrote or deleted. The state as of
-    /// `revision` can still be read, and a watch may still start there (in an external etcd:
-    /// at the next one, see [`External`](crate::External)).
+    /// Discards the key versions that were overwritten or deleted at or before `revision`. Reads and watches
+    /// may still start at `revision` (watches on an external etcd only after it; see
+    /// [`External`](crate::External)).
     ///
     /// # Errors
-    /// [`Error::Compacted`] when that was done already, [`Error::FutureRevision`].
+    /// [`Error::Compacted`] if `revision` is already compacted, or [`Error::FutureRevision`].
     fn compact(&self, revision: i64) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// Figures about the store, without asking the leader.
+    /// Returns the member's status without contacting the leader.
     fn status(&self) -> BoxFuture<'_, Result<StoreStatus, Error>>;
 }

@@ -1,8 +1,8 @@
-//! When leases run out: the volatile half of leases, which only the leader has. What is
-//! replicated (which leases exist, their keys) is in the state.
+//! Lease expiry: the deadlines, which only the leader tracks and only in memory. The leases themselves and
+//! their keys are part of the replicated state.
 //!
-//! A deadline is never too early: after a restart, or when leadership moves, a lease gets
-//! the time that was left at its last checkpoint, or its full time to live.
+//! A lease never expires early: after a restart or leader change, it gets the remaining TTL of its last
+//! checkpoint, or its full TTL.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,11 +18,11 @@ use crate::{
     kv::{Error, Lease},
 };
 
-/// How long to wait before a revocation that failed is tried again.
+/// Delay before a failed revocation is retried.
 const REVOKE_RETRY: Duration = Duration::from_secs(1);
 
-/// Leases that live longer than this are checkpointed this often, so that a restart gives
-/// back at most this much time.
+/// Leases with a longer TTL are checkpointed at this interval, so that a restart extends them by at most this
+/// much.
 pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The replicated part of a lease.
@@ -30,7 +30,7 @@ pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 pub(crate) struct LeaseTtl {
     /// Granted time to live, in seconds.
     pub(crate) ttl_s: i64,
-    /// Seconds that were left at the last checkpoint; 0 when it has the full time.
+    /// The remaining TTL at the last checkpoint, in seconds; 0 means the full TTL.
     pub(crate) remaining_s: i64,
 }
 
@@ -45,7 +45,7 @@ pub(crate) enum LeaseEffect {
 pub(crate) struct Lessor {
     clock: Arc<dyn Clock>,
     inner: Mutex<Inner>,
-    /// Told when the earliest deadline may have changed.
+    /// Notified when the earliest deadline may have changed.
     changed: Notify,
 }
 
@@ -59,7 +59,7 @@ struct Inner {
 struct TrackedLease {
     ttl_s: i64,
     deadline: Duration,
-    /// It ran out and is being revoked; it can no longer be kept alive.
+    /// The lease has expired and is being revoked, so it can no longer be renewed.
     expired: bool,
 }
 
@@ -87,7 +87,7 @@ impl Lessor {
         Self { clock, inner: Mutex::default(), changed: Notify::new() }
     }
 
-    /// Begins to lead: every lease gets its deadline.
+    /// Starts tracking deadlines, when this member becomes the leader.
     pub(crate) fn promote(&self, leases: impl Iterator<Item = (i64, LeaseTtl)>) {
         let now = self.clock.now();
         let mut inner = self.inner.lock();
@@ -100,12 +100,12 @@ impl Lessor {
         self.changed.notify_one();
     }
 
-    /// Leads no more: deadlines are somebody else's.
+    /// Drops all deadlines, when this member loses leadership.
     pub(crate) fn demote(&self) {
         *self.inner.lock() = Inner::default();
     }
 
-    /// Full time to live and seconds left, rounded up, of a lease.
+    /// Returns a lease's granted and remaining TTL in seconds, rounded up.
     pub(crate) fn time_to_live(&self, id: i64) -> Result<(i64, i64), Error> {
         let now = self.clock.now();
         let inner = self.inner.lock();
@@ -118,7 +118,7 @@ impl Lessor {
         Ok((lease.ttl_s, (left + Duration::from_millis(999)).as_secs() as i64))
     }
 
-    /// Follows what was applied.
+    /// Updates the deadlines for applied grants and revocations.
     pub(crate) fn apply(&self, effects: &[LeaseEffect]) {
         if effects.is_empty() {
             return;
@@ -145,14 +145,14 @@ impl Lessor {
         if !inner.leading {
             return Err(Error::NoLeader);
         }
-        // A lease whose time is over but whose end is not yet noticed is over, too.
+        // A lease past its deadline is expired even if it has not been marked yet.
         let lease = inner.leases.get(&id).filter(|lease| !lease.expired && lease.deadline > now);
         let ttl_s = lease.ok_or(Error::LeaseNotFound)?.ttl_s;
         inner.set(id, ttl_s, now + seconds(ttl_s));
         Ok(Lease { id, ttl_s })
     }
-    /// Leases that ran out, at most `max`; they are returned again if they still exist
-    /// after [`REVOKE_RETRY`].
+    /// Marks and returns up to `max` expired leases. They are returned again if they still exist after
+    /// [`REVOKE_RETRY`].
     pub(crate) fn expired(&self, max: usize) -> Vec<i64> {
         let now = self.clock.now();
         let mut inner = self.inner.lock();
@@ -185,7 +185,7 @@ impl Lessor {
         self.changed.notified().await;
     }
 
-    /// Seconds left, rounded up, of the leases that live longer than `longer_than`.
+    /// Returns the id and remaining seconds, rounded up, of each lease whose TTL exceeds `longer_than`.
     pub(crate) fn checkpoint(&self, longer_than: Duration) -> Vec<(i64, i64)> {
         let now = self.clock.now();
         let inner = self.inner.lock();
@@ -198,7 +198,7 @@ impl Lessor {
         .collect()
     }
 
-    /// Whether a checkpoint would have something to say.
+    /// Whether any lease needs periodic checkpoints.
     pub(crate) fn has_long_leases(&self) -> bool {
         self.inner.lock().leases.values().any(|lease| seconds(lease.ttl_s) > CHECKPOINT_INTERVAL)
     }

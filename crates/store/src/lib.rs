@@ -1,9 +1,8 @@
 //! The etcd of a Coracle cluster: a revisioned key-value store with transactions, watches
 //! and leases.
 //!
-//! [`Kv`] is the interface that the API server knows; [`Embedded`] is the engine that
-//! keeps the data itself, [`External`] one that is a client of a real etcd; [`etcd`] serves
-//! the former to etcd's clients and tools.
+//! [`Kv`] is the interface that the API server uses. [`Embedded`] implements it with its own storage, and
+//! [`External`] as a client of a real etcd. [`etcd`] serves the embedded engine to etcd's clients and tools.
 //!
 //! # How the embedded engine works
 //!
@@ -17,31 +16,28 @@
 //!   range, history  <──── memtables over a view of ──── state.redb
 //! ```
 //!
-//! - **Log.** One thread commits whatever was queued while its last commit was under way,
-//!   with one fsync. A write is acknowledged after that.
-//! - **State.** Entries are applied to a memtable. When it is full or old, it goes to the
-//!   state file in one durable commit, on another thread; the log is purged up to there and
-//!   no further. So the state file has every revision, but no write waits for it.
-//! - **Reads** ask openraft whether this member leads and up to where it must have applied;
-//!   no log entry is written. Serializable ones ask nobody.
-//! - **Watches** are fed by the apply itself, before the writer gets its reply. One that
-//!   begins in the past reads history step by step until it meets the present.
-//! - **Leases.** Which leases exist, and their keys, is replicated; when they run out is
-//!   known to the leader only, by an injected [`clock::Clock`].
-//! - **Growth.** With a quota, what would go beyond it raises an alarm on all members, and
-//!   nothing is put until it is cleared. Defragmenting copies the state file and swaps it
-//!   under the writers; whoever reads goes on with the old one.
-//! - **Several masters.** Each dials the others through a [`PeerNet`]; what only the leader
-//!   can do is sent to it, what it answers is checked there, and reads of followers wait
-//!   until they have applied what the leader had committed. A member that is too far behind
-//!   gets the state file's rows instead of the log; one that is added learns first and votes
-//!   when it is promoted. A leader that is shut down has another one lead before.
-//! - **A full or failing disk** refuses writes until it takes them again; a commit that
-//!   failed is repeated as a whole on the file as of the last one, and nothing that is not
-//!   on disk is acknowledged.
-//! - **Compaction** is a revision number in the state; the space is freed by later commits
-//!   of the state file, a bounded number of records each, at a cost that goes with the
-//!   changes since the last compaction.
+//! - **Log.** One thread group-commits everything that was queued during its previous commit, with one fsync.
+//!   A write is acknowledged after that.
+//! - **State.** Entries are applied to a memtable. When it is full or old enough, another thread flushes it
+//!   to the state file in one durable commit, and the log is purged up to that point only. The state file
+//!   thus gets every revision, but no write waits for it.
+//! - **Reads** confirm leadership and get a read index from openraft; no log entry is written. Serializable
+//!   reads skip this.
+//! - **Watches** are fed during apply, before the writer gets its reply. A watch that starts in the past
+//!   reads history in batches until it has caught up.
+//! - **Leases** and their keys are replicated. Only the leader tracks their expiry, using an injected
+//!   [`clock::Clock`].
+//! - **Growth.** A write that would exceed the quota raises a cluster-wide alarm, and puts are rejected until
+//!   it is cleared. Defragmentation copies the state file and swaps it in while writes continue; reads in
+//!   progress finish on the old file.
+//! - **Several masters.** Members dial each other through a [`PeerNet`]. Leader-only operations are forwarded
+//!   to the leader and checked there. Follower reads wait until the leader's commit index is applied. A
+//!   member that is too far behind gets a snapshot of the state file's rows instead of the log. New members
+//!   start as learners and vote once promoted. A leader transfers leadership before it shuts down.
+//! - **A full or failing disk** causes writes to be rejected until it recovers. A failed commit is retried as
+//!   a whole on top of the last successful one, and only durable writes are acknowledged.
+//! - **Compaction** only records a revision in the state. Later commits of the state file free the space, a
+//!   bounded number of records each, at a cost proportional to the changes since the last compaction.
 //!
 //! # Layers
 //!
@@ -87,8 +83,7 @@
 //! | A slow client of the API misses nothing, and what waits for it is bounded. | `tests/api.rs` |
 //! | Over an external etcd: a watch survives lost connections and members without gap or repetition, a gap by compaction is told, a write whose outcome is unknown is not sent again. | `tests/external.rs`, `external::pool` |
 //!
-//! An ephemeral store ([`Storage::Memory`]) promises all but what a restart
-//! would show.
+//! An ephemeral store ([`Storage::Memory`]) gives the same guarantees, except for durability.
 //!
 //! `tests/suite` is what every engine behind [`Kv`] must pass.
 //!
@@ -110,8 +105,8 @@
 //!
 //! ## `log.wal`
 //!
-//! Two headers, at 0 and at 4,096, written in turns; then rings, of which the newest header
-//! that is whole names one. Numbers of four bytes are little-endian. A checksum is CRC-32 (IEEE).
+//! Two headers, at offsets 0 and 4,096, are written alternately. Ring buffers follow, and the newest valid
+//! header points to the current one. Four-byte numbers are little-endian. Checksums are CRC-32 (IEEE).
 //!
 //! | part | bytes |
 //! |---|---|
@@ -120,11 +115,10 @@
 //! | record | length of the payload: 4, checksum: 4, payload, whose first byte has its highest bit set where a commit begins |
 //! | payload | `1` entry: index: varint, entry; `2` vote; `3` entries are gone from an index on: varint; `4` log id up to which entries are gone; `5` committed log id, which may be behind |
 //!
-//! A position counts all bytes ever written to the log; it is in the ring at its remainder by
-//! the ring's size. A record's checksum goes on from that of the record before, over the
-//! position (8 bytes) and the payload: the first record for which it is wrong, or whose
-//! length is 0, is where the log ends, unless the header or a commit behind it says that there
-//! was more: then it is damaged.
+//! A position counts all bytes ever written to the log; its offset in the ring is the position modulo the
+//! ring's size. A record's checksum continues from the previous record's and covers the position (8 bytes)
+//! and the payload. The log ends at the first record with a wrong checksum or a length of 0. If the header or
+//! a later commit shows that there was more, the log is corrupt.
 //!
 //! | record | bytes after the format byte |
 //! |---|---|
@@ -143,8 +137,8 @@
 //! | compact | `5`, revision: i64 |
 //! | alarm | `6`, member: varint, kind (`1` no space, `2` corrupt), raised: bool |
 //!
-//! An alarm, and a transaction with an extended range, are of level 2: they are proposed
-//! only when every voter knows them. All else is of level 1.
+//! Alarms and transactions with an extended range are level 2 commands, proposed only if every voter supports
+//! them. All others are level 1.
 //!
 //! | part | bytes |
 //! |---|---|
@@ -168,11 +162,10 @@
 //! | | `"bytes"` | bytes of keys and values of the rows of `revs` and `keys`: varint, without format byte; counted anew when it is not there |
 //! | | `"alarms"` | count: varint, each a member: varint and a kind: byte; no row when there are none |
 //!
-//! A file `state.redb.new` is a defragmentation that was not finished; the next one removes
-//! it.
+//! `state.redb.new` is left over from an unfinished defragmentation; the next one removes it.
 //!
-//! Tables whose names begin with `incoming_` are a snapshot that is arriving; they mean
-//! nothing until they take the others' names, in one commit.
+//! Tables prefixed with `incoming_` hold a snapshot that is being received. They are ignored until one commit
+//! renames them over the live tables.
 //!
 //! | record | bytes after the format byte |
 //! |---|---|
@@ -181,7 +174,7 @@
 //!
 //! # Snapshot files
 //!
-//! What [`Embedded::snapshot`] and the API's snapshot stream give.
+//! The format produced by [`Embedded::snapshot`] and the API's snapshot stream.
 //!
 //! | part | bytes |
 //! |---|---|
@@ -192,8 +185,8 @@
 //! | padding | zeros, up to a multiple of 512 |
 //! | checksum | sha256 of everything before |
 //!
-//! Keys and values are those of `state.redb`; numbers in keys are big-endian. The size is 32
-//! more than a multiple of 512, by which etcd's tool knows that there is a checksum.
+//! Keys and values are those of `state.redb`; numbers in keys are big-endian. The size is 32 more than a
+//! multiple of 512, which is how `etcdctl` detects the checksum.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod auto_compaction;

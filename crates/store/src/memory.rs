@@ -1,5 +1,5 @@
-//! The bytes of a database that has no file. Like a sparse file it takes memory only where it was written: redb
-//! doubles its length whenever it is full.
+//! An in-memory storage backend. Like a sparse file, it allocates only the blocks that were written, because
+//! redb doubles the length whenever it is full.
 
 use std::io;
 use std::ops::Range;
@@ -22,7 +22,8 @@ struct Blocks {
 }
 
 impl Blocks {
-    /// The parts of an access: the block, the bytes within it, and those within the caller's buffer.
+    /// Splits an access by block. Yields the block index, the range in the block, and the range in the
+    /// caller's buffer.
     fn parts(
         &self,
         offset: u64,

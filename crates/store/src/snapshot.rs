@@ -1,8 +1,7 @@
-//! Snapshots as files: taken from a store that runs, looked at, and made into the directory
-//! of a new one.
+//! Snapshot files: saving one from a running store, inspecting it, and restoring it to a new data directory.
 //!
-//! The format is our own, in a byte table in this crate's documentation; `etcdctl snapshot
-//! save` fetches it, and `etcdctl snapshot restore` cannot read it.
+//! The format is Coracle's own and described in the crate documentation. `etcdctl snapshot save` can fetch
+//! it, but `etcdctl snapshot restore` cannot read it.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -32,28 +31,28 @@ use crate::{
     },
 };
 
-/// Bytes of one piece of a snapshot on its way.
+/// Chunk size of a streamed snapshot.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Most pieces that wait for whoever takes them; the snapshot waits then.
+/// Capacity of the chunk channel. The producer waits when it is full.
 const CHUNKS_MAX: usize = 8;
-/// Pages of the new file that stay in memory while it is restored.
+/// Page cache size for the file being restored.
 const RESTORE_CACHE_BYTES: usize = 64 * 1024 * 1024;
 
-/// A snapshot on its way. Dropping it ends it.
+/// A snapshot stream. Dropping it cancels the snapshot.
 #[derive(Debug)]
 pub struct Snapshot {
-    /// Size of the whole, in bytes.
+    /// The total size, in bytes.
     pub bytes: u64,
-    /// Revision up to which it goes.
+    /// The snapshot's revision.
     pub revision: i64,
-    /// The pieces, in order; without an error at the end, it is whole.
+    /// The chunks, in order. A read failure is sent as the last item.
     pub chunks: mpsc::Receiver<Result<Bytes, Error>>,
 }
 
-/// What a snapshot holds.
+/// A summary of a snapshot file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotInfo {
-    /// Begin of its sha256.
+    /// The first four bytes of its SHA-256.
     pub hash: u32,
     /// Newest revision.
     pub revision: i64,
@@ -63,7 +62,7 @@ pub struct SnapshotInfo {
     pub bytes: u64,
 }
 
-/// Why a snapshot cannot be saved, read or restored. The texts say what to do.
+/// An error saving, reading or restoring a snapshot. The messages tell the user what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The file cannot be read or written.
@@ -71,10 +70,10 @@ pub enum SnapshotError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The file is no snapshot, or is damaged.
+    /// The file is corrupt or not a snapshot.
     #[error("the snapshot {} cannot be used: {reason}", path.display())]
     Damaged {
         /// The file.
@@ -82,16 +81,16 @@ pub enum SnapshotError {
         /// What is wrong.
         reason: String,
     },
-    /// There is a store already.
+    /// The target directory already holds a store.
     #[error("{} holds a store already; restore into a new directory", path.display())]
     Exists {
         /// The directory.
         path: PathBuf,
     },
-    /// The new directory cannot be made.
+    /// The target directory cannot be created or locked.
     #[error(transparent)]
     Directory(#[from] OpenError),
-    /// The store that should give the snapshot failed.
+    /// The store failed to produce the snapshot.
     #[error("the store gave no snapshot: {0}")]
     Store(Error),
 }
@@ -99,14 +98,14 @@ pub enum SnapshotError {
 /// How a snapshot is restored.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RestoreOptions {
-    /// Added to the snapshot's revision. If it is more than what was written since, no
-    /// revision is given twice; everything before counts as compacted, so watches and caches
-    /// that saw a later state start afresh.
+    /// Added to the snapshot's revision. If it exceeds the number of writes since the snapshot, no revision
+    /// is reused. Earlier revisions are marked compacted, so watches and caches that saw a later state start
+    /// afresh.
     pub bump_revision: i64,
 }
 
-/// How long a piece waits for who should take it. Beyond it the snapshot ends: it keeps old
-/// pages of the state file, and a thread.
+/// How long a chunk waits for the consumer before the snapshot is aborted, since it pins old pages of the
+/// state file and a thread.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a view as a snapshot, on a thread of its own.
@@ -136,7 +135,7 @@ pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result
             Ok(()) => drop(writer.finish()),
             Err(Aborted::Stopped) => {}
             Err(Aborted::Fault(fault)) => {
-                // Whoever took the pieces may be gone.
+                // The receiver may be gone.
                 let _ = sender.blocking_send(Err(io_error(fault)));
             }
         }
@@ -145,7 +144,7 @@ pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result
     Ok(Snapshot { bytes, revision, chunks })
 }
 
-/// Why a snapshot ended before its end.
+/// Why a snapshot was aborted.
 enum Aborted {
     Stopped,
     Fault(Fault),
@@ -163,11 +162,10 @@ impl From<Fault> for Aborted {
     }
 }
 
-/// Writes the pieces of a snapshot to a file, which appears only when it is whole and on
-/// disk, with mode 0600.
+/// Writes a snapshot stream to a file with mode 0600, which appears only once it is complete and synced.
 ///
 /// # Errors
-/// When the pieces end with an error, are no whole snapshot, or cannot be written.
+/// If the stream fails, is not a complete snapshot, or cannot be written.
 pub async fn save(
     mut chunks: impl Stream<Item = Result<Bytes, Error>> + Unpin,
     path: &Path,
@@ -188,7 +186,7 @@ pub async fn save(
     };
     let info = written.await;
     if info.is_err() {
-        // It would only be in the way.
+        // Clean up the partial file.
         let _ = fs::remove_file(&part);
     }
     let info = info?;
@@ -202,7 +200,7 @@ pub async fn save(
 /// Reads a snapshot file and checks its checksum.
 ///
 /// # Errors
-/// When it cannot be read, is none, or is damaged.
+/// If the file is unreadable, corrupt, or not a snapshot.
 pub fn status(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     let mut summary = Summary::default();
     let (checksum, bytes) = read(path, |section, key, value| summary.row(section, key, value))?;
@@ -212,8 +210,8 @@ pub fn status(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     Ok(SnapshotInfo { hash: short_hash(checksum), revision, keys: summary.keys, bytes })
 }
 
-/// Makes a new store's directory of a snapshot. The member that opens it next is the only
-/// one of a new cluster; others join it. Leases begin anew with their full time.
+/// Restores a snapshot to a new data directory. The member that opens it starts a new single-member cluster,
+/// which others can join. Lease deadlines restart, as after a leader change.
 ///
 /// # Errors
 /// When the snapshot cannot be read or is damaged, or when `directory` holds a store.
@@ -222,7 +220,7 @@ pub fn restore(
     directory: &Path,
     options: RestoreOptions,
 ) -> Result<SnapshotInfo, SnapshotError> {
-    // A damaged snapshot is found before anything is made of it.
+    // Verify the snapshot before creating anything.
     let info = status(path)?;
     let has = |file: &str| directory.join(file).exists();
     if has(STATE_FILE) || has(LOG_FILE) || has(LOG_FILE_FORMAT_1) {
@@ -231,7 +229,7 @@ pub fn restore(
     let lock = DataDir::open(directory)?;
     let done = write_state(path, directory, options);
     if done.is_err() {
-        // Else the next attempt would find half a store.
+        // Otherwise the next attempt would find a partial store.
         let _ = fs::remove_file(directory.join(STATE_FILE));
     }
     let revision = done?;

@@ -1,9 +1,8 @@
-//! What openraft applies entries to: a thin shell around the keyspace.
+//! openraft's state machine: a thin adapter over the keyspace.
 //!
-//! The state on disk may be behind what was applied; openraft is told so by the snapshot,
-//! which is always the state file's last commit. It purges the log only up to a snapshot,
-//! so what is not yet durable here is still in the log. A snapshot costs nothing to take:
-//! it is a read transaction of the file.
+//! The state file may lag behind the applied state. The snapshot reported to openraft is always the file's
+//! last commit, and openraft purges the log only up to the snapshot, so unflushed entries stay in the log.
+//! Taking a snapshot is free: it is a read transaction on the file.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -23,15 +22,15 @@ use crate::{
     raft::{LogId, StoredMembership, TypeConfig},
 };
 
-/// Consensus over this state machine.
+/// The Raft node for this state machine.
 pub(crate) type RaftHandle = Raft<TypeConfig, StateMachine>;
 
-/// How often whoever waits for the disk looks again.
+/// Poll interval while waiting for the disk to recover.
 const DISK_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Most entries that are applied under one lock, so that readers get their turn.
+/// Maximum entries applied per lock acquisition, so that readers are not starved.
 const APPLY_ENTRIES_MAX: usize = 128;
 
-/// The state machine; clones are the same one.
+/// The state machine. Clones share the store.
 #[derive(Clone)]
 pub(crate) struct StateMachine {
     store: Arc<Store>,
@@ -55,7 +54,6 @@ impl StateMachine {
     }
 }
 
-/// Takes a snapshot.
 pub(crate) struct SnapshotBuilder {
     machine: StateMachine,
     /// Bring the state file up to date first, so that the snapshot has everything.
@@ -68,7 +66,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, Image>, io::Error> {
         if self.flush {
             let store = self.machine.store.clone();
-            // Where nothing may block, a disk that takes no writes is waited for here.
+            // Inline writes do not block on a failing disk, so wait for it here.
             while store.is_inline() && store.has_disk_error() {
                 tokio::time::sleep(DISK_POLL_INTERVAL).await;
             }
@@ -114,8 +112,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
     }
 
-    /// When nobody needs it, as after each flush, what the file has is enough: openraft
-    /// then learns how much of the log it may purge.
+    /// An unforced snapshot, as taken after each flush, needs no flush of its own: it only tells openraft how
+    /// far it may purge the log.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         Some(SnapshotBuilder { machine: self.clone(), flush: force })
     }

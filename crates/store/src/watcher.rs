@@ -1,5 +1,5 @@
-//! One watch, and the queue of what waits for it. It is bounded in messages and in bytes: a
-//! watcher that does not keep up gets [`Error::WatchLagging`] and is dropped.
+//! A watch and its queue, which is bounded in messages and bytes. A watcher that falls behind gets
+//! [`Error::WatchLagging`] and is dropped.
 
 use std::{
     collections::VecDeque,
@@ -16,25 +16,25 @@ use crate::kv::{
     Error, Event, EventKind, KeyRange, KeyValue, WatchFilters, WatchMessage, WatchRequest, WatchStream,
 };
 
-/// Most messages that wait for one watcher; the next one ends its watch.
+/// Maximum messages queued for one watcher. The next one ends its watch.
 pub(crate) const QUEUE_MESSAGES_MAX: usize = 8_192;
-/// Most bytes of keys and values that wait for one watcher, whatever their number.
+/// Maximum bytes queued for one watcher, regardless of the number of messages.
 pub(crate) const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Bytes of history that wait for one watcher; it is sent more when it has received some.
+/// Maximum bytes of history queued for one watcher. Catch-up pauses until it receives some.
 const HISTORY_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// What an event weighs beside its keys and values.
+/// Overhead per event, in addition to its keys and values.
 const EVENT_BYTES: usize = 192;
 
-/// How much may wait for one watcher.
+/// The limits of one watcher's queue.
 #[derive(Debug, Clone)]
 pub(crate) struct QueueLimits {
     /// Messages; see [`QUEUE_MESSAGES_MAX`].
     pub(crate) messages: usize,
     /// Bytes; see [`QUEUE_BYTES_MAX`].
     pub(crate) bytes: usize,
-    /// Shares a bound with other watchers.
+    /// A byte budget shared with other watchers.
     pub(crate) budget: Option<Arc<QueueBudget>>,
 }
 
@@ -44,19 +44,19 @@ impl Default for QueueLimits {
     }
 }
 
-/// A watcher's part of a bound that several share. Whoever receives its messages takes them
-/// off again with [`Account::received`].
+/// Tracks one watcher's use of a shared byte budget. The receiver releases each message with
+/// [`QueueBudget::release`].
 #[derive(Debug)]
 pub(crate) struct QueueBudget {
-    /// Bytes that wait; `None` once nobody receives any more.
+    /// This watcher's queued bytes; `None` once closed.
     queued: Mutex<Option<usize>>,
-    /// Bytes that wait for all who share the bound.
+    /// The queued bytes of all watchers that share the budget.
     total: Arc<AtomicUsize>,
     bytes_max: usize,
 }
 
 impl QueueBudget {
-    /// An account below a bound of `bytes_max` for all that share `total`.
+    /// Creates a share in a budget of `bytes_max`, whose usage is counted in `total`.
     pub(crate) fn new(total: &Arc<AtomicUsize>, bytes_max: usize) -> Arc<Self> {
         Arc::new(Self { queued: Mutex::new(Some(0)), total: total.clone(), bytes_max })
     }
@@ -72,7 +72,7 @@ impl QueueBudget {
         }
     }
 
-    /// A message does not wait any more.
+    /// Releases the bytes of a received message.
     pub(crate) fn release(&self, message: &WatchMessage) {
         if let Some(queued) = &mut *self.queued.lock() {
             let bytes = message_bytes(message).min(*queued);
@@ -81,7 +81,7 @@ impl QueueBudget {
         }
     }
 
-    /// Nothing of it will be received any more.
+    /// Releases all of this watcher's bytes and stops counting.
     pub(crate) fn close(&self) {
         if let Some(queued) = self.queued.lock().take() {
             self.total.fetch_sub(queued, Ordering::Relaxed);
@@ -103,7 +103,7 @@ pub(crate) struct Watcher {
     /// First revision to send.
     pub(crate) from: i64,
     pub(crate) sender: Sender,
-    /// Sizes of the messages that wait, oldest first.
+    /// Sizes of the queued messages, oldest first.
     queued: VecDeque<usize>,
     queued_bytes: usize,
     /// Whether anything was sent since the last progress message was due.
@@ -111,7 +111,7 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    /// Begins a watch. One place of its queue is kept for the reason of its end.
+    /// Creates a watcher and its stream. One queue slot is reserved for the final error.
     pub(crate) fn new(request: WatchRequest, limits: QueueLimits) -> (Self, WatchStream) {
         let (sender, receiver) = mpsc::channel(limits.messages + 1);
         let watcher = Self {
@@ -131,7 +131,7 @@ impl Watcher {
         (watcher, receiver)
     }
 
-    /// Forgets the sizes of what was received, and answers how many messages have room.
+    /// Stops counting the messages that were received, and returns the number of free slots.
     fn update_queued(&mut self) -> usize {
         let free = self.sender.capacity();
         let queued = self.sender.max_capacity() - free;
@@ -149,7 +149,7 @@ impl Watcher {
         }
     }
 
-    /// Sends a message; answers whether the watch goes on.
+    /// Queues a message without blocking. Returns whether the watch continues.
     pub(crate) fn send(&mut self, message: WatchMessage) -> bool {
         let free = self.update_queued();
         let shared_full = self.budget.as_ref().is_some_and(|budget| budget.is_full());
@@ -163,8 +163,7 @@ impl Watcher {
         !matches!(self.sender.try_send(Ok(message)), Err(TrySendError::Closed(_)))
     }
 
-    /// Sends what the watch reports of a message of history, as soon as there is room for it;
-    /// answers whether the watch goes on.
+    /// Filters and sends a history message, waiting for queue space. Returns whether the watch continues.
     pub(crate) async fn send_history(&mut self, message: WatchMessage) -> bool {
         let Some(message) = apply_filters(self.filters, message) else { return true };
         loop {
@@ -172,7 +171,7 @@ impl Watcher {
             if self.queued_bytes < HISTORY_BYTES_MAX {
                 break;
             }
-            // There is room for one more when the oldest was received.
+            // Wait until the oldest message has been received.
             if self.sender.reserve_many(free + 1).await.is_err() {
                 return false;
             }
@@ -186,14 +185,14 @@ impl Watcher {
         self.filters.allows(kind)
     }
 
-    /// Says why the watch ends.
+    /// Sends the error that ends the watch.
     pub(crate) fn end(&self, error: Error) {
-        // Whoever watched may be gone.
+        // The receiver may be gone.
         let _ = self.sender.try_send(Err(error));
     }
 }
 
-/// Leaves out of a message what filters do not let pass; `None` when nothing is left.
+/// Applies `filters` to a message; `None` if no event remains.
 pub(crate) fn apply_filters(filters: WatchFilters, message: WatchMessage) -> Option<WatchMessage> {
     match message {
         WatchMessage::Events { revision, mut events } => {
@@ -204,7 +203,7 @@ pub(crate) fn apply_filters(filters: WatchFilters, message: WatchMessage) -> Opt
     }
 }
 
-/// About how much memory a message holds.
+/// Approximate size of a message in memory.
 pub(crate) fn message_bytes(message: &WatchMessage) -> usize {
     let kv = |kv: &KeyValue| kv.key.len() + kv.value.len();
     let event = |event: &Event| EVENT_BYTES + kv(&event.kv) + event.prev.as_ref().map_or(0, kv);

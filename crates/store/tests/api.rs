@@ -1,4 +1,4 @@
-//! The gRPC API beyond what etcd's tool shows: bad input, many streams, slow watchers, TLS.
+//! Tests of the gRPC API that `etcdctl` cannot cover: bad input, many streams, slow watchers, TLS.
 #![allow(clippy::unwrap_used)]
 
 use std::{
@@ -31,7 +31,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// Longest time that a test waits for what must come.
+/// Timeout for anything that a test waits for.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server over a store in memory, or in a directory.
@@ -69,13 +69,13 @@ impl Etcd {
     }
 }
 
-/// Bytes of memory that this process has in use.
+/// This process's resident memory, in bytes.
 fn resident() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
     statm.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
 }
 
-/// Sends bytes as they are.
+/// A codec that passes bytes through unchanged.
 #[derive(Clone, Default)]
 struct Raw;
 
@@ -225,7 +225,7 @@ async fn absurd_requests_are_refused_as_etcd_does() {
     etcd.stop().await;
 }
 
-/// A watch stream: what is asked, and what is answered.
+/// The client side of a watch stream.
 struct WatchSession {
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
@@ -352,7 +352,7 @@ async fn large_revisions_come_in_fragments() {
     let etcd = Etcd::start(EmbeddedConfig::default()).await;
     let mut stream = WatchSession::new(&etcd.connect().await).await;
     stream.create(pb::WatchCreateRequest { fragment: true, prev_kv: true, ..watch("f/", "f0") }).await;
-    // Each write fits a request; with what it replaced, it does not.
+    // Each write fits the request size limit, but its events with `prev_kv` do not.
     let puts = |n: u8| {
         (0..100).map(move |i| Op::Put(coracle_store::PutRequest::new(format!("f/{i:03}"), vec![n; 15_000])))
     };
@@ -434,7 +434,7 @@ async fn thousands_of_idle_streams() {
         streams.push(stream);
     }
     let grown = resident().saturating_sub(before);
-    // With the client's half, and what other tests take meanwhile.
+    // This includes the client side, and allocations of concurrent tests.
     assert!(grown < STREAMS * 192 * 1024, "{} KiB per stream", grown / STREAMS / 1024);
     let started_at = Instant::now();
     KvClient::new(channel).put(put("i/1500", b"v".to_vec())).await.unwrap();
@@ -504,7 +504,7 @@ impl Pki {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let clients =
             rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
-        // Lenient, so that the test shows that the server itself insists.
+        // Allow anonymous clients here, to show that the server itself rejects them.
         let clients = clients.allow_unauthenticated().build().unwrap();
         let server = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -526,7 +526,7 @@ impl Pki {
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_needs_a_client_certificate() {
     if Command::new("etcdctl").arg("version").output().is_err() {
-        // Noted by the tests of etcdctl.
+        // The etcdctl tests record the skip.
         return;
     }
     let pki = Pki::new();

@@ -1,5 +1,4 @@
-//! `kill -9` in a loop: every acknowledged write is there afterwards, at its revision, and
-//! no revision is given twice.
+//! `kill -9` in a loop: every acknowledged write survives at its revision, and no revision is reused.
 //!
 //! The writer is this very test program, started again with [`CHILD`] set. Rounds:
 //! `CORACLE_CRASH_ROUNDS` (default 50).
@@ -22,7 +21,7 @@ use coracle_store::{
 
 /// Directory that the child writes to.
 const CHILD: &str = "CORACLE_CRASH_CHILD";
-/// Begin of the values of this run of the child.
+/// The value prefix for this run of the child.
 const RUN: &str = "CORACLE_CRASH_RUN";
 const WRITERS: usize = 16;
 
@@ -41,7 +40,7 @@ async fn child() {
     }
 }
 
-/// Writes until killed, and says so on stdout once a write is acknowledged.
+/// Writes until killed, printing each acknowledged write to stdout.
 async fn write(kv: Arc<Embedded>, writer: usize, run: String) {
     for i in 0.. {
         let (key, value) = (format!("/crash/{writer}/{}", i % 50), format!("{run}.{i}"));
@@ -62,7 +61,7 @@ impl Drop for Writer {
     }
 }
 
-/// Lets the child write, kills it after `life`, and answers what it acknowledged.
+/// Runs the child, kills it after `life`, and returns the writes it acknowledged.
 fn round(dir: &Path, run: usize, life: Duration, from_first: bool) -> Acknowledged {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", "child", "--nocapture"]).env(CHILD, dir).env(RUN, run.to_string());
@@ -70,7 +69,7 @@ fn round(dir: &Path, run: usize, life: Duration, from_first: bool) -> Acknowledg
     let mut lines = BufReader::new(writer.0.stdout.take().unwrap()).lines();
     let mut acknowledged = Acknowledged::new();
     let mut note = |line: String| {
-        // A line that the kill cut short is no acknowledgement.
+        // A line truncated by the kill does not count as an acknowledgement.
         let fields: Vec<&str> = line.split(' ').collect();
         if let ["ack", revision, key, value] = fields[..] {
             let before = acknowledged.insert(revision.parse().unwrap(), (key.to_owned(), value.to_owned()));
@@ -97,7 +96,7 @@ fn round(dir: &Path, run: usize, life: Duration, from_first: bool) -> Acknowledg
     if rest.last().is_some_and(|line| !line.contains(&format!(" {run}."))) {
         rest.pop();
     }
-    // The last line may lack its end, and with it a digit.
+    // The last line may be truncated in the middle of a number.
     rest.pop();
     rest.into_iter().for_each(&mut note);
     acknowledged
@@ -121,7 +120,7 @@ async fn history(kv: &Embedded, from: i64) -> Acknowledged {
     seen
 }
 
-/// The store holds what was acknowledged, at the revisions that were told.
+/// Checks that the store holds every acknowledged write at its reported revision.
 async fn verify(dir: &Path, acknowledged: &Acknowledged, compact: bool) {
     let kv = Embedded::open(EmbeddedConfig::new(Some(dir.to_owned()))).await.unwrap();
     let from = kv.status().await.unwrap().compact_revision.max(2);
@@ -129,7 +128,7 @@ async fn verify(dir: &Path, acknowledged: &Acknowledged, compact: bool) {
     for (revision, write) in acknowledged.range(from..) {
         assert_eq!(stored.get(revision), Some(write), "revision {revision}");
     }
-    // What a key holds now is what history says last.
+    // Each key's current value matches its last event.
     let mut newest: BTreeMap<&str, (i64, &str)> = BTreeMap::new();
     for (revision, (key, value)) in &stored {
         newest.insert(key, (*revision, value));
@@ -140,7 +139,7 @@ async fn verify(dir: &Path, acknowledged: &Acknowledged, compact: bool) {
             assert_eq!((kv.mod_revision, &kv.value[..]), (*revision, value.as_bytes()));
         }
     }
-    // Also where compaction took the history away.
+    // Check the keys whose history was compacted, too.
     let mut last: BTreeMap<&str, (i64, &str)> = BTreeMap::new();
     for (revision, (key, value)) in acknowledged {
         last.insert(key, (*revision, value));
@@ -165,7 +164,7 @@ async fn acknowledged_writes_survive_kill_9() {
     let mut all = Acknowledged::new();
     for run in 0..rounds {
         let random = RandomState::new().build_hasher().finish();
-        // Now and then it dies while it opens.
+        // Sometimes kill it during startup.
         let (life, from_first) = match random % 5 {
             0 => (Duration::from_millis(random / 5 % 30), false),
             _ => (Duration::from_millis(random / 5 % 250), true),
@@ -180,7 +179,7 @@ async fn acknowledged_writes_survive_kill_9() {
             );
         }
         all.extend(acknowledged);
-        // Verifying closes the store cleanly; a kill shall also follow a kill.
+        // Verifying closes the store cleanly, so skip it sometimes to test consecutive kills.
         if random % 7 < 3 || run + 1 == rounds {
             verify(&dir, &all, random.is_multiple_of(3)).await;
         }

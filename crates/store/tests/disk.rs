@@ -1,5 +1,5 @@
-//! A disk that is full or fails for a while: nothing is lost, writes are refused with a
-//! reason, what is there can be read, and everything goes on by itself afterwards.
+//! A temporarily full or failing disk: no data is lost, writes are rejected with a reason, reads still work,
+//! and the store recovers by itself.
 #![allow(clippy::unwrap_used)]
 
 use std::{
@@ -25,7 +25,7 @@ const UNSYNCED: u8 = 3;
 /// Nothing can be read.
 const UNREADABLE: u8 = 4;
 
-/// Storage that can be told to fail; clones are the same.
+/// Storage with injectable faults. Clones share it.
 #[derive(Debug, Clone, Default)]
 struct FaultyStorage {
     storage: Arc<InMemoryBackend>,
@@ -102,7 +102,7 @@ async fn a_log_that_cannot_be_written_refuses_and_goes_on() {
             expected.push((key, value));
         }
         log.set(fault);
-        // The one that finds out was begun: it may yet be done.
+        // The write that hits the fault is already in flight, so it may still be applied.
         let first = put(&kv, &format!("/doubt/{round}"), "").await;
         assert!(matches!(&first, Err(Error::Io(reason)) if reason.contains("may yet be done")), "{first:?}");
         let started_at = std::time::Instant::now();
@@ -160,7 +160,7 @@ async fn a_state_file_that_cannot_be_written_refuses_and_goes_on() {
         };
         assert_eq!(fill(200, &value).await, None);
         state.set(fault);
-        // Memory takes some; when the file shall have it, it is noticed.
+        // The memtable absorbs some writes; the fault shows at the next flush.
         let refused = fill(2_000, &value).await.unwrap();
         match fault {
             FULL => assert!(refused == Error::NoSpace || refused.to_string().contains("yet be done")),
@@ -221,7 +221,7 @@ async fn a_state_that_cannot_be_read_ends_the_store_and_loses_nothing() {
     let kv = open().await;
     let mut watch = kv.watch(WatchRequest::new(KeyRange::prefix("/none"))).await.unwrap();
     state.set(UNREADABLE);
-    // What a write replaces has to be read.
+    // A put has to read the key's previous version.
     let mut written = 0;
     while put(&kv, &key(written * 50), "new").await.is_ok() {
         written += 1;

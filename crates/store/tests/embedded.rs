@@ -1,4 +1,4 @@
-//! What the embedded engine does beyond the trait: restarts, its directory, its bounds.
+//! Tests of the embedded engine beyond the `Kv` trait: restarts, the data directory, and limits.
 #![allow(clippy::unwrap_used)]
 
 use std::{
@@ -83,7 +83,7 @@ async fn leaving_without_shutdown_loses_nothing() {
             assert_eq!(get(&kv, &format!("/{i}")).await.unwrap(), b"v");
         }
         put(&kv, &format!("/{round}"), "v").await;
-        // What a process that exits does to its own: the copy is the disk as of now.
+        // Simulate an abrupt exit by copying the files while the store is open.
         let copy = scratch.path.with_extension("copy");
         copy_dir(&scratch.path, &copy);
         kv.shutdown().await;
@@ -228,7 +228,7 @@ async fn history_is_forgotten_without_being_asked() {
     for n in 0..30 {
         newest = put(&kv, "/a", &n.to_string()).await;
     }
-    // However late the engine begins to wait, some step of the clock is the one that it needs.
+    // Keep advancing the clock, because the engine may start its timer late.
     until(async || {
         scratch.clock.advance(Duration::from_secs(60));
         kv.status().await.unwrap().compact_revision == newest - 10
@@ -274,7 +274,7 @@ async fn leases_survive_a_restart_and_never_run_out_early() {
     kv.shutdown().await;
 }
 
-/// Waits until the engine's own tasks did what the clock told them.
+/// Polls `condition` while the engine's background tasks react to the clock.
 async fn until(mut condition: impl AsyncFnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     while !condition().await {

@@ -1,4 +1,4 @@
-//! etcd's own tool against our server: what an operator does with etcd works here.
+//! Runs `etcdctl` against our server, to check that the usual etcd operations work.
 //!
 //! Skipped where `etcdctl` is not installed; the skip is noted in the file that
 //! `CORACLE_SKIP_LOG` names.
@@ -23,10 +23,10 @@ use coracle_store::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Longest time that a test waits for what must come.
+/// Timeout for anything that a test waits for.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Where `etcdctl` is; notes a skip when it is not there.
+/// Finds `etcdctl`, or records a skip.
 fn etcdctl() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).map(|dir| dir.join("etcdctl")).find(|file| file.is_file());
@@ -84,7 +84,7 @@ impl Etcd {
         command
     }
 
-    /// Runs the tool; answers what it printed, or fails with what it complained about.
+    /// Runs `etcdctl` and returns its output, or its error output if it fails.
     fn run(&self, args: &[&str], stdin: &str) -> Result<String, String> {
         let mut command = self.command(args);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -111,7 +111,7 @@ impl Etcd {
         assert!(error.contains(with), "etcdctl {args:?}: {error}");
     }
 
-    /// Runs the tool in the background; its lines come one by one.
+    /// Runs `etcdctl` in the background and streams its output lines.
     fn background(&self, args: &[&str]) -> Background {
         let mut child = self.command(args).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
@@ -140,7 +140,7 @@ impl Drop for Etcd {
     }
 }
 
-/// A tool that runs on; killed in the end.
+/// A background `etcdctl` process, killed on drop.
 struct Background {
     child: Child,
     lines: mpsc::Receiver<String>,
@@ -239,7 +239,7 @@ fn watch() {
     many.say("watch w/x\nwatch w/y\n");
     let mut seen = Vec::new();
     for n in 0.. {
-        // The tool does not say when it watches.
+        // `etcdctl` does not report when a watch is established.
         etcd.ok(&["put", "w/x", &n.to_string()]);
         etcd.ok(&["put", "w/y", &n.to_string()]);
         while let Ok(line) = many.lines.recv_timeout(Duration::from_millis(200)) {
@@ -279,7 +279,7 @@ fn leases() {
     assert!(etcd.ok(&["lease", "timetolive", &id]).contains("already expired"));
     etcd.fails(&["lease", "grant", "9000000001"], "etcdserver: too large lease TTL");
     etcd.fails(&["put", "l/c", "1", "--lease", &id], "etcdserver: requested lease not found");
-    // One that nobody keeps alive.
+    // A lease that is not renewed expires.
     let id = etcd.ok(&["lease", "grant", "1"]).split_whitespace().nth(1).unwrap().to_owned();
     let gone = etcd.background(&["watch", "--rev=1", "l/short"]);
     etcd.ok(&["put", "l/short", "1", "--lease", &id]);
@@ -292,7 +292,7 @@ fn cluster_and_maintenance() {
     for n in 0..50 {
         etcd.ok(&["put", "m/a", &n.to_string()]);
     }
-    // It says so on stderr.
+    // The result is printed to stderr.
     let health = etcd.command(&["endpoint", "health"]).output().unwrap();
     let health = String::from_utf8([health.stdout, health.stderr].concat()).unwrap();
     assert!(health.contains("is healthy"), "{health}");
@@ -416,7 +416,7 @@ fn elect_and_lock() {
     assert_eq!(waiting.line(), "mine");
 }
 
-/// As ^C does.
+/// Sends SIGINT.
 fn interrupt(background: &Background) {
     let pid = background.child.id().to_string();
     let status = Command::new("kill").args(["-INT", &pid]).status().unwrap();
@@ -486,18 +486,18 @@ fn several_masters() {
     let hashes: std::collections::BTreeSet<&str> =
         hashes.lines().map(|line| line.rsplit_once(", ").unwrap().1).collect();
     assert_eq!(hashes.len(), 1, "{hashes:?}");
-    // Leadership goes where it is asked to go.
+    // Leadership moves to the requested member.
     let leader = runtime.block_on(cluster.leader());
     let to = leader % 3 + 1;
     let moved = run(&all, &["move-leader", &format!("{to:x}")]);
     assert!(moved.contains("Leadership transferred"), "{moved}");
     assert_eq!(runtime.block_on(cluster.leader()), to);
-    // One goes, and the others go on.
+    // The cluster keeps working after a member is removed.
     let gone = to % 3 + 1;
     let removed = run(&endpoints[to as usize - 1], &["member", "remove", &format!("{gone:x}")]);
     assert!(removed.contains("removed from cluster"), "{removed}");
     run(&endpoints[to as usize - 1], &["put", "k", "after"]);
-    // Another takes its place, and votes as soon as it has caught up.
+    // A replacement is promoted as soon as it has caught up.
     let at = &endpoints[to as usize - 1];
     let id_of = |added: &str| {
         assert!(added.contains("added to cluster"), "{added}");
@@ -511,7 +511,7 @@ fn several_masters() {
         cluster.open_added(number, "m4:1").await;
         kit::until(async || run(at, &["member", "list"]).contains(&started)).await;
     });
-    // One that is not there can be told another address, and gets no vote.
+    // An unstarted member's address can be updated, but it cannot be promoted.
     let id = id_of(&run(at, &["member", "add", "m5", "--learner", "--peer-urls=https://m5:1"]));
     assert!(run(at, &["member", "list"]).contains(", unstarted, , https://m5:1, , true"));
     let updated = run(at, &["member", "update", &id, "--peer-urls=https://m6:1"]);
@@ -528,7 +528,7 @@ fn several_masters() {
     runtime.block_on(cluster.stop());
 }
 
-/// `etcdctl` names such an endpoint as the authority of requests that go to one member.
+/// `etcdctl` sends a URL endpoint as the `:authority` of per-member requests.
 #[test]
 fn endpoints_may_be_urls() {
     let Some(mut etcd) = Etcd::start() else { return };

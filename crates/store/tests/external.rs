@@ -21,7 +21,7 @@ use rcgen::{
 use suite::{CASES, Subject};
 use tokio_util::sync::CancellationToken;
 
-/// Longest time that a test waits for what must come.
+/// Timeout for anything that a test waits for.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn connect(etcd: &Etcd) -> Arc<External> {
@@ -33,7 +33,7 @@ fn put(key: &str, value: &str) -> TxnRequest {
     TxnRequest { success: vec![put], ..TxnRequest::default() }
 }
 
-/// Writes, again as long as the outcome is unknown, and answers the revision.
+/// Puts a key, retrying while the outcome is unknown, and returns the revision.
 async fn put_with_retries(kv: &External, key: &str, value: &str) -> i64 {
     let until = tokio::time::Instant::now() + TIMEOUT;
     loop {
@@ -69,7 +69,7 @@ async fn the_suite_of_all_engines() {
     }
 }
 
-/// Our own server stands in for the newer versions of etcd, whose progress is used.
+/// Our own server stands in for newer etcd versions with reliable progress notifications.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_suite_over_our_own_server() {
     let clock = ManualClock::default();
@@ -101,7 +101,7 @@ async fn a_watch_survives_a_killed_etcd() {
     let Some(mut etcd) = Etcd::start() else { return };
     let kv = connect(&etcd).await;
     let mut stream = watch(&kv, "/w/", 0).await.unwrap();
-    // Each value is written until a write succeeds, so it may be there twice; revisions tell.
+    // Retries may write a value twice, so identify writes by revision.
     let mut revisions = Vec::new();
     for round in 0..3 {
         for i in 0..50 {
@@ -136,12 +136,12 @@ async fn another_member_takes_over() {
     for member in 0..3 {
         expected.push((put_with_retries(&kv, "/f/a", "before").await, "before".to_owned()));
         etcd.kill(member);
-        // Two of three still serve; reads repeat by themselves.
+        // Two of three members still serve, and reads are retried automatically.
         let read = kv.range(RangeRequest::new(KeyRange::prefix("/f/"))).await.unwrap();
         assert_eq!(read.kvs[0].mod_revision, expected.last().unwrap().0);
         let during = put_with_retries(&kv, "/f/b", "during").await;
         while expected.last().unwrap().0 < during {
-            // A write whose answer was lost has a revision too.
+            // A write whose response was lost also used a revision.
             expected.push((expected.last().unwrap().0 + 1, "during".to_owned()));
         }
         etcd.restart(member);
@@ -158,8 +158,7 @@ async fn compaction_under_a_watch() {
     let mut live = watch(&kv, "/c/", 0).await.unwrap();
     let first = put_with_retries(&kv, "/c/a", "1").await;
     let second = put_with_retries(&kv, "/c/a", "2").await;
-    // Not read by `live` yet, but told: a compaction takes nothing from a watch that is up
-    // to date.
+    // The events are sent but not yet read: compaction does not affect a synced watch.
     kv.compact(second).await.unwrap();
     assert_eq!(next(&mut live).await, Ok((first, "1".into())));
     assert_eq!(next(&mut live).await, Ok((second, "2".into())));
@@ -168,7 +167,7 @@ async fn compaction_under_a_watch() {
     let past = RangeRequest { revision: first, ..RangeRequest::new(KeyRange::prefix("/c/")) };
     assert_eq!(kv.range(past.clone()).await, Err(compacted.clone()));
 
-    // A client that never saw the compaction finds its revision out.
+    // A new client discovers the compact revision.
     let fresh = connect(&etcd).await;
     assert_eq!(fresh.range(past).await, Err(compacted));
     assert_eq!(fresh.status().await.unwrap().compact_revision, second);
@@ -181,7 +180,7 @@ async fn compaction_under_a_watch() {
     assert_eq!(next(&mut live).await, Ok((third, "3".into())));
 }
 
-/// A way to an etcd that can be cut.
+/// A TCP proxy to etcd that can be disconnected.
 struct Proxy {
     endpoint: String,
     connected: tokio::sync::watch::Sender<bool>,
@@ -297,7 +296,7 @@ async fn large_revisions_come_whole() {
     assert!(events.iter().all(|event| event.prev.as_ref().is_some_and(|kv| kv.value.len() == 400_000)));
 }
 
-/// An authority, and a certificate of it in PEM files.
+/// A test CA and its certificate as PEM.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,

@@ -32,7 +32,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Copies a file; a log without the zeros at its end, which are room for what will come.
+/// Copies a file, dropping the unused zeros at the end of a WAL.
 fn copy_data(from: &Path, to: &Path) -> std::io::Result<()> {
     let bytes = fs::read(from)?;
     let end = match from.extension() {
@@ -70,7 +70,7 @@ async fn check(fixture: &Path) {
     let dir = scratch.path().join("store");
     copy(fixture, &dir);
     if let Ok(log) = fs::OpenOptions::new().write(true).open(dir.join("log.wal")) {
-        // The room that was not copied.
+        // Restore the trailing zeros that were not copied.
         log.set_len(8_192 + 16 * 1024 * 1024).unwrap();
     }
     let kv = Embedded::open(EmbeddedConfig::new(Some(dir))).await.unwrap();

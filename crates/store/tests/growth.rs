@@ -1,9 +1,8 @@
-//! A large store: it opens in seconds, its memory goes with its cache and not with its data,
-//! and its file with what can still be read.
+//! A large store opens in seconds, its memory use depends on its cache and not its data, and its file size
+//! tracks the uncompacted data.
 //!
-//! `CORACLE_GROWTH_KEYS` (default 200,000) keys of 1 KiB; with 1,000,000 it takes minutes.
-//! The store is opened again by this very test program, started with [`CHILD`] set, whose
-//! memory nobody else uses.
+//! Writes `CORACLE_GROWTH_KEYS` (default 200,000) keys of 1 KiB; 1,000,000 take minutes. To measure memory in
+//! isolation, this test binary reopens the store in a subprocess with [`CHILD`] set.
 #![allow(clippy::unwrap_used)]
 
 use std::{
@@ -19,11 +18,11 @@ use coracle_store::{Embedded, EmbeddedConfig, KeyRange, Kv, Op, PutRequest, Rang
 const CHILD: &str = "CORACLE_GROWTH_CHILD";
 const VALUE_BYTES: usize = 1_024;
 const KEYS_PER_TXN: usize = 100;
-/// Longest time that opening takes.
+/// Time limit for opening the store.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(10);
-/// Cache of the store: much less than it holds.
+/// The store's cache size, much smaller than its data.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
-/// What the process needs beside the cache: code, buffers, what the log had.
+/// Memory allowance on top of the cache: code, buffers and replayed log entries.
 const MEMORY_BESIDE_CACHE: usize = 112 * 1024 * 1024;
 /// Keys that are read at once.
 const PAGE: usize = 500;
@@ -54,7 +53,7 @@ async fn write_all(store: &Arc<Embedded>, keys: usize, seed: u8) {
     }
 }
 
-/// Bytes of memory that this process had in use at most.
+/// This process's peak resident memory, in bytes.
 fn peak_memory() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
@@ -95,7 +94,7 @@ async fn a_large_store_stays_small_in_memory_and_on_disk() {
     let dir = scratch.path().join("store");
     let store = open(&dir).await;
     write_all(&store, keys(), 1).await;
-    // Without a goodbye, so that it has its log to read.
+    // Skip the shutdown, so that the next start replays the log.
     let crashed = scratch.path().join("crashed");
     drop(store);
     let lock = dir.join("LOCK");
@@ -105,8 +104,8 @@ async fn a_large_store_stays_small_in_memory_and_on_disk() {
     std::fs::rename(&dir, &crashed).unwrap();
     open_again(&crashed);
 
-    // However often it is written over, with compaction, the file holds what is there now and
-    // one round of what it replaces, with what a file that grows by steps has to spare.
+    // With compaction, repeated overwrites leave the file at the live data plus one round of old versions,
+    // plus the slack from growing in steps.
     let store = open(&crashed).await;
     let once = store.db_bytes();
     for seed in 2..5 {

@@ -1,9 +1,8 @@
-//! A single master on disks that lose power in the middle of anything, or that refuse to
-//! write for a while: every acknowledged write is there afterwards, whole and at its
-//! revision; nothing else is there in part; the store opens and goes on.
+//! A single master on disks that lose power at any point or temporarily fail writes. Every acknowledged write
+//! survives at its revision, no write survives partially, and the store reopens and serves.
 //!
-//! Each seed is a life of several power losses. `CORACLE_SIM_SEEDS=from..to` runs others
-//! than the usual ones; a seed that fails says how to run it again.
+//! Each seed is a run with several power losses. `CORACLE_SIM_SEEDS=from..to` selects other seeds; a failing
+//! seed prints how to reproduce it.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -28,9 +27,9 @@ use support::{
     sweep,
 };
 
-/// Longest time, as the store sees it, that it may need to serve again after trouble.
+/// Virtual time limit for the store to serve again after a fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest life of a lease; after this long without renewal, all are over.
+/// Maximum lease TTL: after this long without renewal, all leases have expired.
 const TTL_S_MAX: i64 = 20;
 
 const KEYS: usize = 12;
@@ -55,7 +54,7 @@ fn one_troubled_life() {
     sweep::isolated(sweep::seed_or(0), |seed| Scenario::new(seed).run(true));
 }
 
-/// A store from its first start to its last, with the machine that it runs on.
+/// One seed's run: a store across all its restarts, and its simulated machine.
 struct Scenario {
     rng: SmallRng,
     power: Power,
@@ -102,7 +101,7 @@ impl Scenario {
         assert!(violations.is_empty(), "{} violations, the first: {}", violations.len(), violations[0]);
     }
 
-    /// From a start to a power loss, or to the end of the test.
+    /// Runs the store until a power loss or the end of the test.
     fn start(&mut self, with_faults: bool, last: bool) {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
@@ -141,7 +140,7 @@ impl Scenario {
         }
     }
 
-    /// Opens the store; nothing but a power loss may keep it from that.
+    /// Opens the store. Only a power loss may make this fail.
     async fn open(&mut self) -> Option<Arc<Embedded>> {
         let config = EmbeddedConfig {
             clock: Arc::new(self.clock.clone()),
@@ -161,7 +160,7 @@ impl Scenario {
         }
     }
 
-    /// Asks and notes the answer.
+    /// Performs an operation and records it in the history.
     async fn call(&self, kv: &dyn Kv, act: Act) -> Outcome {
         let call = self.history.lock().unwrap().begin(self.site, act.clone(), vec![self.clock_ms]);
         let outcome = perform(kv, &act).await;
@@ -173,7 +172,7 @@ impl Scenario {
         Act::Read { range: KeyRange::prefix(""), revision, serializable: false }
     }
 
-    /// Everything that the store knows of its past, and of its present.
+    /// Reads back the store's full history and current state.
     async fn read_back(&mut self, kv: &dyn Kv) -> Result<(), PowerLost> {
         let Outcome::Done { revision: newest, .. } = self.call(kv, Self::everything(0)).await else {
             return Err(PowerLost);
@@ -194,7 +193,7 @@ impl Scenario {
         let mut stream = kv.watch(request).await.map_err(|_| PowerLost)?;
         let watch = self.history.lock().unwrap().watch(self.site, range, from);
         let mut seen = from - 1;
-        // The first revision of all changes nothing.
+        // Revision 1 has no events.
         while seen.max(1) < newest {
             let message = tokio::time::timeout(RECOVERY_TIMEOUT, stream.recv()).await.ok().flatten();
             let Some(Ok(message)) = message else { return Err(PowerLost) };
@@ -212,7 +211,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// Serves clients until the power goes or they have nothing more to ask.
+    /// Runs the workload until it is done or the power is lost.
     async fn run_workload(&mut self, kv: &dyn Kv, with_faults: bool) -> Result<(), PowerLost> {
         for _ in 0..self.rng.random_range(1..25) {
             let trouble = with_faults && self.rng.random_bool(0.15);
@@ -247,7 +246,7 @@ impl Scenario {
         }
     }
 
-    /// The trouble goes on for a while, then ends; the store must serve again by itself.
+    /// Keeps the fault for a while, then clears it. The store must recover by itself.
     async fn recover(&mut self, kv: &dyn Kv) -> Result<(), PowerLost> {
         for _ in 0..self.rng.random_range(0..3) {
             self.pass_time().await;
@@ -269,7 +268,7 @@ impl Scenario {
         }
     }
 
-    /// Some calls at the same time.
+    /// Runs several operations concurrently.
     async fn batch(&mut self, kv: &dyn Kv) {
         let acts: Vec<Act> = (0..self.rng.random_range(1..8)).map(|_| self.act()).collect();
         for act in &acts {
@@ -291,7 +290,7 @@ impl Scenario {
         format!("r/{}", self.rng.random_range(0..KEYS))
     }
 
-    /// Unique, and now and then larger than several pages.
+    /// A unique value, occasionally several pages long.
     fn value(&mut self) -> String {
         self.values += 1;
         let padding = if self.rng.random_bool(0.1) { self.rng.random_range(0..60_000) } else { 0 };
@@ -331,12 +330,12 @@ impl Scenario {
         }
     }
 
-    /// Lets all leases run out, and notes what is left.
+    /// Expires all leases and records the final state.
     async fn settle(&mut self, kv: &dyn Kv) -> Result<(), PowerLost> {
         let everything = TTL_S_MAX as u64 * 1_000 + 1_000;
         self.clock_ms += everything;
         self.clock.advance(Duration::from_millis(everything));
-        // The revocations are under way; they are done when time has to pass again.
+        // Virtual time advances only once the pending revocations are done.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let known = self.history.lock().unwrap().known();
         let answer = self.call(kv, Self::everything(0)).await;
@@ -348,7 +347,7 @@ impl Scenario {
     }
 }
 
-/// The power went.
+/// The power was lost.
 struct PowerLost;
 
 /// Waits until the power has been off for a while.

@@ -7,7 +7,7 @@ mod skip;
 mod wait;
 
 pub use process::{Builder, Cluster};
-// For Coracle's own tests, whose gate counts what was skipped.
+// For Coracle's own tests, whose skips CI tracks.
 #[doc(hidden)]
 pub use skip::{python_client, skip, tool};
 pub use wait::{eventually, pod_is_ready};

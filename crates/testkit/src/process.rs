@@ -17,14 +17,13 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde::Deserialize;
 
-/// How long a cluster may take to start; then that is an error.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long it may take to stop; then it is killed.
+/// How long a cluster may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How much of its log is kept, in bytes; older lines are dropped.
+/// Maximum size of the retained log; older output is dropped.
 const LOG_BYTES_MAX: usize = 64 * 1024;
 
-/// What a cluster is to be; awaiting it starts it.
+/// Configures a cluster; await it to start the cluster.
 #[derive(Debug, Clone)]
 #[must_use = "await it to start the cluster"]
 pub struct Builder {
@@ -33,12 +32,12 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// How many nodes; 1 by default, 0 for a control plane alone.
+    /// Sets the number of nodes: 1 by default, 0 for only a control plane.
     pub fn agents(self, agents: u16) -> Self {
         self.arg(format!("--agents={agents}"))
     }
 
-    /// Applies a file before the cluster is handed over.
+    /// Applies a manifest before the cluster is returned.
     pub fn manifest(self, path: impl AsRef<Path>) -> Self {
         self.arg("--filename").arg(path.as_ref())
     }
@@ -80,7 +79,7 @@ impl Builder {
         let kubeconfig = Kubeconfig::read_from(&ready.kubeconfig)?;
         let mut config =
             kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
-        // A proxy of the environment cannot reach this machine's loopback.
+        // A proxy configured in the environment cannot reach this machine's loopback.
         config.proxy_url = None;
         Ok(Cluster { client: config.clone().try_into()?, config, program: self.program, ready, process })
     }
@@ -122,25 +121,25 @@ impl std::fmt::Debug for Cluster {
 }
 
 impl Cluster {
-    /// Describes a cluster of one node; await it to start it.
+    /// Returns a builder for a single-node cluster; await it to start the cluster.
     pub fn start() -> Builder {
         let program = std::env::var_os("CORACLE_BIN").filter(|program| !program.is_empty());
         Builder { program: program.unwrap_or_else(|| "coracle".into()).into(), arguments: Vec::new() }
     }
 
-    /// A client with all rights.
+    /// A client with administrator rights.
     #[must_use]
     pub fn client(&self) -> kube::Client {
         self.client.clone()
     }
 
-    /// What that client is made of.
+    /// The configuration of the administrator's client.
     #[must_use]
     pub fn config(&self) -> &kube::Config {
         &self.config
     }
 
-    /// Path of a kubeconfig with all rights, for kubectl and Helm.
+    /// The path of the administrator's kubeconfig, for kubectl and Helm.
     #[must_use]
     pub fn kubeconfig(&self) -> &Path {
         &self.ready.kubeconfig
@@ -158,13 +157,13 @@ impl Cluster {
         &self.ready.data_dir
     }
 
-    /// The end of what the cluster has logged.
+    /// The tail of the cluster's log.
     #[must_use]
     pub fn log(&self) -> String {
         self.process.log.text()
     }
 
-    /// Makes a `.wasm` file an image that every node has. An archive of images needs no name.
+    /// Loads a `.wasm` file or an image archive for all nodes. An archive needs no `name`.
     ///
     /// # Errors
     /// When the file is neither, or the name is malformed.
@@ -182,7 +181,8 @@ impl Cluster {
     }
 }
 
-/// Its output is read by threads, not tasks: a drop must be able to wait for its end in any runtime.
+/// The cluster process. Threads read its output instead of tasks, so that `drop` can wait for it in any
+/// runtime.
 struct Process {
     child: Child,
     log: Log,
@@ -191,9 +191,10 @@ struct Process {
 }
 
 impl Process {
-    /// The process, and the first line that it will print.
+    /// Spawns the process. Also returns a receiver for its first line of output.
     fn spawn(command: &mut Command) -> Result<(Self, tokio::sync::oneshot::Receiver<String>)> {
-        // A signal for the test's process group must leave the cluster time to remove its directory.
+        // Use a separate process group, so that a signal to the test's group leaves the cluster time to clean
+        // up.
         command.process_group(0);
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
@@ -204,7 +205,8 @@ impl Process {
         std::thread::spawn(move || {
             let mut stdout = BufReader::new(stdout);
             let line = stdout.by_ref().lines().next().and_then(Result::ok);
-            // Whoever has given up waiting stops the process. Without a line the sender is dropped, which says so.
+            // A receiver that has given up stops the process itself. Without a line, dropping the sender
+            // signals failure.
             let _ = line.map(|line| first.send(line));
             stdout_log.capture(stdout);
         });

@@ -1,12 +1,12 @@
-//! Tests that need what a machine may not have: they skip in a way that is counted.
+//! Skips tests whose external tools are missing, and records each skip.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Notes that the running test was skipped. `what` is one word that names the missing thing
-/// (`kubectl`, `python`); the line goes to stderr and to the file that
-/// `CORACLE_SKIP_LOG` names, from which CI tells expected skips from others.
+/// Records that the current test was skipped. `missing` is one word naming the dependency (`kubectl`,
+/// `python`). The line goes to stderr and to the file in `CORACLE_SKIP_LOG`, which CI checks for unexpected
+/// skips.
 pub fn skip(missing: &str, reason: &str) {
     let test = std::thread::current().name().unwrap_or("?").to_owned();
     let line = format!("{missing} {test}: {reason}\n");
@@ -22,7 +22,7 @@ pub fn skip(missing: &str, reason: &str) {
     }
 }
 
-/// Where `program` is on PATH; notes a skip and gives `None` when it is not.
+/// Finds `program` on PATH. Records a skip and returns `None` if it is missing.
 #[must_use]
 pub fn tool(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -33,8 +33,8 @@ pub fn tool(program: &str) -> Option<PathBuf> {
     found
 }
 
-/// A Python interpreter that has the `kubernetes` client: `CORACLE_PYTHON` or `python3`.
-/// Notes a skip and gives `None` when there is none.
+/// Returns a Python interpreter with the `kubernetes` client: `CORACLE_PYTHON` or `python3`. Records a skip
+/// and returns `None` if there is none.
 #[must_use]
 pub fn python_client() -> Option<PathBuf> {
     let python = std::env::var_os("CORACLE_PYTHON").map_or_else(|| PathBuf::from("python3"), PathBuf::from);

@@ -1,4 +1,4 @@
-//! Waiting for a condition without knowing when it comes.
+//! Polling helpers for tests.
 
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -6,15 +6,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::Pod;
 
-/// Longest wait, unless the machine is hopelessly slow.
+/// Long enough for all but the slowest machines.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Looks until `look` gives a value, and returns it.
+/// Polls `check` until it returns `Ok`, and returns that value.
 ///
 /// # Errors
-/// After a minute, with `what` and the last thing that `look` said.
+/// After a minute, with `what` and the last error from `check`.
 pub async fn eventually<T, F, Fut>(what: &str, mut check: F) -> Result<T>
 where
     F: FnMut() -> Fut,

@@ -1,4 +1,4 @@
-//! How the connections of an HTTP client come about: by TCP, or as streams of an uplink.
+//! A connector for HTTP clients: direct TCP, or streams over an uplink.
 
 use std::io;
 use std::pin::Pin;
@@ -21,7 +21,7 @@ use crate::tcp::{DEAD_PEER_TIMEOUT, connect};
 pub enum Dialer {
     /// To the host of each URL, by [`connect`].
     Tcp {
-        /// How long the host may acknowledge nothing.
+        /// How long the host may go without acknowledging anything.
         dead_peer_timeout: Duration,
     },
     /// To the API server at the other end, whatever the URL says.
@@ -60,7 +60,7 @@ impl Service<Uri> for Dialer {
     }
 }
 
-/// A connection as hyper's client wants it.
+/// A connection adapted for hyper's client.
 pub struct Dialed(pub BoxIo);
 
 impl std::fmt::Debug for Dialed {

@@ -1,11 +1,13 @@
 //! The directory: one line of text for each node, which masters keep up to date on all agents.
 //!
-//! An agent that watched Nodes would get every status of every other node. Here a fleet of thousands costs it a few
-//! hundred bytes when a node comes or goes, and 5 kB when it changes over to another master. The lines are in 256
-//! buckets by a hash of their node's name, and a bucket is sent when its digest is not the agent's.
+//! An agent that watched Nodes would receive every status update of every node. With the directory, a fleet
+//! of thousands costs it a few hundred bytes when a node joins or leaves, and 5 kB when it switches masters.
+//! Lines are hashed by node name into 256 buckets, and a bucket is sent only if its digest differs from the
+//! agent's.
 //!
-//! The agent sends one line, `{bucket}:{digest}` for each that it has, with spaces between. The master sends
-//! `bucket {bucket} {digest}` and then that bucket's lines, each behind a space; `end` says that the agent has all.
+//! The agent sends one line with a space-separated `{bucket}:{digest}` for each bucket it has. The master
+//! sends `bucket {bucket} {digest}` and then that bucket's lines, each prefixed with a space; `end` completes
+//! the update.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -18,13 +20,13 @@ use tokio::sync::watch;
 
 use crate::stream::BoxIo;
 
-/// Bytes of a line; a longer one ends the stream.
+/// Maximum line length; a longer line ends the stream.
 const LINE_BYTES_MAX: u64 = 8 * 1024;
-/// Lines of one bucket, which is room for a quarter of a million nodes; more end the stream.
+/// Maximum lines per bucket, enough for a quarter of a million nodes; more end the stream.
 const BUCKET_LINES_MAX: usize = 1024;
-/// Least time between two updates to an agent, for each node of the directory: a fleet that joins is told in few.
+/// Minimum delay between updates to an agent, per node in the directory, so that mass joins are batched.
 const UPDATE_DELAY_PER_NODE: Duration = Duration::from_millis(1);
-/// While changes keep coming the pause doubles up to this, so that one restless node cannot fill everybody's link.
+/// While changes keep coming the delay doubles up to this, so one flapping node cannot saturate every link.
 const UPDATE_DELAY_MAX: Duration = Duration::from_secs(4);
 
 fn hash(value: impl Hash) -> u64 {
@@ -34,14 +36,14 @@ fn hash(value: impl Hash) -> u64 {
 /// A master's directory.
 #[derive(Debug, Default)]
 pub(crate) struct PublishedDirectory {
-    /// Nothing is sent before: an agent would forget the nodes that are not read yet.
+    /// Nothing is sent until this is set: agents would drop the nodes that are not loaded yet.
     pub(crate) is_complete: bool,
     /// The digest, and the lines by node. An empty bucket stays, with the digest 0.
     buckets: BTreeMap<u8, (u64, BTreeMap<String, String>)>,
 }
 
 impl PublishedDirectory {
-    /// Sets or removes the line of a node; whether that is a change.
+    /// Sets or removes a node's line, and returns whether that changed anything.
     pub(crate) fn set(&mut self, node: &str, line: Option<String>) -> bool {
         let (digest, lines) = self.buckets.entry(hash(node).to_le_bytes()[0]).or_default();
         match line.filter(|line| !line.contains('\n') && line.len() < LINE_BYTES_MAX as usize / 2) {
@@ -52,14 +54,14 @@ impl PublishedDirectory {
         std::mem::replace(digest, now) != now
     }
 
-    /// What an agent with these digests lacks; they are the present ones afterwards.
+    /// Encodes the buckets that differ from `digests`, and brings `digests` up to date.
     fn encode_update(&self, digests: &mut [u64; 256]) -> String {
         let mut text = String::new();
         for (index, known) in (0..=u8::MAX).zip(digests) {
             let bucket = self.buckets.get(&index);
             let digest = bucket.map_or(0, |(digest, _)| *digest);
             if std::mem::replace(known, digest) != digest {
-                // A String takes all that is written.
+                // Writing to a String cannot fail.
                 let _ = writeln!(text, "bucket {index} {digest:x}");
                 text.extend(
                     bucket.iter().flat_map(|(_, lines)| lines.values()).flat_map(|line| [" ", line, "\n"]),
@@ -116,13 +118,13 @@ impl Directory {
         self.0.values().flat_map(|(_, lines)| lines).map(String::as_str)
     }
 
-    /// Follows a master until the stream breaks, and calls `updated` whenever this is complete again.
+    /// Applies a master's updates until the stream fails, and calls `updated` after each complete one.
     pub(crate) async fn follow(&mut self, stream: BoxIo, mut updated: impl FnMut(&Self)) -> io::Result<()> {
         let mut stream = BufReader::new(stream);
         let known: Vec<String> =
             self.0.iter().map(|(index, (digest, _))| format!("{index}:{digest:x}")).collect();
         stream.write_all((known.join(" ") + "\n").as_bytes()).await?;
-        // Apart until `end`: half a bucket must not be kept under the digest of the whole.
+        // Staged until `end`: a partial bucket must not be stored under the full bucket's digest.
         let (mut staged, mut current) = (Self::default(), 0);
         loop {
             let line = read_line(&mut stream).await?;

@@ -6,7 +6,7 @@ pub enum Error {
     /// This side has no connection to a master.
     #[error("not connected to a master: {reason}")]
     Offline {
-        /// What became of the last attempt.
+        /// Why the last attempt failed.
         reason: String,
     },
     /// The master is an older Coracle, or another Kubernetes.
@@ -18,7 +18,7 @@ pub enum Error {
         /// Its name.
         node: String,
     },
-    /// The node has an uplink, and did not take the stream in time.
+    /// The node has an uplink, but did not accept the stream in time.
     #[error("node {node} does not answer")]
     NoAnswer {
         /// Its name.
@@ -27,7 +27,7 @@ pub enum Error {
     /// The caller may not open this stream, or has too many.
     #[error("the master refuses: {reason}")]
     Refused {
-        /// In the master's words.
+        /// The reason that the master gave.
         reason: String,
     },
 }

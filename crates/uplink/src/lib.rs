@@ -1,15 +1,15 @@
 //! The one connection that an agent dials to a master, and the relay between such connections.
 //!
-//! A device behind a router can open connections and accept none. So its [`Uplink`] dials a master, and all else is
-//! a stream inside that connection: to the API server, from the API server to the kubelet, and to and from other
-//! nodes. The master's end is its [`Hub`]. Every stream carries TLS of its own between its two ends, so a master
-//! cannot read what it relays, and nobody is believed for the stream that they arrive on.
+//! A device behind NAT can open connections but not accept them. So its [`Uplink`] dials a master, and
+//! everything else is a stream inside that connection: to the API server, from the API server to the kubelet,
+//! and to and from other nodes. The master's end is its [`Hub`]. Every stream carries its own end-to-end TLS,
+//! so a master cannot read what it relays, and arriving on a stream confers no trust.
 //!
-//! - `wire`: paths, lines and windows;
-//! - `agent`: choosing a master, noticing that it is gone, and replacing it;
-//! - `hub`: who may open what, and finding the master that has a node's uplink;
+//! - `wire`: paths, control messages and flow control windows;
+//! - `agent`: master selection, failure detection and failover;
+//! - `hub`: stream authorisation, and finding the master that has a node's uplink;
 //! - [`Directory`]: where the other nodes are;
-//! - [`Dialer`]: TCP by a proxy where the environment names one, or a stream of an uplink.
+//! - [`Dialer`]: TCP, through a proxy if the environment sets one, or a stream over an uplink.
 //!
 //! # The protocol
 //!
@@ -25,9 +25,9 @@
 //! | `/nodes/{name}/network` | a node, a master | the network of that node |
 //! | `/nodes/{name}/kubelet` | a master | the kubelet of that node |
 //!
-//! On the control stream the agent sends an empty line as its heartbeat. The master answers with lines: an empty
-//! one for each heartbeat, `offer {id} {port}`, and `ready` or `unready` when its store begins or ceases to take
-//! writes. Unknown lines and ports are ignored, so that later versions can add some.
+//! On the control stream the agent sends an empty line as its heartbeat. The master sends an empty line for
+//! each heartbeat, `offer {id} {port}`, and `ready` or `unready` when its store starts or stops accepting
+//! writes. Unknown lines and ports are ignored for forward compatibility.
 //!
 //! Architecture invariant: nothing here knows Kubernetes objects, or what a stream carries.
 

@@ -1,4 +1,4 @@
-//! Fewer system calls for TLS, which asks its socket for 4 KiB at a time.
+//! Read buffering that saves system calls under TLS, which reads only 4 KiB at a time.
 
 use std::io;
 use std::pin::Pin;
@@ -10,15 +10,15 @@ use tokio_util::io::poll_read_buf;
 /// Bytes that are read from the socket at once.
 const READ_BYTES: usize = 64 * 1024;
 
-/// A buffered reader that has a buffer only while bytes come faster than they are asked for, so that a master's thousands
-/// of idle connections cost nothing. Writes pass through.
+/// A buffered reader that holds a buffer only while data arrives faster than it is consumed, so a master's
+/// thousands of idle connections cost nothing. Writes pass through.
 #[derive(Debug)]
 pub struct ReadAhead<T> {
     socket: T,
     buffer: Vec<u8>,
     /// How much of the buffer was handed out.
     taken: usize,
-    /// The last read got all that it asked for, so more is likely to wait.
+    /// The last read filled the caller's buffer, so more data is probably available.
     is_behind: bool,
 }
 

@@ -11,10 +11,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// How long a dropped stream may take to deliver what was written to it.
 const LINGER: Duration = Duration::from_secs(30);
-/// What the peer may still send meanwhile, which is room for the end of TLS. More resets the stream.
+/// How much the peer may still send meanwhile, enough for a TLS close. More resets the stream.
 const LINGER_BYTES_MAX: usize = 1024;
 
-/// Bytes that go both ways.
+/// A bidirectional byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
@@ -24,11 +24,11 @@ pub type BoxIo = Box<dyn Io>;
 
 /// Both directions of a stream.
 pub(crate) struct Stream {
-    /// Gone only while the stream is dropped.
+    /// `None` only during drop.
     halves: Option<(SendStream<Bytes>, RecvStream)>,
     unread: Bytes,
     is_shut_down: bool,
-    /// What counts this stream while it is open.
+    /// Counts this stream while it is open, for example as a permit.
     guard: Option<Box<dyn Send>>,
 }
 
@@ -37,7 +37,7 @@ impl Stream {
         Self { halves: Some((send, receive)), unread: Bytes::new(), is_shut_down: false, guard: None }
     }
 
-    /// Keeps `guard` for as long as the stream.
+    /// Holds `guard` for the lifetime of the stream.
     pub(crate) fn with_guard(mut self, guard: impl Send + 'static) -> Self {
         self.guard = Some(Box::new(guard));
         self
@@ -62,7 +62,7 @@ impl AsyncRead for Stream {
         let count = this.unread.len().min(buf.remaining());
         buf.put_slice(&this.unread[..count]);
         this.unread.advance(count);
-        // Only now may the peer send as much again: this is the back-pressure.
+        // Release flow control capacity only as data is consumed, to apply backpressure.
         Poll::Ready(this.halves()?.1.flow_control().release_capacity(count).map_err(reset))
     }
 }
@@ -98,7 +98,7 @@ impl AsyncWrite for Stream {
         true
     }
 
-    /// The connection's task sends all that is written.
+    /// A no-op: the connection's task sends everything that is written.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -112,7 +112,7 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// h2 resets a stream that is dropped while the peer may still send, and what was not sent yet is lost with it.
+/// Lingers, because h2 resets a stream that is dropped while the peer may still send, discarding unsent data.
 impl Drop for Stream {
     fn drop(&mut self) {
         let Some((mut send, mut receive)) = self.halves.take() else { return };

@@ -15,22 +15,23 @@ use tower::Service as _;
 
 /// How long TCP may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Probes without an answer that end a connection.
+/// Unanswered keepalive probes after which a connection fails.
 const KEEPALIVE_PROBES: u32 = 2;
-/// How long a peer may acknowledge nothing where the link may be bad. Its probes are rarer than any heartbeat, so an
-/// uplink pays nothing for them.
+/// How long a peer on a possibly poor link may go without acknowledging anything. The keepalive interval
+/// exceeds any heartbeat interval, so an uplink never sends probes.
 pub const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same for an API server that is dialled directly: another one can take its place.
+/// The same for an API server that is dialled directly; shorter, since another one can take over.
 pub const API_DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(6);
 
 static PROXIES: LazyLock<Matcher> = LazyLock::new(Matcher::from_env);
 
-/// Opens a TCP connection to the host of a URL. That of an `https` URL goes through `HTTPS_PROXY` by `CONNECT`
-/// (RFC 9110, section 9.3.6), unless `NO_PROXY` names the host or it is this machine. The connection fails when the peer
-/// has acknowledged neither bytes nor keep-alive probes for `silence_max`, which is at least three seconds.
+/// Opens a TCP connection to the URL's host. An `https` URL goes through `HTTPS_PROXY` by `CONNECT` (RFC
+/// 9110, section 9.3.6), unless the host is loopback or listed in `NO_PROXY`. The connection fails when the
+/// peer acknowledges neither data nor keepalive probes for `dead_peer_timeout`, which must be at least three
+/// seconds.
 ///
 /// # Errors
-/// Why there is none; the text names the proxy where one was asked.
+/// If connecting fails. The message names the proxy if one was used.
 pub async fn connect(url: Uri, dead_peer_timeout: Duration) -> io::Result<TcpStream> {
     let keepalive = dead_peer_timeout / (KEEPALIVE_PROBES + 1);
     let mut tcp = HttpConnector::new();
@@ -68,7 +69,7 @@ pub(crate) fn bare_host(url: &Uri) -> &str {
     url.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']')
 }
 
-/// The innermost cause, which says most.
+/// The innermost error's message, which is the most specific.
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.last().unwrap_or(error).to_string()

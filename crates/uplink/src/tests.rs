@@ -36,7 +36,8 @@ impl Cluster {
         tls::client(Some(&self.0.issue(&CertRequest::client(name, None)).unwrap()), self.0.ca_pem()).unwrap()
     }
 
-    /// A master whose API says its address. It takes uplinks if it knows their `protocol`.
+    /// Starts a master whose API replies with its address. It supports uplinks if `protocol` is their ALPN
+    /// name.
     async fn master_with_alpn(&self, protocol: &[u8]) -> Master {
         let request =
             CertRequest { cn: "m".into(), org: None, sans: vec!["127.0.0.1".into()], usage: Usage::Server };
@@ -99,7 +100,7 @@ async fn read_all(mut stream: BoxIo) -> Vec<u8> {
     bytes
 }
 
-/// Waits until the API that an uplink leads to is this master's.
+/// Waits until the uplink reaches this master's API.
 async fn wait_for_master(uplink: &Uplink, master: &Master) {
     let arrived = async {
         while uplink.master() != Some(master.url()) {

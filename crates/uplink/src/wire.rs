@@ -1,4 +1,4 @@
-//! What both ends of an uplink agree on; the crate's documentation describes it.
+//! The uplink's wire protocol, which the crate documentation describes.
 
 use std::fmt;
 
@@ -9,24 +9,24 @@ use crate::error::Error;
 /// The protocol's name in the TLS handshake (RFC 7301).
 pub const ALPN: &[u8] = b"coracle-uplink/1";
 
-/// Bytes that one stream may send ahead of its reader. It bounds what a master holds for each direction of a relay,
-/// and a stream's speed to so much per round trip.
+/// The flow control window of one stream. It bounds a master's memory per relay direction, and a stream's
+/// throughput per round trip.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
-/// The same for all streams of a node together.
+/// The connection-level window, shared by all of a node's streams.
 pub(crate) const NODE_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// Bytes of one stream that wait for the connection; its writer waits then.
+/// The send buffer of one stream; its writer waits when it is full.
 pub(crate) const SEND_BUFFER_BYTES: usize = 128 * 1024;
-/// Bytes of a frame, and so of one turn of a stream among those that have something to send.
+/// The maximum frame size, and so the granularity at which streams are interleaved.
 pub(crate) const FRAME_BYTES_MAX: u32 = 64 * 1024;
 
-/// In the answer to a control stream: `false` where the master's store takes no writes.
+/// Control stream response header: `false` if the master's store does not accept writes.
 pub(crate) const READY: &str = "coracle-ready";
-/// There too: how many uplinks the master has, which all come back at once if it dies.
+/// Control stream response header: the master's number of uplinks, which all reconnect if it dies.
 pub(crate) const UPLINKS: &str = "coracle-uplinks";
-/// In a refusal: why.
+/// Error response header: the reason.
 const REASON: &str = "coracle-reason";
 
-/// What a node accepts streams for.
+/// A service on which a node accepts streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Port {
     /// The node API: logs, exec, metrics.
@@ -71,7 +71,7 @@ impl Target {
         }
     }
 
-    /// The error that a refusal to open this stands for.
+    /// Converts an error response for this target to an error.
     pub(crate) fn error<B>(&self, refusal: &Response<B>) -> Error {
         match (self, refusal.status()) {
             (Self::Node(node, _), StatusCode::NOT_FOUND) => Error::NotConnected { node: node.clone() },
@@ -99,7 +99,7 @@ impl fmt::Display for Target {
     }
 }
 
-/// The answer that [`Target::error`] reads.
+/// Builds the error response that [`Target::error`] parses.
 pub(crate) fn error_response(error: &Error) -> Response<()> {
     let mut response = Response::new(());
     let (status, reason) = match error {
@@ -117,7 +117,7 @@ pub(crate) fn error_response(error: &Error) -> Response<()> {
     response
 }
 
-/// A line of the master on the control stream.
+/// A message from the master on the control stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Notice {
     Heartbeat,
@@ -126,7 +126,7 @@ pub(crate) enum Notice {
 }
 
 impl Notice {
-    /// What is not understood is a sign of life all the same.
+    /// Parses a line. An unknown one counts as a heartbeat.
     pub(crate) fn parse(line: &str) -> Self {
         let offer = |id: &str, port| Some(Self::Offer(id.parse().ok()?, Port::parse(port)?));
         match line.split_whitespace().collect::<Vec<_>>()[..] {

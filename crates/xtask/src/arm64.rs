@@ -1,4 +1,4 @@
-//! The check of arm64 before a release, which is too slow for the gate. See `docs/releasing.md`.
+//! The pre-release arm64 check, which is too slow for regular CI. See `docs/releasing.md`.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,13 +8,13 @@ use anyhow::{Result, ensure};
 use crate::{cargo_command, dist, run};
 
 const TARGET: &str = "aarch64-unknown-linux-gnu";
-/// Debian's emulator, and where its package has the C library for arm64.
+/// Debian's emulator and the path of its arm64 C library.
 const QEMU: [&str; 3] = ["qemu-aarch64-static", "-L", "/usr/aarch64-linux-gnu"];
-/// qemu keeps a record of every page that is mapped, so it cannot have the terabytes that the pool of instances reserves.
+/// qemu tracks every mapped page, so it cannot handle the terabytes that the instance pool reserves.
 const ADDRESS_SPACE: &str = "prlimit --as=137438953472";
 const TEST: &str = "compiling::a_master_compiles_for_a_device";
 
-/// Builds and runs.
+/// Builds the arm64 agent and runs a pod on it under qemu.
 ///
 /// # Errors
 /// When a tool is missing, the build fails, or the pod does not answer.

@@ -1,4 +1,4 @@
-//! The compiler that builds Coracle, and what belongs to it.
+//! Detects the Rust compiler and its matching LLVM tools.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -6,20 +6,20 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-/// What `rustc` says of itself.
+/// Properties reported by `rustc`.
 pub struct Compiler {
     /// Its target triple.
     pub host: String,
     sysroot: PathBuf,
-    /// Major version of its LLVM; each writes counts in a form of its own.
+    /// Its LLVM major version, which determines the profile data format.
     llvm: String,
 }
 
 impl Compiler {
-    /// Asks it.
+    /// Queries `rustc`.
     ///
     /// # Errors
-    /// When it does not start, or leaves something out.
+    /// If `rustc` cannot be run or its output lacks a field.
     pub fn detect() -> Result<Self> {
         let facts = rustc(&["-vV"])?;
         let fact = |name: &str| {
@@ -34,7 +34,7 @@ impl Compiler {
     /// `llvm-profdata`: rustup's component, or the system's package of the same version.
     ///
     /// # Errors
-    /// What to install, when it is not there.
+    /// If it is not found; the error says what to install.
     pub fn llvm_profdata(&self) -> Result<PathBuf> {
         let component = self.sysroot.join("lib/rustlib").join(&self.host).join("bin/llvm-profdata");
         let packaged = format!("llvm-profdata-{}", self.llvm);

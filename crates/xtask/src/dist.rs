@@ -1,5 +1,4 @@
-//! The program that ships: every crate optimised fully, and for what the program does under load
-//! (profile-guided optimisation, as in the rustc book).
+//! Builds the release binary, fully optimised and with profile-guided optimisation (PGO).
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -11,31 +10,34 @@ use crate::compiler::Compiler;
 use crate::layers::metadata;
 use crate::{cargo_command, run};
 
-/// The load: pods from create to Ready, each kind of request, and the scheduling of many pods on many nodes.
+/// The training workload: pod startup, each kind of API request, and scheduling at scale.
 const BENCHMARKS: [&str; 3] = ["cluster", "api", "scale"];
-/// Requests through the gateway, and the programs that this load needs.
+/// The gateway training workload and the tools that it needs.
 const GATEWAY_BENCHMARK: (&str, [&str; 5]) = ("gateway", ["nginx", "wrk", "ip", "openssl", "unshare"]);
-/// And modules to compile, of `wasm-samples/prebuilt`: code that the load never runs is optimised for size.
+/// Modules from `wasm-samples/prebuilt` to compile in training, since code that never runs there is optimised
+/// for size.
 const MODULES: [&str; 2] = ["toolbox", "coreutils"];
-/// The oldest C library that a portable program runs with: CentOS 7's, and that of Python's manylinux2014.
+/// The oldest supported glibc: that of CentOS 7 and manylinux2014.
 const GLIBC: &str = "2.17";
-/// `coracle::commands::run`, as symbols spell it.
+/// `coracle::commands::run` in mangled form.
 const MANGLED_PATH: &str = "7coracle8commands3run";
-/// Cargo's default, which `cargo zigbuild` turns off. That changes every symbol, so that counts would fit no function.
+/// Restores a Cargo default that `cargo zigbuild` turns off. Without it every symbol changes and the profile
+/// matches nothing.
 const SAME_SYMBOLS: [&str; 2] = ["--config", "target-applies-to-host=true"];
 
-/// Of `Cargo.toml`.
+/// A build profile from `Cargo.toml`.
 #[derive(Clone, Copy)]
 enum Profile {
     Dist,
     Agent,
 }
 
-/// Builds the program and says where it is. With a `target` it runs on old systems too; without, on this one and newer.
+/// Builds the binary and prints its path. With a `target` it also runs on old systems; without, only on this
+/// one and newer.
 ///
 /// # Errors
-/// When a build or a benchmark fails, without an `llvm-profdata` that fits the compiler, and without `cargo-zigbuild`
-/// for a `target` of Linux.
+/// If a build or benchmark fails, no matching `llvm-profdata` is installed, or `cargo-zigbuild` is missing
+/// for a Linux `target`.
 pub fn build(root: &Path, target: Option<&str>) -> Result<()> {
     let compiler = Compiler::detect()?;
     let subcommand = target.map_or(Ok("build"), portable_build)?;
@@ -43,7 +45,7 @@ pub fn build(root: &Path, target: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-/// Builds a program for each target that runs on old systems too; answers targets and paths.
+/// Builds a portable binary for each target. Returns the targets with their paths.
 ///
 /// # Errors
 /// As [`build`].
@@ -54,13 +56,13 @@ pub fn build_portable(
 ) -> Result<Vec<(String, PathBuf)>> {
     let build =
         |target: &String| Ok((target.clone(), optimise(root, compiler, portable_build(target)?, target)?));
-    // Before an hour of training.
+    // Check the tools before spending an hour on training.
     targets.iter().try_for_each(|target| portable_build(target).map(drop))?;
     targets.iter().map(build).collect()
 }
 
-/// Builds twice, the second time with what the first counted under load. Counts fit only the target that they were taken
-/// on, and the load reads `/proc`: for another target than this machine's, or than Linux, it builds once and without.
+/// Builds with PGO. Profiles are target-specific and the workload reads `/proc`, so cross builds and
+/// non-Linux hosts build once without it.
 fn optimise(root: &Path, compiler: &Compiler, subcommand: &str, target: &str) -> Result<PathBuf> {
     if !cfg!(target_os = "linux") || target != compiler.host {
         return compile(root, subcommand, target, Profile::Dist, OsStr::new(""));
@@ -71,8 +73,8 @@ fn optimise(root: &Path, compiler: &Compiler, subcommand: &str, target: &str) ->
     Ok(program)
 }
 
-/// Counts are found by symbols, which have a hash of Cargo's settings. Where that differs between the two builds, the
-/// compiler ignores them all and says nothing.
+/// Checks that the profile was applied. It is matched by symbol names, which hash Cargo's settings; if those
+/// differ between the two builds, the compiler silently ignores it.
 fn check_profile_applied(compiler: &Compiler, profile_data: &Path, library: &Path) -> Result<()> {
     let mut show = Command::new(compiler.llvm_profdata()?);
     let listing = show.args(["show", "--function", MANGLED_PATH]).arg(profile_data).output()?.stdout;
@@ -90,15 +92,15 @@ fn has_profiled_symbol(listing: &str, code: &str) -> bool {
     symbols.any(|symbol| code.contains(symbol.trim().trim_end_matches(':')))
 }
 
-/// Builds the small program for devices, which has no control plane; answers its path.
+/// Builds the agent-only binary and returns its path.
 ///
 /// # Errors
-/// When the build fails, and without `cargo-zigbuild` for Linux.
+/// If the build fails, or `cargo-zigbuild` is missing for a Linux target.
 pub fn build_agent(root: &Path, target: &str) -> Result<PathBuf> {
     compile(root, portable_build(target)?, target, Profile::Agent, OsStr::new(""))
 }
 
-/// Cargo's subcommand for a program that runs on old systems too.
+/// Returns the Cargo subcommand for a portable build.
 fn portable_build(target: &str) -> Result<&'static str> {
     if !target.contains("-linux-") {
         return Ok("build");
@@ -110,7 +112,7 @@ fn portable_build(target: &str) -> Result<&'static str> {
     Ok("zigbuild")
 }
 
-/// Builds the program with counters, puts load on it, and answers the file with the counts.
+/// Builds an instrumented binary, runs the training workload, and returns the merged profile's path.
 fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
     let profdata = compiler.llvm_profdata()?;
     let target = metadata(root)?.target_directory;
@@ -138,8 +140,8 @@ fn train(root: &Path, compiler: &Compiler) -> Result<PathBuf> {
     Ok(merged)
 }
 
-/// Builds with a flag for what the program consists of, and answers its path. Naming a target keeps the flag from
-/// what only the build runs.
+/// Builds with an extra rustc flag and returns the binary's path. Passing `--target` keeps the flag away from
+/// build scripts and proc macros.
 fn compile(root: &Path, subcommand: &str, target: &str, profile: Profile, flag: &OsStr) -> Result<PathBuf> {
     let is_versioned = subcommand == "zigbuild" && target.ends_with("-gnu");
     let named = if is_versioned { format!("{target}.{GLIBC}") } else { target.to_owned() };
@@ -175,10 +177,10 @@ fn compile_modules(root: &Path, program: &Path, data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Removes a directory, if it is there.
+/// Removes a directory if it exists.
 ///
 /// # Errors
-/// Those of the file system.
+/// If the removal fails.
 pub fn remove_dir(dir: &Path) -> Result<()> {
     match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -1,4 +1,5 @@
-//! Dependency directions: edges → drivers → cores → vocabulary, and the walls between drivers.
+//! Checks crate dependency directions (edges → drivers → cores → vocabulary) and which drivers may depend on
+//! each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -8,8 +9,8 @@ use std::process::Command;
 use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
-/// What each crate may know of the others. A crate that is not listed fails the check, so
-/// that a new one has to find its place here.
+/// The workspace crates that each crate may depend on. An unlisted crate fails the check, so new ones must be
+/// added here.
 const ALLOWED: &[(&str, &[&str])] = &[
     // Vocabulary.
     ("coracle-api", &[]),
@@ -73,11 +74,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("xtask", &[]),
 ];
 
-/// Crates that do no I/O: none of these libraries may reach them.
+/// Crates that do no I/O and must not depend on any of the `IMPURE` libraries.
 const CORES: [&str; 3] = ["coracle-api", "coracle-machinery", "coracle-plan"];
 const IMPURE: [&str; 8] = ["tokio", "hyper", "axum", "kube", "reqwest", "rand", "redb", "tonic"];
 
-/// What is read of `cargo metadata`.
+/// The fields used from `cargo metadata`.
 #[derive(Deserialize)]
 pub struct Metadata {
     /// Where builds go.
@@ -112,7 +113,7 @@ struct Dependency {
 /// Checks every crate's dependencies against the table above.
 ///
 /// # Errors
-/// Lists every edge that points the wrong way.
+/// Lists every forbidden dependency.
 pub fn check(root: &Path) -> Result<()> {
     let metadata = metadata(root)?;
     let graph = graph(&metadata);
@@ -128,7 +129,7 @@ pub fn check(root: &Path) -> Result<()> {
 /// The dependency map, a line per crate.
 ///
 /// # Errors
-/// When cargo does not answer.
+/// If `cargo metadata` fails.
 pub fn map(root: &Path) -> Result<String> {
     let graph = graph(&metadata(root)?);
     let mut text = String::new();
@@ -162,8 +163,8 @@ fn check_graph(graph: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     violations
 }
 
-/// A feature of our own that only tests ask for has its crate, and all above it, compiled once for the program and
-/// again for the tests.
+/// Rejects features of workspace crates enabled by dev-dependencies. The crate and its dependents would be
+/// compiled twice, for the binary and for the tests.
 fn check_dev_features(metadata: &Metadata) -> impl Iterator<Item = String> {
     let is_ours = |name: &str| metadata.packages.iter().any(|package| package.name == name);
     let all = metadata.packages.iter().flat_map(|package| &package.dependencies);
@@ -171,10 +172,10 @@ fn check_dev_features(metadata: &Metadata) -> impl Iterator<Item = String> {
         .map(|it| format!("tests must not switch on features of {}: it would be compiled twice", it.name))
 }
 
-/// What cargo knows of the workspace.
+/// Runs `cargo metadata` for the workspace.
 ///
 /// # Errors
-/// When cargo does not answer.
+/// If `cargo metadata` fails.
 pub fn metadata(root: &Path) -> Result<Metadata> {
     let output = Command::new(crate::cargo_program())
         .args(["metadata", "--no-deps", "--format-version", "1", "--locked"])

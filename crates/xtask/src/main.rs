@@ -1,4 +1,4 @@
-//! `cargo xtask`: the gate that every change passes, and the chores around it.
+//! `cargo xtask`: the checks that every change must pass, and build and release tasks.
 
 mod arm64;
 mod compiler;
@@ -21,7 +21,8 @@ use clap::{Parser, Subcommand};
 use crate::test::Build;
 
 const LINT: [&str; 7] = ["clippy", "--release", "--workspace", "--all-targets", "--", "-D", "warnings"];
-/// Cargo locks the build folder until it has seen that the tests are built. Were the lints first, the tests would wait.
+/// Cargo holds the build lock while it checks that the tests are up to date. If clippy started first, the
+/// tests would wait for it.
 const TESTS_HEAD_START: Duration = Duration::from_secs(5);
 
 #[derive(Parser)]
@@ -93,7 +94,7 @@ fn verify(root: &Path, no_tests: bool) -> Result<()> {
     tidy::check(root)?;
     layers::check(root)?;
     modules::check(root)?;
-    // Before anything is compiled, so that the tests meet it in the program.
+    // Build the console first, so that the binary under test embeds it.
     if !no_tests && installed("npm") {
         ui::build(root)?;
         ui::check(root)?;
@@ -114,7 +115,7 @@ fn verify(root: &Path, no_tests: bool) -> Result<()> {
     Ok(())
 }
 
-/// Tests wait for much of their time, and the lints take what they leave of the processors.
+/// Runs the tests, which mostly wait, with clippy alongside at low priority.
 fn test_and_lint(root: &Path) -> Result<()> {
     test::cargo_test(root, Build::Optimised, &["--no-run"])?;
     std::thread::scope(|scope| {
@@ -152,11 +153,11 @@ fn cargo_program() -> OsString {
     std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
 }
 
-/// Completes a command that starts cargo.
+/// Sets the arguments, directory and environment of a Cargo command.
 fn with_arguments(mut command: Command, root: &Path, arguments: &[&str]) -> Command {
     command.args(arguments).current_dir(root);
-    // What cargo says of this program to it. Build scripts (ring's) would take it for theirs, and half the
-    // tree would be built anew after each build that was started by hand.
+    // Remove the variables that Cargo set for xtask. Build scripts (ring's) track them, so half the tree
+    // would be rebuilt after each manual build.
     let variables = std::env::vars_os().map(|(name, _)| name);
     for name in variables
         .filter(|name| name.to_string_lossy().starts_with("CARGO_PKG_") || name == "CARGO_MANIFEST_DIR")
@@ -181,7 +182,7 @@ fn installed(program: &str) -> bool {
 }
 
 fn root() -> Result<PathBuf> {
-    // Cargo says at run time where this checkout is; several may share one folder for builds.
+    // Prefer the run-time value, since several checkouts may share one build directory.
     let manifest =
         std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     let manifest = PathBuf::from(manifest);

@@ -1,17 +1,18 @@
-//! Circles between the modules of a crate: whoever changes a folder need not know those that are built on it.
+//! Detects dependency cycles between a crate's modules, so that a directory can be changed without knowing
+//! its dependents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 
-/// The top modules of a crate, and which others each of them names.
+/// Each top-level module of a crate, and the others that it references.
 type Uses = BTreeMap<String, BTreeSet<String>>;
 
 /// Checks every crate of the workspace.
 ///
 /// # Errors
-/// Lists every circle that has a folder in it.
+/// Lists every cycle that includes a directory module.
 pub fn check(root: &Path) -> Result<()> {
     let mut violations = Vec::new();
     for entry in std::fs::read_dir(root.join("crates")).context("crates")? {
@@ -32,7 +33,7 @@ pub fn check(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// What the modules of a crate use, and which of them are folders.
+/// Returns a crate's module graph and the set of modules that are directories.
 fn read(source: &Path) -> Result<(Uses, BTreeSet<String>)> {
     let (mut uses, mut folders) = (Uses::new(), BTreeSet::new());
     for entry in std::fs::read_dir(source).with_context(|| source.display().to_string())? {
@@ -67,7 +68,7 @@ fn collect(path: &Path, used: &mut BTreeSet<String>) -> Result<()> {
     Ok(())
 }
 
-/// The top modules that a file names after `crate::`, its tests and comments aside.
+/// Returns the top-level modules that a file references through `crate::`, ignoring tests and comments.
 fn referenced_modules(text: &str) -> BTreeSet<String> {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let code: Vec<&str> = text.lines().map(|line| line.split("//").next().unwrap_or_default()).collect();
@@ -82,7 +83,7 @@ fn referenced_modules(text: &str) -> BTreeSet<String> {
     found
 }
 
-/// What each part of a list of paths begins with, up to the brace that ends it.
+/// Returns the first segment of each path in a `use` list, up to its closing brace.
 fn first_segments(list: &str) -> Vec<String> {
     let (mut depth, mut found, mut begins) = (0, Vec::new(), true);
     for (at, letter) in list.char_indices() {
@@ -106,7 +107,7 @@ fn word(text: &str) -> Option<String> {
     Some(text[..end].to_owned()).filter(|word| !word.is_empty())
 }
 
-/// Groups of modules that reach each other and have a folder among them.
+/// Returns the strongly connected groups of modules that include a directory.
 fn find_cycles(uses: &Uses, folders: &BTreeSet<String>) -> Vec<String> {
     let reached: BTreeMap<&String, BTreeSet<&String>> =
         uses.keys().map(|from| (from, reachable(uses, from))).collect();
@@ -121,7 +122,7 @@ fn find_cycles(uses: &Uses, folders: &BTreeSet<String>) -> Vec<String> {
     groups.into_iter().collect()
 }
 
-/// Every module that one leads to.
+/// Returns all modules reachable from `from`.
 fn reachable<'a>(uses: &'a Uses, from: &'a String) -> BTreeSet<&'a String> {
     let (mut seen, mut open) = (BTreeSet::new(), vec![from]);
     while let Some(module) = open.pop() {

@@ -12,7 +12,7 @@ use crate::compiler::Compiler;
 use crate::layers::metadata;
 use crate::{dist, ui};
 
-/// After a triple: the program has no control plane.
+/// The target suffix of agent-only binaries.
 const AGENT_SUFFIX: &str = "-agent";
 
 /// `cargo xtask release`.
@@ -78,12 +78,13 @@ impl Release {
     }
 }
 
-/// Processor and system of a target.
+/// The architecture and OS of a target.
 fn platform(target: &str) -> &str {
     target.trim_end_matches(AGENT_SUFFIX).trim_end_matches("-gnu").trim_end_matches("-musl")
 }
 
-/// A program must have the console whose licences go with it. The page names the other files by their hashes.
+/// Checks that a binary embeds the console whose licences ship with it. Comparing `index.html` suffices,
+/// since it names the other files by hash.
 fn check_console(root: &Path, program: &Path) -> Result<()> {
     let page = fs::read_to_string(root.join(ui::DIST).join("index.html"))?;
     ensure!(

@@ -1,8 +1,8 @@
 //! Runs tests against the libraries of the release profile, without optimising the tests themselves.
 //!
-//! A crate's unit tests are a second build of the whole crate, and Cargo has one level of optimisation for both. So this
-//! program stands between Cargo and the compiler (`RUSTC_WRAPPER`), and lowers the level for test programs alone. Cargo
-//! does not count a wrapper among the reasons to build anew, so all else is shared with `cargo build --release`.
+//! A crate's unit tests are a second build of the whole crate, and Cargo uses one optimisation level for
+//! both. So xtask acts as `RUSTC_WRAPPER` and lowers the level for test binaries only. The wrapper is not
+//! part of Cargo's fingerprint, so everything else is shared with `cargo build --release`.
 
 use std::env;
 use std::ffi::OsString;
@@ -16,26 +16,28 @@ use crate::compiler::Compiler;
 use crate::layers::{Metadata, metadata};
 use crate::{cargo_command, run};
 
-/// Set where this program is Cargo's wrapper.
+/// Set when xtask runs as the rustc wrapper.
 const WRAPS: &str = "XTASK_WRAPS_RUSTC";
-/// The last of two flags counts. Assertions are named since that level would switch them on.
+/// Later flags override earlier ones. Debug assertions are disabled explicitly, since level 0 would enable
+/// them.
 const UNOPTIMISED: [&str; 2] = ["-Copt-level=0", "-Cdebug-assertions=off"];
-/// Overrides of the release profile for each crate in [`Build::Incremental`]. A change compiles whole units, so they are small.
+/// Per-crate overrides of the release profile for [`Build::Incremental`]. Many small codegen units keep
+/// rebuilds short.
 const INCREMENTAL: [&str; 3] = ["opt-level=0", "incremental=true", "codegen-units=256"];
-/// A member of the workspace that openraft depends on, which would be compiled again with it.
+/// A workspace member that openraft depends on; overriding it would rebuild openraft.
 const PATCHED_DEPENDENCY: &str = "base2histogram";
 
 /// How Coracle's own crates are compiled. Dependencies are always those of `cargo build --release`.
 #[derive(Clone, Copy)]
 pub enum Build {
-    /// As in the program.
+    /// As in the release binary.
     Optimised,
-    /// Unoptimised, and after a change only what it affects. Cargo keeps these beside the optimised ones.
+    /// Unoptimised and incremental. Cargo keeps these artefacts alongside the optimised ones.
     Incremental,
 }
 
-/// `cargo test` of the workspace with further arguments. A program that `CORACLE_TEST_RUNNER` names starts every test
-/// program, as CI does to run them as an ordinary user.
+/// Runs `cargo test` on the workspace with extra arguments. `CORACLE_TEST_RUNNER` sets a runner for the test
+/// binaries, which CI uses to run them as an ordinary user.
 ///
 /// # Errors
 /// When a test does not compile, or fails.
@@ -44,7 +46,7 @@ pub fn cargo_test(root: &Path, build: Build, extra: &[&str]) -> Result<()> {
     let mut command = cargo_command(root, &[]);
     match build {
         Build::Incremental => configure_incremental(&mut command, &metadata(root)?),
-        // A wrapper of the user's, such as a cache, stays.
+        // Keep the user's own wrapper, such as a cache.
         Build::Optimised if env::var_os("RUSTC_WRAPPER").is_some() => {}
         Build::Optimised => _ = command.env("RUSTC_WRAPPER", env::current_exe()?).env(WRAPS, "1"),
     }
@@ -56,19 +58,19 @@ pub fn cargo_test(root: &Path, build: Build, extra: &[&str]) -> Result<()> {
     run(&mut command, &arguments)
 }
 
-/// A profile of its own would say this more briefly, but would compile all dependencies again.
+/// Uses per-package overrides, since a separate profile would rebuild all dependencies.
 fn configure_incremental(cargo: &mut Command, metadata: &Metadata) {
     for name in metadata.package_names().filter(|name| *name != PATCHED_DEPENDENCY) {
         for setting in INCREMENTAL {
             cargo.arg(format!("--config=profile.release.package.{name}.{setting}"));
         }
     }
-    // The slow program must not replace `target/release/coracle`.
+    // The unoptimised binary must not replace `target/release/coracle`.
     cargo.env("CARGO_BUILD_BUILD_DIR", &metadata.build_directory);
     cargo.env("CARGO_TARGET_DIR", metadata.target_directory.join("incremental"));
 }
 
-/// Becomes the compiler where Cargo has started this program as its wrapper, and returns otherwise.
+/// Execs rustc if Cargo started xtask as its wrapper; otherwise returns.
 ///
 /// # Errors
 /// When the compiler does not start.

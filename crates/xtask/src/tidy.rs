@@ -1,16 +1,16 @@
-//! House rules that no lint knows: module docs, and the size of files.
+//! Style checks that no lint covers: module docs and file length.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 
-/// Longest source file, in lines, tests aside: what can be read in one sitting (CONTRIBUTING.md, "How the code reads").
+/// Maximum lines per source file, excluding tests (CONTRIBUTING.md, "How the code reads").
 const FILE_LINES_MAX: usize = 800;
 
-/// The page that names a test for each thing that it promises, as `module::function`.
+/// The document that names a test, as `module::function`, for each of its guarantees.
 const THREAT_MODEL: &str = "docs/threat-model.md";
 
-/// Checks every Rust file of the workspace, and that the tests exist that [`PROMISES`] names.
+/// Checks every Rust file in the workspace, and that the tests named in [`THREAT_MODEL`] exist.
 ///
 /// # Errors
 /// Lists every file that breaks a rule.
@@ -24,7 +24,7 @@ pub fn check(root: &Path) -> Result<()> {
         let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
         let name = file.strip_prefix(root).unwrap_or(file).display().to_string();
         violations.extend(check_file(&name, &text));
-        // A `mod.rs` is the module that its folder is called by.
+        // A `mod.rs` takes the name of its directory.
         let named = if file.ends_with("mod.rs") { file.parent().unwrap_or(file) } else { file };
         let module = named.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         sources.push((module, text));
@@ -52,7 +52,7 @@ fn check_file(name: &str, text: &str) -> Vec<String> {
     violations
 }
 
-/// The tests that a page names and nobody has written. `sources` are names and texts of modules.
+/// Returns the tests named in `page` that do not exist. `sources` holds module names and contents.
 fn missing_tests(page: &str, sources: &[(String, String)]) -> Vec<String> {
     let named = page.split('`').skip(1).step_by(2).filter_map(|code| code.split_once("::"));
     let missing = named.filter(|(module, function)| {

@@ -7,15 +7,15 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
-/// What Vite writes.
+/// Vite's output directory.
 pub const DIST: &str = "ui/dist";
-/// What `crates/coracle/build.rs` embeds.
+/// The directory that `crates/coracle/build.rs` embeds.
 const EMBEDDED: &str = "crates/coracle/console";
 
 /// Builds the console.
 ///
 /// # Errors
-/// Without npm, and when it fails.
+/// If npm is missing or fails.
 pub fn build(root: &Path) -> Result<()> {
     ensure!(crate::installed("npm"), "the console is built with Node.js and npm, which is not on PATH");
     install(root)?;
@@ -25,7 +25,7 @@ pub fn build(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Checks types, lints and format, and runs the unit tests. Those in a browser are among the program's.
+/// Checks types, lints and formatting, and runs the unit tests. Browser tests run with the binary's tests.
 ///
 /// # Errors
 /// When one fails.
@@ -34,7 +34,7 @@ pub fn check(root: &Path) -> Result<()> {
     npm(root, &["test"])
 }
 
-/// Installs what the lock file says, unless that was done for this very one.
+/// Runs `npm ci` unless this lock file is already installed.
 fn install(root: &Path) -> Result<()> {
     let (lock, installed) =
         (fs::read(root.join("ui/package-lock.json"))?, root.join("ui/node_modules/.installed"));
@@ -52,8 +52,8 @@ fn npm(root: &Path, arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Makes `to` hold the files of `from`, without those that are there in gzip too; answers their size. The same files
-/// are not written again, since Cargo would rebuild the program.
+/// Mirrors `from` into `to`, omitting files that have a `.gz` version, and returns the total size. Writes
+/// nothing if they already match, to avoid a Cargo rebuild.
 fn mirror(from: &Path, to: &Path) -> Result<usize> {
     let (mut desired, existing) = (files(from, Path::new(""))?, files(to, Path::new(""))?);
     let packed = desired.keys().filter(|path| path.extension().is_some_and(|extension| extension == "gz"));

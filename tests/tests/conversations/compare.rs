@@ -1,16 +1,16 @@
-//! What two servers must share of an answer, and where they differ.
+//! Normalises responses and diffs them against the recording.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-/// Longest value that is shown of a difference, in characters.
+/// Maximum length of a value printed in a difference.
 const SHOWN_CHARS: usize = 160;
 
-/// The words that a replay has put in: `ns` and `id`, and what steps have saved.
+/// A replay's variables: `ns`, `id`, and values saved by steps.
 pub(super) type Variables = BTreeMap<String, Value>;
 
-/// Puts words in the place of `${word}`. A text that is nothing else becomes the word's value.
+/// Substitutes `${name}` placeholders. A string that is only a placeholder becomes the variable's JSON value.
 pub(super) fn substitute(value: &Value, variables: &Variables) -> Value {
     match value {
         Value::String(text) => {
@@ -31,7 +31,7 @@ pub(super) fn substitute(value: &Value, variables: &Variables) -> Value {
     }
 }
 
-/// As [`filled`], of a text.
+/// Like [`substitute`], for a string.
 pub(super) fn substitute_text(text: &str, variables: &Variables) -> String {
     variables.iter().fold(text.to_owned(), |text, (name, variable)| {
         let variable = variable.as_str().map_or_else(|| variable.to_string(), str::to_owned);
@@ -39,7 +39,7 @@ pub(super) fn substitute_text(text: &str, variables: &Variables) -> String {
     })
 }
 
-/// Takes a pointer's value out of an answer; `*` stands for every member or item.
+/// Removes the value at a JSON pointer; `*` matches every member or item.
 pub(super) fn remove(value: &mut Value, path: &[&str]) {
     let Some((first, rest)) = path.split_first() else { return };
     let key = first.replace("~1", "/").replace("~0", "~");
@@ -64,7 +64,7 @@ pub(super) fn remove(value: &mut Value, path: &[&str]) {
     }
 }
 
-/// An answer without what is each server's own: ids, versions, times, generated names, and texts for people.
+/// Strips server-specific values from a response: IDs, versions, times, generated names and messages.
 pub(super) fn normalized(value: &Value, variables: &Variables) -> Value {
     normalize(value, variables, "", "")
 }
@@ -95,7 +95,7 @@ fn normalize_object(members: &Map<String, Value>, variables: &Variables, key: &s
             ("continue", Value::String(token)) if !token.is_empty() => "<continue>".into(),
             _ => member.clone(),
         };
-        // A name may be a pointer, where a step looks at some fields only.
+        // The key may be a JSON pointer, if the step compares only some fields.
         let last = name.rsplit('/').next().unwrap_or_default();
         out.insert(mask_generated(name, variables), normalize(&member, variables, last, key));
     }
@@ -112,7 +112,7 @@ fn with_generated_name(mut metadata: Map<String, Value>) -> Map<String, Value> {
     metadata
 }
 
-/// Puts the names of the two words that each replay makes up in their place.
+/// Replaces the generated values of `ns` and `id` with their placeholders.
 fn mask_generated(text: &str, variables: &Variables) -> String {
     ["ns", "id"].into_iter().fold(text.to_owned(), |text, name| {
         match variables.get(name).and_then(Value::as_str) {
@@ -134,7 +134,7 @@ fn is_time(text: &str) -> bool {
         && fraction.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Where two answers differ; `<any>` is wanted where every value will do.
+/// Lists the differences between two responses. `<any>` in `want` matches every value.
 pub(super) fn differences(want: &Value, got: &Value, at: &str) -> Vec<String> {
     match (want, got) {
         (Value::Object(want), Value::Object(got)) => {

@@ -1,4 +1,4 @@
-//! Requests as any client sends them: over TLS, each on a connection of its own.
+//! A plain HTTPS client that opens one connection per request.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,26 +20,26 @@ use serde_json::{Map, Value};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// How long an answer may take.
+/// Response timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The server, and how the administrator proves who he is.
+/// The server's address, and TLS settings with and without the administrator's certificate.
 pub(super) struct Server {
     address: String,
     administrator: Arc<ClientConfig>,
     anonymous: Arc<ClientConfig>,
 }
 
-/// What a server answered.
+/// A fully read response.
 pub(super) struct ApiResponse {
     pub(super) code: u16,
-    /// JSON, or the text itself where it is none.
+    /// The parsed JSON, or the raw text if it is not JSON.
     pub(super) body: Value,
     pub(super) warnings: usize,
 }
 
 impl Server {
-    /// That of a kubeconfig which holds its certificates.
+    /// Reads a kubeconfig with inline certificates.
     pub(super) fn from_kubeconfig(kubeconfig: &Path) -> Result<Self> {
         let config = Kubeconfig::read_from(kubeconfig)?;
         let cluster = config.clusters.into_iter().next().and_then(|one| one.cluster).context("no cluster")?;
@@ -60,8 +60,8 @@ impl Server {
         })
     }
 
-    /// Sends a request and answers its head, while the body may go on. Who sends an `Authorization` shows no
-    /// certificate, which would win over it; an empty one is sent by nobody.
+    /// Sends a request and returns once the response head arrives. With an `Authorization` header the client
+    /// certificate is omitted, since it would take precedence; an empty header means anonymous.
     pub(super) async fn send(
         &self,
         method: &str,
@@ -93,7 +93,7 @@ impl Server {
         Ok(tokio::time::timeout(TIMEOUT, answer).await.context("no answer in time")??)
     }
 
-    /// Sends a request and reads the whole answer.
+    /// Sends a request and reads the whole response.
     pub(super) async fn call(
         &self,
         method: &str,

@@ -11,7 +11,7 @@
 //! {"sleep": 1.5}
 //! ```
 //!
-//! `${ns}` is a namespace that is made for the conversation, `${id}` a word for names in the whole cluster.
+//! `${ns}` is a namespace created for the conversation, and `${id}` a unique string for cluster-scoped names.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,12 +23,12 @@ use serde_json::{Map, Value, json};
 use super::compare::{Variables, differences, normalized, remove, substitute, substitute_text};
 use super::server::{ApiResponse, Server};
 
-/// Pause between the tries of a step.
+/// Delay between attempts of a step.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long the events of a watch may take after its last step, in seconds.
 const EVENTS_WAIT_S: f64 = 8.0;
 
-/// Replays a conversation; answers where it differs.
+/// Replays a conversation and returns its differences.
 pub(super) async fn replay(server: &Server, file: &Path) -> Result<Vec<String>> {
     let conversation: Value = serde_json::from_slice(&std::fs::read(file)?)?;
     let word: String = random_letters(8);
@@ -62,7 +62,7 @@ pub(super) async fn replay(server: &Server, file: &Path) -> Result<Vec<String>> 
 /// Random lower-case letters.
 fn random_letters(length: usize) -> String {
     let mut bytes = vec![0; length];
-    // A name that is taken shows as a namespace that cannot be made.
+    // A name collision surfaces as a failure to create the namespace.
     let _ = ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes);
     bytes.into_iter().map(|byte| char::from(b'a' + byte % 26)).collect()
 }
@@ -134,7 +134,7 @@ async fn call(server: &Server, step: &Value, variables: &mut Variables) -> Resul
     Ok(found)
 }
 
-/// What is compared of an answer.
+/// Returns the parts of a response that are compared.
 fn comparable(step: &Value, response: &ApiResponse, variables: &Variables) -> Value {
     let mut seen = json!({"code": response.code, "body": comparable_body(step, &response.body, variables)});
     if response.warnings > 0 {

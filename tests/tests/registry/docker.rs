@@ -9,11 +9,11 @@ use anyhow::{Result, ensure};
 use coracle_images::Credentials;
 use coracle_testkit::{eventually, tool};
 
-/// Who may do everything, and `htpasswd -nbB` of them.
+/// The user with full access, and its `htpasswd -nbB` entry.
 pub const USER: (&str, &str) = ("tester", "secret");
 const HTPASSWD: &str = "tester:$2y$05$MIBXIFOML7wfIoi8WRLWiubWDO8ZlcudfgorbYM.t/YkFlEO3.bdG\n";
 
-/// A registry that ends with this.
+/// A registry process, stopped on drop.
 pub struct DockerRegistry {
     /// `127.0.0.1:<port>`.
     pub host: String,
@@ -22,12 +22,12 @@ pub struct DockerRegistry {
 }
 
 impl DockerRegistry {
-    /// Starts one and waits until it answers; none where the program is missing.
+    /// Starts a registry and waits until it responds. Returns `None` if it is not installed.
     pub async fn start() -> Result<Option<Self>> {
         let Some(program) = tool("docker-registry") else { return Ok(None) };
         let dir = tempfile::tempdir()?;
         std::fs::write(dir.path().join("htpasswd"), HTPASSWD)?;
-        // Free a moment ago; nobody else asks the system for this very port.
+        // The port was just free and is unlikely to be taken in between.
         let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
         let host = format!("127.0.0.1:{port}");
         let config = format!(
@@ -56,7 +56,7 @@ impl DockerRegistry {
         Ok(Some(registry))
     }
 
-    /// The name of an image here.
+    /// Returns an image reference in this registry.
     pub fn image(&self, name: &str) -> String {
         format!("{}/{name}", self.host)
     }
@@ -65,12 +65,12 @@ impl DockerRegistry {
         Credentials::basic(USER.0, USER.1)
     }
 
-    /// Where its blobs lie.
+    /// The storage directory.
     pub fn data(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    /// How often it was asked for something whose path holds `text`.
+    /// Counts the logged requests with this method that contain `text`.
     pub fn requests(&self, method: &str, text: &str) -> Result<usize> {
         let log = std::fs::read_to_string(self.dir.path().join("log"))?;
         let lines = log.lines().filter(|line| line.contains(&format!("\"{method} ")) && line.contains(text));

@@ -1,9 +1,8 @@
-//! The rules for IP addresses and for ranges of them.
+//! Validation of IP addresses and CIDRs.
 //!
-//! Once, kube-apiserver took what others read differently: numbers with zeros before them, which
-//! some take for octal, and IPv4 addresses written as IPv6. Its old fields refuse these by now, and
-//! its newer ones take one way of writing an address only. What an object had before may stay; that
-//! is for the rules of the object's kind to let through.
+//! kube-apiserver used to accept ambiguous values: leading zeros, which some parsers read as octal, and
+//! IPv4-mapped IPv6 addresses. Legacy fields now reject these, and newer fields require the canonical form.
+//! An object may keep an existing invalid value, which its kind's validation has to allow.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -11,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 const IP_RULE: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
 const CIDR_RULE: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
-/// An IP address in an old field.
+/// Validates an IP address in a legacy field.
 pub fn ip(text: &str) -> Vec<String> {
     let message = match (text.parse::<IpAddr>(), parse_ip(text)) {
         (Ok(ip), _) if is_mapped(ip) => "must not be an IPv4-mapped IPv6 address",
@@ -22,12 +21,12 @@ pub fn ip(text: &str) -> Vec<String> {
     vec![message.to_owned()]
 }
 
-/// An IP address in a newer field, which has to be written in the one standard way.
+/// Validates an IP address in a field that requires the canonical form.
 pub fn canonical_ip(text: &str) -> Vec<String> {
     canonical(text, ip(text), parse_ip(text))
 }
 
-/// A range of addresses in an old field.
+/// Validates a CIDR in a legacy field.
 pub fn cidr(text: &str) -> Vec<String> {
     let Some(range) = Cidr::parse(text) else { return vec![CIDR_RULE.to_owned()] };
     let message = match () {
@@ -39,7 +38,7 @@ pub fn cidr(text: &str) -> Vec<String> {
     vec![message.to_owned()]
 }
 
-/// A range of addresses in a newer field, which has to be written in the one standard way.
+/// Validates a CIDR in a field that requires the canonical form.
 pub fn canonical_cidr(text: &str) -> Vec<String> {
     canonical(text, cidr(text), Cidr::parse(text))
 }
@@ -53,7 +52,7 @@ fn canonical(text: &str, errors: Vec<String>, value: Option<impl fmt::Display>) 
     }
 }
 
-/// An address that a Service may send traffic to: none that means a host to itself or a link.
+/// Validates an address that a Service may send traffic to: not unspecified, loopback or link-local.
 pub fn non_special_ip(text: &str) -> Vec<String> {
     let Some(address) = parse_ip(text) else {
         return vec!["must be a valid IP address".to_owned()];
@@ -79,7 +78,7 @@ pub fn non_special_ip(text: &str) -> Vec<String> {
     out
 }
 
-/// What clients are warned of who write an address in an odd way in an old field at `place`.
+/// The warning for a non-standard IP address in the legacy field at `path`.
 pub fn ip_warning(text: &str, path: impl fmt::Display) -> Option<String> {
     let ip = parse_ip(text)?;
     let standard = ip.to_canonical().to_string();
@@ -91,7 +90,7 @@ pub fn ip_warning(text: &str, path: impl fmt::Display) -> Option<String> {
     })
 }
 
-/// What clients are warned of who write a range in an odd way in an old field at `place`.
+/// The warnings for a non-standard or ambiguous CIDR in the legacy field at `path`.
 pub fn cidr_warnings(text: &str, path: impl fmt::Display) -> Vec<String> {
     let Some(range) = Cidr::parse(text) else { return Vec::new() };
     let (network, mut out) = (range.network(), Vec::new());
@@ -113,22 +112,22 @@ pub fn cidr_warnings(text: &str, path: impl fmt::Display) -> Vec<String> {
     out
 }
 
-/// An address as kube-apiserver reads it: zeros before a number mean nothing.
+/// Parses an IP address, ignoring leading zeros as kube-apiserver does.
 pub fn parse_ip(text: &str) -> Option<IpAddr> {
     text.parse().ok().or_else(|| strip_leading_zeros(text).parse().ok())
 }
 
-/// A range of addresses: one of them, and how many bits all have in common.
+/// An IP address with a prefix length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cidr {
-    /// One of the addresses; not necessarily the first.
+    /// The address, which may have host bits set.
     pub address: IpAddr,
-    /// How many bits all have in common.
+    /// The prefix length.
     pub bits: u32,
 }
 
 impl Cidr {
-    /// Reads a range as kube-apiserver does: zeros before a number mean nothing.
+    /// Parses a CIDR, ignoring leading zeros as kube-apiserver does.
     pub fn parse(text: &str) -> Option<Self> {
         let (address, bits) = text.split_once('/')?;
         let address = parse_ip(address)?;
@@ -137,7 +136,7 @@ impl Cidr {
         Some(Self { address, bits })
     }
 
-    /// The range named by its first address.
+    /// The same CIDR with its host bits cleared.
     pub fn network(self) -> Self {
         let address = match self.address {
             IpAddr::V4(ip) => {
@@ -152,12 +151,12 @@ impl Cidr {
         Self { address, bits: self.bits }
     }
 
-    /// The range of this address alone.
+    /// The CIDR that contains only this address.
     fn host(self) -> Self {
         Self { bits: width(self.address), ..self }
     }
 
-    /// Whether another range lies in this one and is smaller.
+    /// Whether `other` is a strict subnet of this CIDR.
     pub fn strictly_contains(self, other: Self) -> bool {
         self.address.is_ipv4() == other.address.is_ipv4()
             && self.bits < other.bits
@@ -177,7 +176,7 @@ impl fmt::Display for Cidr {
     }
 }
 
-/// The bits of an address.
+/// The address length in bits.
 fn width(address: IpAddr) -> u32 {
     if address.is_ipv4() { 32 } else { 128 }
 }
@@ -186,14 +185,14 @@ fn is_mapped(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(ip) if ip.to_ipv4_mapped().is_some())
 }
 
-/// Whether a range has no zeros before its numbers.
+/// Whether a CIDR has no leading zeros.
 fn is_plain(cidr: &str) -> bool {
     cidr.split_once('/').is_some_and(|(address, bits)| {
         address.parse::<IpAddr>().is_ok() && (bits == "0" || !bits.starts_with('0'))
     })
 }
 
-/// The address without the zeros before its numbers.
+/// Strips the leading zeros from each component of an address.
 fn strip_leading_zeros(address: &str) -> String {
     let plain = |part: &str| {
         let rest = part.trim_start_matches('0');

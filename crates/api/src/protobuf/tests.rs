@@ -1,4 +1,4 @@
-//! The table is whole: it reads, and it has every field of every built-in schema.
+//! Checks that the table parses and covers every field of every built-in schema.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ fn fields(message: &'static Message) -> BTreeMap<&'static str, &'static Field> {
     out
 }
 
-/// Walks a schema and its message side by side; notes fields without number or of another type.
+/// Compares a schema with its message, and records fields that are unnumbered or mistyped.
 fn walk(
     schema: &'static Schema,
     message: &'static Message,

@@ -1,5 +1,4 @@
-//! How the rows of the table are written down: a row per resource, with what differs from the
-//! usual.
+//! Builders for the resource table: each row states only what differs from the defaults.
 
 use std::borrow::Cow::Borrowed;
 
@@ -7,7 +6,7 @@ use super::{Column, Resource, Scope, Str, Subresource};
 
 /// The verbs of a resource that is stored and can be changed.
 const VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
-/// The verbs of a part that can be read and written.
+/// The verbs of a read-write subresource.
 const SUBRESOURCE_VERBS: &[&str] = &["get", "patch", "update"];
 
 fn strs(list: &[&'static str]) -> Vec<Str> {
@@ -34,7 +33,7 @@ fn row(group: &'static str, version: &'static str, names: [&'static str; 3], sco
     }
 }
 
-/// A resource whose objects live in namespaces.
+/// A namespaced resource.
 pub(super) fn namespaced(
     group: &'static str,
     version: &'static str,
@@ -45,7 +44,7 @@ pub(super) fn namespaced(
     row(group, version, [plural, singular, kind], Scope::Namespaced)
 }
 
-/// A resource whose objects belong to the cluster.
+/// A cluster-scoped resource.
 pub(super) fn cluster(
     group: &'static str,
     version: &'static str,
@@ -83,7 +82,7 @@ impl Resource {
         (group, version, kind): (&'static str, &'static str, &'static str),
         verbs: &[&'static str],
     ) -> Self {
-        // Discovery tells them by name.
+        // Discovery lists subresources sorted by name.
         let at = self.subresources.partition_point(|before| *before.name < *name);
         let subresource = Subresource {
             name: Borrowed(name),
@@ -124,7 +123,7 @@ impl Resource {
     }
 }
 
-/// What the columns that many kinds share tell.
+/// The descriptions of columns that many kinds share.
 fn describe(column: &str) -> &'static str {
     match column {
         "Name" => "The object's name, unique among its kind in a namespace.",

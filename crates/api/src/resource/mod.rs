@@ -30,7 +30,7 @@ mod rbac;
 mod scheduling;
 mod storage;
 
-/// Text that is static in built-in rows and owned in those of custom resources.
+/// A string that is static for built-in resources and owned for custom ones.
 pub type Str = Cow<'static, str>;
 
 /// Whether objects live in namespaces.
@@ -38,7 +38,7 @@ pub type Str = Cow<'static, str>;
 pub enum Scope {
     /// Objects are in a namespace.
     Namespaced,
-    /// Objects belong to the cluster.
+    /// Objects are cluster-scoped.
     Cluster,
 }
 
@@ -54,7 +54,7 @@ pub struct Gvk {
 }
 
 impl Gvk {
-    /// A kind from owned or static text.
+    /// Creates a GVK from owned or static strings.
     pub fn new(group: impl Into<Str>, version: impl Into<Str>, kind: impl Into<Str>) -> Self {
         Self { group: group.into(), version: version.into(), kind: kind.into() }
     }
@@ -102,29 +102,28 @@ pub struct Column {
     pub format: Str,
     /// 0 is always shown, more only with `-o wide`.
     pub priority: u8,
-    /// What the column tells.
+    /// A human-readable description.
     pub description: Str,
-    /// For custom resources, where the cell comes from; empty in built-in rows, which are
-    /// rendered by code.
+    /// The JSONPath of a custom resource's cell. Empty for built-in resources, which are rendered by code.
     pub json_path: Str,
 }
 
-/// A part of a resource that is addressed on its own, such as `status`.
+/// A subresource, such as `status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subresource {
     /// The last segment of its path.
     pub name: Str,
-    /// The group of the kind that it speaks; with `version` empty, the resource's own.
+    /// The API group of `kind`. If `version` is empty, the parent resource's group applies.
     pub group: Str,
-    /// The version of that kind.
+    /// The API version of `kind`.
     pub version: Str,
-    /// The kind that it speaks.
+    /// The kind that it accepts or returns.
     pub kind: Str,
-    /// What can be done with it.
+    /// The supported verbs.
     pub verbs: Vec<Str>,
 }
 
-/// One row of the table.
+/// An API resource in one group version: a row of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resource {
     /// The API group; empty for core.
@@ -145,15 +144,15 @@ pub struct Resource {
     pub short_names: Vec<Str>,
     /// Groups of resources such as `all`.
     pub categories: Vec<Str>,
-    /// What can be done with the resource itself.
+    /// The verbs that the resource itself supports.
     pub verbs: Vec<Str>,
-    /// Its parts.
+    /// The subresources.
     pub subresources: Vec<Subresource>,
     /// The columns of its Table form.
     pub columns: Vec<Column>,
     /// The name of its definition: the key into [`crate::schema::builtin`].
     pub schema: Str,
-    /// What every answer about the resource warns of; empty for what is not deprecated.
+    /// The warning sent with every response for a deprecated resource; otherwise empty.
     pub deprecation: Str,
 }
 
@@ -173,12 +172,12 @@ impl Resource {
         self.scope == Scope::Namespaced
     }
 
-    /// Whether the resource itself knows `verb`.
+    /// Whether the resource itself supports `verb`.
     pub fn has_verb(&self, verb: &str) -> bool {
         self.verbs.iter().any(|v| v == verb)
     }
 
-    /// The part called `name`.
+    /// Looks up a subresource by name.
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
         self.subresources.iter().find(|s| s.name == name)
     }
@@ -192,13 +191,12 @@ impl Resource {
         }
     }
 
-    /// Whether objects are stored. Reviews and bindings are only answered.
+    /// Whether objects are persisted. Reviews, bindings and component statuses are not.
     pub fn is_stored(&self) -> bool {
         self.has_verb("get") && self.plural != "componentstatuses"
     }
 
-    /// The group under which objects are stored: versions and groups that show one and the same
-    /// object (events) share it.
+    /// The group under which objects are stored. Groups that serve the same objects (events) share it.
     pub fn storage_group(&self) -> &str {
         if self.group == "events.k8s.io" { "" } else { &self.group }
     }

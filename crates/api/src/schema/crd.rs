@@ -1,5 +1,5 @@
-//! Reading the structural schema of a CustomResourceDefinition into the one schema model. Whether it is
-//! structural others have found out before.
+//! Converts a CustomResourceDefinition's schema to a `Schema`. It must already have been validated as
+//! structural.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +8,12 @@ use serde_json::{Map, Value};
 use super::{Field, Format, ListType, MapType, Node, Rules, Schema, Type, table};
 use crate::field::{FieldError, FieldErrors, FieldPath};
 
-/// How deep schemas may nest; deeper ones are refused.
+/// Maximum schema nesting. Deeper schemas are rejected.
 const DEPTH_MAX: usize = 64;
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-/// Reads the `openAPIV3Schema` of a CRD version: the schema of whole objects, with `apiVersion`,
-/// `kind` and `metadata` as every object has them. Errors are relative to `openAPIV3Schema`.
+/// Converts a CRD version's `openAPIV3Schema`, adding the standard `apiVersion`, `kind` and `metadata`
+/// fields. Error paths start at `openAPIV3Schema`.
 pub fn from_crd(schema: &Value) -> Result<Schema, FieldErrors> {
     let mut reader = Reader { errors: Vec::new() };
     let root = FieldPath::new("openAPIV3Schema");
@@ -25,7 +25,7 @@ pub fn from_crd(schema: &Value) -> Result<Schema, FieldErrors> {
     Ok(with_object_fields(out))
 }
 
-/// Gives a schema of whole objects the fields that every object has.
+/// Sets the standard `apiVersion`, `kind` and `metadata` fields of a resource's schema.
 fn with_object_fields(mut schema: Schema) -> Schema {
     schema.fields.retain(|f| !matches!(f.name.as_ref(), "apiVersion" | "kind" | "metadata"));
     for name in ["apiVersion", "kind"] {
@@ -146,13 +146,13 @@ fn rules(object: &Map<String, Value>, depth: usize) -> Option<Rules> {
     (!rules.is_empty()).then_some(rules)
 }
 
-/// A schema inside a logical rule. What cannot be read there allows everything.
+/// Converts a schema inside `allOf`, `anyOf`, `oneOf` or `not`. Invalid parts allow any value.
 fn partial(schema: &Value, depth: usize) -> Schema {
     Reader { errors: Vec::new() }.schema(schema, &FieldPath::ROOT, depth)
 }
 
 impl Rules {
-    /// Whether nothing is ruled.
+    /// Whether there are no constraints.
     pub fn is_empty(&self) -> bool {
         let texts = self.format.is_empty() && self.pattern.is_empty();
         let lists = self.enums.is_empty() && self.validations.is_empty() && self.required.is_empty();

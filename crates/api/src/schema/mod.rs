@@ -16,39 +16,38 @@ mod table;
 pub use crd::from_crd;
 pub use table::builtin;
 
-/// Fields up to which one is looked for from the first to the last: most names differ in their lengths already,
-/// which takes less time than to compare a few whole ones. No built-in kind has more; a custom resource may
-/// have thousands.
+/// Up to this many fields, lookup is linear: most names differ in length, which is cheaper to check than a
+/// few full comparisons. No built-in kind has more; a custom resource may have thousands.
 const LINEAR_SEARCH_MAX: usize = 64;
 
 /// The JSON type of a value, with the two unions that Kubernetes has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Type {
-    /// Anything; never looked into.
+    /// Any value; never inspected.
     #[default]
     Any,
     /// An object: with fields, or a map if there is a schema for additional ones.
     Object,
     /// A list.
     Array,
-    /// Text.
+    /// A string.
     String,
-    /// A whole number.
+    /// An integer.
     Integer,
     /// A number.
     Number,
     /// `true` or `false`.
     Boolean,
-    /// A whole number or text.
+    /// An integer or a string.
     IntOrString,
-    /// A quantity: a number or text, kept canonical.
+    /// A quantity: a number or a string, stored in canonical form.
     Quantity,
 }
 
-/// What a text or a number holds.
+/// The OpenAPI format of a string or number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
-    /// Nothing in particular.
+    /// No format.
     #[default]
     None,
     /// A 32-bit integer.
@@ -92,7 +91,7 @@ pub enum MapType {
 pub struct Schema {
     /// The JSON type.
     pub ty: Type,
-    /// What the scalar holds.
+    /// The format of a scalar.
     pub format: Format,
     /// The definition's full name, such as `io.k8s.api.core.v1.PodSpec`; empty without one.
     pub definition: Str,
@@ -100,13 +99,13 @@ pub struct Schema {
     pub fields: Vec<Field>,
     /// The schema of a list's items.
     pub items: Option<Node>,
-    /// The schema of values under names that are not fields.
+    /// The schema of `additionalProperties`.
     pub additional: Option<Node>,
     /// How a list merges.
     pub list_type: ListType,
     /// How an object merges.
     pub map_type: MapType,
-    /// Whether `null` is a value of its own.
+    /// Whether `null` is an allowed value.
     pub nullable: bool,
     /// Whether unknown fields are kept.
     pub preserve_unknown: bool,
@@ -114,13 +113,13 @@ pub struct Schema {
     pub embedded: bool,
     /// Whether the schema is a custom resource's: values are kept as given, and checked by rules.
     pub from_crd: bool,
-    /// Whether a field in the object has a default, so that defaulting must look at it.
+    /// Whether any direct field has a default.
     pub has_defaults: bool,
-    /// Value rules of custom resources.
+    /// The value validations of a custom resource.
     pub rules: Option<Box<Rules>>,
 }
 
-/// Value rules, as in an OpenAPI v3 schema. Built-in kinds have Rust rules instead.
+/// OpenAPI v3 value validations. Built-in kinds are validated in Rust instead.
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
     /// The values that are allowed; empty allows all.
@@ -151,7 +150,7 @@ pub struct Rules {
     pub min_properties: Option<u64>,
     /// The greatest number of fields.
     pub max_properties: Option<u64>,
-    /// Fields that must be there, known ones or not, in the order in which they are missed.
+    /// The required fields, declared or not, in the order in which missing ones are reported.
     pub required: Vec<String>,
     /// Rules of which all must hold; types are not repeated in them.
     pub all_of: Vec<Schema>,
@@ -165,19 +164,19 @@ pub struct Rules {
     pub validations: Vec<Value>,
 }
 
-/// A schema in its place, with the default that the place gives.
+/// A use of a schema, as a field, item or map value, with the default that applies there.
 #[derive(Clone, Debug, Default)]
 pub struct Node {
     target: Target,
-    /// What an absent value becomes.
+    /// The default for an absent value.
     pub default: Option<Box<Value>>,
 }
 
 #[derive(Clone, Debug)]
 enum Target {
-    /// A scalar that many places share.
+    /// A shared scalar schema.
     Shared(&'static Schema),
-    /// A schema of this place alone.
+    /// A schema owned by this node.
     Inline(Box<Schema>),
     /// A built-in definition, by number.
     Named(u32),
@@ -223,9 +222,9 @@ pub struct Field {
     pub name: Str,
     /// The schema.
     pub node: Node,
-    /// Whether it must be there.
+    /// Whether the field is required.
     pub required: bool,
-    /// Whether `""`, `0` or `false` is as good as absent (Go's `omitempty` on a value).
+    /// Whether `""`, `0` or `false` counts as absent (Go's `omitempty` on a non-pointer).
     pub zero_is_absent: bool,
     /// How strategic merge patches treat it.
     pub patch: PatchStrategy,
@@ -312,7 +311,7 @@ impl Schema {
         }
     }
 
-    /// Sorts the fields and notes which have defaults; whoever builds a schema ends with this.
+    /// Sorts the fields and sets `has_defaults`. Must be the last step of building a schema.
     fn finish(mut self) -> Self {
         self.fields.sort_by(|a, b| a.name.cmp(&b.name));
         self.has_defaults = self.fields.iter().any(|f| f.node.default.is_some());

@@ -1,6 +1,6 @@
-//! The material of /openapi/v3: whole definitions with descriptions, defaults and
-//! `x-kubernetes-*` extensions. It is inflated at each call and never kept, since documents are
-//! made once and kept as bytes by whoever serves them.
+//! The source of /openapi/v3: full definitions with descriptions, defaults and `x-kubernetes-*` extensions.
+//! They are inflated on each call and not cached, because the server builds each document once and caches its
+//! bytes.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ pub fn closure(definitions: &Map<String, Value>, roots: &[&str]) -> Map<String, 
     out
 }
 
-/// The definition of the list of a kind: `k8s-openapi` has one generic list.
+/// Builds the definition of a kind's list type, since `k8s-openapi` has only a generic list.
 pub fn list_definition(definition: &str, row: &Resource) -> Value {
     let (group, version, kind) = (&row.group, &row.version, &row.list_kind);
     let text = |about: &str| json!({"type": "string", "description": about});

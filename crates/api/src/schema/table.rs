@@ -13,8 +13,8 @@
 //! | 6 | patch strategies, joined by `+`, with the merge key in parentheses |
 //! | 7 | the default, as JSON |
 //!
-//! Columns that are empty at the end are left out. The build script and this reader are of one
-//! build, so what cannot be read is a bug; it then reads as "anything", and a test decodes all.
+//! Trailing empty columns are omitted. The table comes from the same build, so a malformed entry is a bug. It
+//! decodes as `Type::Any`, and a test decodes the whole table.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -46,7 +46,7 @@ const fn scalar(ty: Type, format: Format) -> Schema {
     }
 }
 
-/// The schema of anything.
+/// The schema that allows any value.
 pub(super) static ANY: Schema = scalar(Type::Any, Format::None);
 static STRING: Schema = scalar(Type::String, Format::None);
 static BYTES: Schema = scalar(Type::String, Format::Byte);

@@ -1,6 +1,5 @@
-//! CertificateApproval, CertificateSigning and CertificateSubjectRestriction: who approves or signs
-//! a request must have the right to do so for its signer, and nobody asks for a certificate that
-//! may do everything.
+//! CertificateApproval, CertificateSigning and CertificateSubjectRestriction: approving or signing a CSR
+//! requires permission on its signer, and client CSRs for `system:masters` are rejected.
 
 use async_trait::async_trait;
 use coracle_api::status::Status;
@@ -12,10 +11,10 @@ use serde_json::Value;
 use crate::admission::{Attributes, Handles, Operation, Plugin};
 
 const GROUP: &str = "certificates.k8s.io";
-/// Signs certificates of clients of the API.
+/// The signer of API client certificates.
 const SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 
-/// The three plugins, which differ in the write that they look at.
+/// The three plugins, which differ in the operation and subresource they handle.
 pub(super) enum Certificates {
     Approval,
     Signing,
@@ -59,7 +58,7 @@ impl Plugin for Certificates {
     }
 }
 
-/// Whether a user may do something for a signer, or for all signers of its domain.
+/// Whether `user` is authorized for `verb` on the signer or on its domain's wildcard.
 async fn is_authorized_for_signer(handles: &Handles, user: &UserInfo, verb: &str, signer: &str) -> bool {
     let all = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
     for name in [Some(signer), all.as_deref()].into_iter().flatten() {

@@ -1,5 +1,4 @@
-//! PersistentVolumeClaimResize: a claim grows only if the class that its volume comes from says that
-//! volumes can.
+//! PersistentVolumeClaimResize: a claim may grow only if its StorageClass allows volume expansion.
 
 use async_trait::async_trait;
 use coracle_api::meta::{self, text};

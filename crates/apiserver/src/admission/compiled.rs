@@ -1,4 +1,4 @@
-//! What is made of stored objects once, for as long as they stay the same.
+//! Caches the compiled form of stored objects until they change.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::storage::Object;
 
-/// By name of the object, with the revision that it was made of.
+/// Compiled values by object name, each with the revision it was compiled from.
 pub(super) struct CompileCache<T>(Mutex<HashMap<String, (i64, Arc<T>)>>);
 
 impl<T> Default for CompileCache<T> {
@@ -18,7 +18,7 @@ impl<T> Default for CompileCache<T> {
 }
 
 impl<T> CompileCache<T> {
-    /// What `make` makes of each of all objects, in their order; forgets those that are gone.
+    /// Returns the compiled form of each object, in order, and evicts entries not in `stored`.
     pub(super) fn get_or_compile(
         &self,
         stored: &[Arc<Object>],

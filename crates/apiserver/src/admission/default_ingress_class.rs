@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use crate::admission::{Attributes, Handles, Operation, Plugin, default_class, get_or_insert};
 
 const GROUP: &str = "networking.k8s.io";
-/// Marks the default class.
+/// The annotation that marks the default class.
 const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
-/// Names the class of an Ingress, as before there was a field.
+/// The legacy annotation that preceded `spec.ingressClassName`.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
 /// The plugin.

@@ -1,5 +1,5 @@
-//! DefaultStorageClass: a claim that says nothing of its class gets the one that is marked as
-//! default; one that names the empty class gets none.
+//! DefaultStorageClass: a claim with no class set gets the default class. An explicitly empty class is left
+//! alone.
 
 use async_trait::async_trait;
 use coracle_api::meta;
@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, default_class, get_or_insert};
 
-/// Marks the default class.
+/// The annotation that marks the default class.
 const DEFAULT_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
-/// Names the class of a claim, as before there was a field.
+/// The legacy annotation that preceded `spec.storageClassName`.
 pub(super) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The plugin.

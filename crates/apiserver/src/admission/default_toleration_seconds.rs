@@ -1,5 +1,4 @@
-//! DefaultTolerationSeconds: pods stay on a node that is not ready or unreachable for five
-//! minutes, unless they say otherwise.
+//! DefaultTolerationSeconds: by default, pods tolerate a not-ready or unreachable node for five minutes.
 
 use async_trait::async_trait;
 use coracle_api::meta::text;
@@ -10,7 +9,7 @@ use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert, it
 
 /// The taints, in the order in which their tolerations are appended.
 const TAINTS: &[&str] = &["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
-/// How long a pod stays, in seconds.
+/// The default `tolerationSeconds`.
 const TOLERATION_S: i64 = 300;
 
 /// The plugin.

@@ -1,5 +1,5 @@
-//! LimitRanger: what a namespace's LimitRanges say of containers, pods and claims. Containers that
-//! ask for nothing get its defaults; what is outside of its bounds is refused.
+//! LimitRanger: enforces a namespace's LimitRanges on containers, pods and claims. Missing requests and
+//! limits are defaulted; values out of range are rejected.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert, items};
 
-/// Tells on a pod what it was given.
+/// The pod annotation that lists the defaults applied.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
-/// Digits of a ratio that are shown.
+/// Fixed-point scale for printing ratios with six decimals.
 const RATIO_SCALE: i128 = 1_000_000;
 
-/// Amounts by the names of their resources.
+/// Quantities by resource name.
 type ResourceList = BTreeMap<String, Quantity>;
 
 /// The plugin.
@@ -69,13 +69,13 @@ impl Plugin for LimitRanger {
     }
 }
 
-/// A pod's resources are set when it is made, and by a resize.
+/// Whether the request sets a pod's resources: a create or a resize.
 fn sets_pod_resources(attributes: &Attributes<'_>) -> bool {
     let is_resize = attributes.operation == Operation::Update && attributes.subresource == "resize";
     attributes.is(Operation::Create, "", "pods") || (is_resize && attributes.row.is("", "pods"))
 }
 
-/// The LimitRanges of a namespace. One that this master has just made counts.
+/// Lists a namespace's LimitRanges, including any that this master has just created.
 async fn limit_ranges(namespace: &str, handles: &Handles) -> Result<Vec<Value>, Status> {
     let found = handles.lister.list_in("", "limitranges", namespace).await?;
     Ok(found.iter().filter_map(|range| range.value()).collect())
@@ -85,7 +85,7 @@ fn limits(range: &Value) -> &[Value] {
     range.get("spec").map(|spec| items(spec, "limits")).unwrap_or_default()
 }
 
-/// The quantities of the map at a pointer; what is none is left out.
+/// Parses the map of quantities at a JSON pointer, skipping invalid entries.
 fn resource_list(object: &Value, pointer: &str) -> ResourceList {
     let map = object.pointer(pointer).and_then(Value::as_object);
     map.into_iter()
@@ -94,7 +94,7 @@ fn resource_list(object: &Value, pointer: &str) -> ResourceList {
         .collect()
 }
 
-/// Gives the containers of a pod what a LimitRange has for those that ask for nothing.
+/// Applies a LimitRange's default requests and limits to a pod's containers.
 fn apply_defaults(pod: &mut Value, range: &Value) {
     let (mut requests, mut most) = (ResourceList::new(), ResourceList::new());
     for limit in limits(range).iter().filter(|limit| text(limit, "type") == "Container") {
@@ -125,7 +125,7 @@ fn apply_defaults(pod: &mut Value, range: &Value) {
     }
 }
 
-/// Adds to a container's limits or requests what it lacks. Answers the names of what was added.
+/// Adds missing entries to a container's limits or requests and returns their resource names.
 fn add_missing(container: &mut Value, kind: &str, defaults: &ResourceList) -> Vec<String> {
     let mut added = Vec::new();
     if defaults.is_empty() {
@@ -143,7 +143,7 @@ fn add_missing(container: &mut Value, kind: &str, defaults: &ResourceList) -> Ve
     added
 }
 
-/// What is wrong with a pod, each problem once.
+/// Returns a pod's violations of a LimitRange, deduplicated.
 fn pod_violations(pod: &Value, range: &Value) -> Vec<String> {
     let mut violations = Violations::default();
     let spec = pod.get("spec").unwrap_or(&Value::Null);
@@ -162,7 +162,7 @@ fn pod_violations(pod: &Value, range: &Value) -> Vec<String> {
     violations.into_unique()
 }
 
-/// What is wrong with a claim: only what it asks for counts.
+/// Returns a claim's violations of a LimitRange. Only requests are checked.
 fn claim_violations(claim: &Value, range: &Value) -> Vec<String> {
     let mut violations = Violations::default();
     let requests = resource_list(claim, "/spec/resources/requests");
@@ -184,7 +184,7 @@ fn claim_violations(claim: &Value, range: &Value) -> Vec<String> {
     violations.into_unique()
 }
 
-/// What is wrong, in the words of kube-apiserver.
+/// Violation messages, worded as in kube-apiserver.
 #[derive(Default)]
 struct Violations(Vec<String>);
 
@@ -193,7 +193,7 @@ impl Violations {
         self.0.push(violation);
     }
 
-    /// Nothing is told twice.
+    /// Returns the messages in order, without duplicates.
     fn into_unique(mut self) -> Vec<String> {
         let mut told = HashSet::new();
         self.0.retain(|violation| told.insert(violation.clone()));
@@ -275,8 +275,8 @@ impl Violations {
     }
 }
 
-/// What all containers of a pod together have: sidecars run beside the others, other init
-/// containers before them, one at a time. What the pod says of itself counts instead.
+/// A pod's effective requests or limits. Sidecars run alongside the containers; other init containers run
+/// before them, one at a time. Pod-level resources take precedence.
 fn pod_total(spec: &Value, kind: &str) -> ResourceList {
     let pointer = format!("/resources/{kind}");
     let (mut sum, mut sidecars, mut peak) = (ResourceList::new(), ResourceList::new(), ResourceList::new());
@@ -285,7 +285,7 @@ fn pod_total(spec: &Value, kind: &str) -> ResourceList {
     }
     for container in items(spec, "initContainers") {
         let own = resource_list(container, &pointer);
-        // What only the sidecars before it have is in the sum.
+        // Resources that only earlier sidecars have are already covered by `sum`.
         let with_sidecars = own.iter().map(|(name, amount)| {
             (name.clone(), sidecars.get(name).map_or(*amount, |known| known.plus(*amount)))
         });

@@ -1,8 +1,8 @@
-//! Admission: what the cluster adds to an object, or has against it, before it is stored.
+//! Admission control: mutates and validates objects before they are stored.
 //!
-//! [`plugins`] is the whole list of plugins, in the order in which they run. A
-//! plugin looks at one write and changes the object or refuses it; it may read through its
-//! [`Handles`] and never writes. It must be cheap to ask [`Plugin::handles`]: every write does.
+//! [`plugins`] lists all plugins in the order they run. A plugin inspects one write and mutates or rejects
+//! the object. It may read through its
+//! [`Handles`] and never writes. [`Plugin::handles`] must be cheap: every write calls it.
 
 mod certificates;
 mod claim_resize;
@@ -47,22 +47,22 @@ use crate::resources::{Lister, ResourceRow};
 
 pub use policy_runtime::PolicyRuntime;
 
-/// What a write does.
+/// The operation being admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
-    /// Makes an object.
+    /// Creates an object.
     Create,
-    /// Changes one.
+    /// Updates or patches an object.
     Update,
-    /// Deletes one.
+    /// Deletes an object.
     Delete,
-    /// Opens a stream to one: changes nothing, and is judged all the same.
+    /// Opens a connection to an object. Stores nothing, but still goes through admission.
     Connect,
 }
 
-/// A write, as plugins see it.
+/// The request being admitted (upstream's `admission.Attributes`).
 pub(crate) struct Attributes<'a> {
-    /// What it does.
+    /// The operation.
     pub(crate) operation: Operation,
     /// The resource.
     pub(crate) row: &'a ResourceRow,
@@ -72,19 +72,19 @@ pub(crate) struct Attributes<'a> {
     pub(crate) namespace: &'a str,
     /// The name; empty when it is yet to be generated, and for each object of a deleted collection.
     pub(crate) name: &'a str,
-    /// What a name begins with that is yet to be generated.
+    /// The object's `metadata.generateName`.
     pub(crate) generate_name: &'a str,
-    /// Who asks.
+    /// The requesting user.
     pub(crate) user: &'a UserInfo,
-    /// Whether nothing is stored in the end.
+    /// Whether this is a dry run.
     pub(crate) dry_run: bool,
-    /// What the request says about the write beside the object, as in `CreateOptions` and the like.
+    /// The operation's options: `CreateOptions`, `UpdateOptions` or `DeleteOptions`.
     pub(crate) options: &'a Value,
-    /// The list of managers of the new object, which is kept apart from it.
+    /// The new object's `managedFields`, which are held separately from it.
     pub(crate) managed_fields: &'a Value,
-    /// What is stored; `None` for what is made.
+    /// The stored object; `None` on create.
     pub(crate) old: Option<&'a Value>,
-    /// What plugins have to say beside their verdicts.
+    /// Warnings and reinvocation state collected from plugins.
     pub(crate) output: AdmissionOutput,
 }
 
@@ -100,7 +100,7 @@ struct OutputState {
 }
 
 impl AdmissionOutput {
-    /// Adds something that the client is to be told.
+    /// Adds a warning for the client.
     pub(crate) fn warn(&self, warning: String) {
         self.0.lock().warnings.push(warning);
     }
@@ -110,18 +110,17 @@ impl AdmissionOutput {
         self.0.into_inner().warnings
     }
 
-    /// Remembers how `who` has left the object, to be asked again when others change it after.
+    /// Records the object as the policy or webhook `id` left it, to detect later mutations.
     pub(super) fn record_invocation(&self, id: String, object: &Value) {
         self.0.lock().snapshots.insert(id, object.clone());
     }
 
-    /// Whether `who` wants to be asked again.
+    /// Whether the object has changed since `id` recorded it.
     pub(super) fn should_reinvoke(&self, id: &str, object: &Value) -> bool {
         self.0.lock().snapshots.get(id).is_some_and(|snapshot| snapshot != object)
     }
 
-    /// Puts what a policy or webhook has made of the object in its place; if that is another, all plugins
-    /// look at it again.
+    /// Replaces the object with a policy's or webhook's result. Any change triggers the reinvocation pass.
     pub(super) fn replace(&self, object: &mut Value, made: Value) {
         if *object != made {
             *object = made;
@@ -140,15 +139,15 @@ impl Attributes<'_> {
         self.operation == operation && self.subresource.is_empty() && self.row.is(group, plural)
     }
 
-    /// Schema and kind of what is written to a subresource, where that is not the object itself.
+    /// Schema and kind of the subresource's body; `None` if the body is the object itself.
     fn subresource_type(&self) -> Option<(&'static Schema, Gvk)> {
         self.row.subresource_type(self.row.resource.subresource(self.subresource)?)
     }
 
-    /// Schema and kind of what is written, in the form that the server works on.
+    /// Schema and kind of the admitted object in its internal form.
     ///
     /// # Errors
-    /// 500 for connections, of which nothing can be changed.
+    /// 500 for `CONNECT`, which cannot be mutated.
     fn internal_type(&self) -> Result<(&Schema, Gvk), Status> {
         if self.operation == Operation::Connect {
             return Err(Status::internal("what a connection is to be cannot be changed by admission"));
@@ -159,7 +158,7 @@ impl Attributes<'_> {
         }
     }
 
-    /// 403 about the object.
+    /// Builds a 403 status for the object.
     pub(crate) fn forbidden(&self, reason: impl std::fmt::Display) -> Status {
         let known = [self.name, self.generate_name].into_iter().find(|name| !name.is_empty());
         let resource = &self.row.resource;
@@ -167,30 +166,30 @@ impl Attributes<'_> {
     }
 }
 
-/// What plugins may ask when they decide. None of it writes.
+/// The read-only dependencies of plugins.
 pub(crate) struct Handles {
-    /// What is stored, and which resources there are.
+    /// Reads stored objects and the resource index.
     pub(crate) lister: Lister,
-    /// Who may do what.
+    /// Checks permissions.
     pub(crate) authorizer: Authorizer,
-    /// Calls to webhooks.
+    /// Calls webhooks.
     pub(crate) outbound: Outbound,
-    /// Runs policies that are components, where that is possible.
+    /// Runs policies that are WebAssembly components; `None` if unavailable.
     pub(crate) policies: Option<Arc<dyn PolicyRuntime>>,
-    /// Knows the webhooks that a test has made hang.
+    /// Fault injection, with which tests make webhooks hang.
     pub(crate) faults: Option<crate::faults::Faults>,
 }
 
-/// One concern of admission.
+/// An admission plugin.
 #[async_trait]
 pub(crate) trait Plugin: Send + Sync {
-    /// Whether the plugin has anything to say about a write.
+    /// Whether the plugin applies to this request.
     fn handles(&self, attributes: &Attributes<'_>) -> bool;
 
-    /// Changes or refuses the object; for deletions `object` is what is stored.
+    /// Mutates or rejects the object. On delete, `object` is the stored object.
     ///
     /// # Errors
-    /// The refusal, or a failure to read what the decision needs.
+    /// The rejection, or the error of a failed lookup.
     async fn admit(
         &self,
         _attributes: &Attributes<'_>,
@@ -200,11 +199,11 @@ pub(crate) trait Plugin: Send + Sync {
         Ok(())
     }
 
-    /// Looks again at an object that policies or webhooks have changed: a container that they add gets
-    /// its token and its limits, too.
+    /// Runs again after a policy or webhook mutated the object, so that an injected container also gets its
+    /// token and limits.
     ///
     /// # Errors
-    /// As of `admit`.
+    /// Same as `admit`.
     async fn reinvoke(
         &self,
         attributes: &Attributes<'_>,
@@ -214,10 +213,10 @@ pub(crate) trait Plugin: Send + Sync {
         self.admit(attributes, object, handles).await
     }
 
-    /// Refuses the object in the form in which it is to be stored, after it was found valid.
+    /// Accepts or rejects the final object, after it has passed API validation.
     ///
     /// # Errors
-    /// The refusal, or a failure to read what the decision needs.
+    /// The rejection, or the error of a failed lookup.
     async fn validate(
         &self,
         _attributes: &Attributes<'_>,
@@ -228,10 +227,10 @@ pub(crate) trait Plugin: Send + Sync {
     }
 }
 
-/// The name of the plugin that the registry stands for: it charges quotas in the transaction of a write.
+/// The plugin that the registry implements itself, charging quotas in the write's transaction.
 pub(crate) const RESOURCE_QUOTA: &str = "ResourceQuota";
 
-/// The names of all admission plugins, as kube-apiserver's flags have them.
+/// The names of all admission plugins, as used in kube-apiserver's flags.
 #[must_use]
 pub fn admission_plugins() -> Vec<&'static str> {
     plugins().into_iter().map(|(name, _)| name).chain([RESOURCE_QUOTA]).collect()
@@ -262,13 +261,13 @@ fn plugins() -> Vec<(&'static str, Box<dyn Plugin>)> {
         ("MutatingAdmissionPolicy", Box::new(policy::Mutating::default())),
         ("MutatingAdmissionWebhook", Box::new(webhook::Mutating::default())),
         ("ValidatingAdmissionPolicy", Box::new(policy::Validating::default())),
-        // Policies that are components are configured as webhooks.
+        // Component policies are enabled and disabled together with validating webhooks.
         ("ValidatingAdmissionWebhook", Box::new(webhook::Validating::components())),
         ("ValidatingAdmissionWebhook", Box::new(webhook::Validating::webhooks())),
     ]
 }
 
-/// The plugins, in order.
+/// The admission chain.
 pub(crate) struct Admission {
     plugins: Vec<Box<dyn Plugin>>,
     handles: Handles,
@@ -276,22 +275,22 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// Those that every cluster has, without the ones named in `disabled`.
+    /// Builds the default chain, without the plugins named in `disabled`.
     pub(crate) fn standard(handles: Handles, disabled: &[String]) -> Self {
         let enabled = plugins().into_iter().filter(|(name, _)| !disabled.iter().any(|one| one == name));
         let plugins = enabled.map(|(_, plugin)| plugin).collect();
         Self { plugins, handles, metrics: DecisionMetrics::default() }
     }
 
-    /// How long decisions take, these among them.
+    /// The decision latency metrics, which include admission.
     pub(crate) fn metrics(&self) -> &DecisionMetrics {
         &self.metrics
     }
 
-    /// Runs the plugins over a write; the first refusal ends it.
+    /// Runs the mutating phase, stopping at the first rejection.
     ///
     /// # Errors
-    /// Of the plugins.
+    /// The first plugin error.
     pub(crate) async fn admit(&self, attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
         let started_at = Instant::now();
         let outcome = self.run_mutating(attributes, object).await;
@@ -316,10 +315,10 @@ impl Admission {
         Ok(())
     }
 
-    /// Has the plugins look at what is to be stored; the first refusal ends it.
+    /// Runs the validating phase, stopping at the first rejection.
     ///
     /// # Errors
-    /// Of the plugins.
+    /// The first plugin error.
     pub(crate) async fn validate(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
         let started_at = Instant::now();
         let mut outcome = Ok(());
@@ -339,7 +338,7 @@ impl Admission {
     }
 }
 
-/// The member `key` of an object, made as `empty` if it is missing or null.
+/// Returns the field `key`, first setting it to `empty` if it is missing or null.
 pub(crate) fn get_or_insert<'a>(object: &'a mut Value, key: &str, empty: Value) -> Option<&'a mut Value> {
     let slot = object.as_object_mut()?.entry(key).or_insert(Value::Null);
     if slot.is_null() {
@@ -348,13 +347,13 @@ pub(crate) fn get_or_insert<'a>(object: &'a mut Value, key: &str, empty: Value) 
     Some(slot)
 }
 
-/// The items of the list `key` of an object; nothing when it is missing.
+/// The array at `key`; empty if missing.
 pub(crate) fn items<'a>(object: &'a Value, key: &str) -> &'a [Value] {
     object.get(key).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
-/// What a policy or webhook has changed, in its canonical form and with defaults; and what is to be told of
-/// it, such as unknown fields, which are gone.
+/// Canonicalises and defaults an object that a policy or webhook mutated. Also returns the decoder's
+/// warnings, such as pruned unknown fields.
 fn normalize_mutated(attributes: &Attributes<'_>, mut object: Value) -> Result<(Value, Vec<String>), Status> {
     let (schema, _) = attributes.internal_type()?;
     let warnings = decode::patched(&mut object, schema).map_err(Status::internal)?;
@@ -365,7 +364,7 @@ fn normalize_mutated(attributes: &Attributes<'_>, mut object: Value) -> Result<(
     Ok((object, warnings))
 }
 
-/// The kind of the form that the server works on.
+/// The GVK of the resource's internal form.
 fn internal_gvk(row: &ResourceRow) -> Gvk {
     if row.is_converted() {
         let version = row.stored.api_version.rsplit('/').next().unwrap_or_default().to_owned();
@@ -374,7 +373,7 @@ fn internal_gvk(row: &ResourceRow) -> Gvk {
     row.resource.gvk()
 }
 
-/// The class that is marked as default: the newest, of equally new ones the first by name.
+/// Returns the name of the newest class annotated as default; ties go to the first by name.
 async fn default_class(
     handles: &Handles,
     group: &str,

@@ -1,5 +1,5 @@
-//! NamespaceLifecycle: nothing is created in a namespace that is missing or going, and the
-//! namespaces that a cluster cannot live without stay.
+//! NamespaceLifecycle: rejects creates in a missing or terminating namespace, and protects the system
+//! namespaces from deletion.
 
 use async_trait::async_trait;
 use coracle_api::status::Status;
@@ -17,7 +17,7 @@ pub(super) struct NamespaceLifecycle;
 impl Plugin for NamespaceLifecycle {
     fn handles(&self, attributes: &Attributes<'_>) -> bool {
         attributes.is(Operation::Delete, "", "namespaces")
-            // Reviews of access are answered, not stored; they may speak of what is not there.
+            // Access reviews are not stored, so they may refer to a missing namespace.
             || (attributes.operation == Operation::Create
                 && !attributes.namespace.is_empty()
                 && attributes.row.resource.is_stored())

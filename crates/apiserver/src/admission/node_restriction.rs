@@ -1,4 +1,5 @@
-//! NodeRestriction: a node changes itself and its own pods, and nothing that would draw pods to it.
+//! NodeRestriction: a node may modify only itself and its own pods, and nothing that would attract pods to
+//! it.
 
 use async_trait::async_trait;
 use coracle_api::meta::{self, text};
@@ -10,9 +11,9 @@ use serde_json::{Map, Value};
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, items};
 
-/// Marks the copy of a pod that a node runs by itself.
+/// The annotation that marks a mirror pod.
 pub(super) const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
-/// Labels of Kubernetes that nodes may set on themselves.
+/// Reserved labels that nodes may set on themselves.
 const KUBELET_LABELS: [&str; 11] = [
     "kubernetes.io/hostname",
     "kubernetes.io/os",
@@ -26,16 +27,16 @@ const KUBELET_LABELS: [&str; 11] = [
     "failure-domain.beta.kubernetes.io/zone",
     "failure-domain.beta.kubernetes.io/region",
 ];
-/// Prefixes of labels that are the nodes' own.
+/// Reserved label prefixes that nodes may use.
 const KUBELET_LABEL_PREFIXES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 
-/// The kinds of the core group of which nodes may not do everything that their role says.
+/// Core resources on which nodes are restricted beyond their role.
 const RESTRICTED_RESOURCES: [&str; 4] = ["pods", "nodes", "persistentvolumes", "serviceaccounts"];
 
-/// What is said of pods that a node makes without belonging to itself.
+/// Message fragment for a mirror pod that its node does not own.
 const OWNER: &str = "an owner reference set to itself";
 
-/// What a node has one of, which has its name: group, plural, and how refusals call it.
+/// Resources whose objects are named after their node: group, plural, and the noun for messages.
 const PER_NODE_RESOURCES: [(&str, &str, &str); 2] =
     [("coordination.k8s.io", "leases", "node lease"), ("storage.k8s.io", "csinodes", "CSINode")];
 
@@ -63,7 +64,7 @@ impl Plugin for NodeRestriction {
         } else if attributes.subresource == "eviction" {
             let pod = handles.lister.lookup("", "pods", attributes.namespace, attributes.name).await?;
             let node_name = pod.as_ref().and_then(|pod| pod.attributes.field("spec.nodeName"));
-            // A pod that is not there is told as such by whoever evicts it.
+            // The eviction handler reports a missing pod.
             let is_others = pod.is_some() && node_name != Some(node);
             is_others.then(|| format!("node {node} can only evict pods with spec.nodeName set to itself"))
         } else if attributes.row.is("", "serviceaccounts") {
@@ -86,7 +87,7 @@ impl Plugin for NodeRestriction {
             if let Some(meta) =
                 object.get_mut("metadata").and_then(Value::as_object_mut).filter(|_| is_device)
             {
-                // With them a stolen device could join any Service, and pass NetworkPolicies as anybody.
+                // With labels, a stolen device could join any Service and match any NetworkPolicy.
                 meta.remove("labels");
             }
             pod_create_denial(node, own.as_ref().map(meta::uid).unwrap_or_default(), object)
@@ -97,7 +98,7 @@ impl Plugin for NodeRestriction {
     }
 }
 
-/// Why a node, which has this uid, may not make a pod.
+/// Returns why the node with this `uid` may not create the pod; `None` if it may.
 fn pod_create_denial(node: &str, uid: &str, pod: &Value) -> Option<String> {
     if meta::annotation(pod, MIRROR_ANNOTATION).is_none() {
         return Some(format!(
@@ -132,7 +133,7 @@ fn pod_create_denial(node: &str, uid: &str, pod: &Value) -> Option<String> {
     })
 }
 
-/// Why a node gets no token: it must be for a pod of its own.
+/// Returns why a TokenRequest is denied: it must be bound to one of the node's pods.
 async fn token_denial(
     node: &str,
     attributes: &Attributes<'_>,
@@ -160,7 +161,7 @@ async fn token_denial(
     Ok((!is_own).then(|| "node requested token bound to a pod scheduled on a different node".to_owned()))
 }
 
-/// Why a node may not write a ResourceSlice; of those that there are, roles say so.
+/// Returns why a node may not create or delete a ResourceSlice. Updates are left to the authorizer.
 fn slice_denial(node: &str, attributes: &Attributes<'_>, slice: &Value) -> Option<String> {
     let verb = match attributes.operation {
         Operation::Create => "create",
@@ -171,7 +172,7 @@ fn slice_denial(node: &str, attributes: &Attributes<'_>, slice: &Value) -> Optio
     (!is_own).then(|| format!("can only {verb} ResourceSlice with the same NodeName as the requesting node"))
 }
 
-/// Why a node may not write a pod that is there.
+/// Returns why a node may not update or delete a pod.
 fn pod_denial(node: &str, attributes: &Attributes<'_>, pod: &Value) -> Option<String> {
     let is_own = attributes.old.unwrap_or(pod)["spec"]["nodeName"] == node;
     match (attributes.operation, attributes.subresource) {
@@ -192,7 +193,7 @@ fn pod_denial(node: &str, attributes: &Attributes<'_>, pod: &Value) -> Option<St
     }
 }
 
-/// Why a node may not write one of [`NAMESAKES`]. Roles cannot say so of what is yet to be made.
+/// Returns why a node may not write one of [`PER_NODE_RESOURCES`]. Roles cannot restrict creates by name.
 fn per_node_denial(node: &str, attributes: &Attributes<'_>, object: &Value) -> Option<String> {
     let (.., noun) = PER_NODE_RESOURCES.iter().find(|(group, plural, _)| attributes.row.is(group, plural))?;
     let name = if attributes.name.is_empty() { meta::name(object) } else { attributes.name };
@@ -205,10 +206,11 @@ fn volume_denial(node: &str, attributes: &Attributes<'_>, volume: &Value) -> Opt
     (!may).then(|| format!("node {node:?} can only release volumes whose directories it has"))
 }
 
-/// Whether a node only says that the directory of a volume of its own is gone.
+/// Whether a node changes only the local-path finalizer of its own volume, as it does after deleting the
+/// directory.
 fn is_volume_release(node: &str, old: &Value, new: &Value) -> bool {
     let is_own = meta::labels(old).and_then(|labels| labels.get(local_path::NODE)) == Some(&node.into());
-    // The one thing that the node may change, and what the server itself does with every write.
+    // Ignore that finalizer and the fields that the server sets on every write.
     let rest = |volume: &Value| {
         let mut volume = volume.clone();
         if let Some(meta) = volume.get_mut("metadata").and_then(Value::as_object_mut) {
@@ -238,7 +240,7 @@ fn node_denial(node: &str, attributes: &Attributes<'_>, object: &Value) -> Optio
     if attributes.old.is_some_and(|old| taints(old) != taints(object)) {
         return Some(format!("node {node:?} is not allowed to modify taints"));
     }
-    // With the range of another node it would get the traffic of that node's pods.
+    // With another node's pod CIDR it would receive the traffic of that node's pods.
     let ranges = |object: &Value| {
         (text(&object["spec"], "podCIDR").to_owned(), items(&object["spec"], "podCIDRs").to_vec())
     };

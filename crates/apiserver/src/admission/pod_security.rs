@@ -1,5 +1,5 @@
-//! PodSecurity: the labels of a namespace say which Pod Security Standard its pods must meet
-//! (KEP-2579), and which one is worth a warning.
+//! PodSecurity: namespace labels select the Pod Security Standards to enforce, audit and warn about
+//! (KEP-2579).
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::admission::{Attributes, Handles, Operation, Plugin, items};
 use crate::audit;
 
-/// Kinds with a template of pods, and where it is.
+/// Resources with a pod template: group, plural, and the template's JSON pointer.
 const WORKLOADS: [(&str, &str, &str); 8] = [
     ("", "podtemplates", "/template"),
     ("", "replicationcontrollers", "/spec/template"),
@@ -24,10 +24,10 @@ const WORKLOADS: [(&str, &str, &str); 8] = [
     ("batch", "cronjobs", "/spec/jobTemplate/spec/template"),
     ("batch", "jobs", "/spec/template"),
 ];
-/// Labels of a namespace that demands more than it enforces.
+/// The namespace labels of the non-enforcing modes.
 const AUDIT_AND_WARN_LABELS: [&str; 2] =
     ["pod-security.kubernetes.io/audit", "pod-security.kubernetes.io/warn"];
-/// Pods that are looked at when a namespace becomes stricter (kube-apiserver's figure).
+/// Maximum number of pods checked when a namespace becomes stricter, as in kube-apiserver.
 const PODS_MAX: usize = 3000;
 
 /// The plugin.
@@ -53,7 +53,7 @@ impl Plugin for PodSecurity {
         handles: &Handles,
     ) -> Result<(), Status> {
         if attributes.row.is("", "namespaces") {
-            // Boxed, since pods are far more, and need none of it.
+            // Boxed to keep the future small for pods, which are far more common.
             return Box::pin(validate_namespace(attributes, object, handles)).await;
         }
         let Some(namespace) = handles.lister.lookup("", "namespaces", "", attributes.namespace).await? else {
@@ -76,7 +76,7 @@ impl Plugin for PodSecurity {
         if template.is_none() {
             audit::annotate("pod-security.kubernetes.io/enforce-policy", || enforced.to_string());
         }
-        // Most namespaces demand nothing.
+        // Fast path: most namespaces set no restrictions.
         if enforced.level == Level::Privileged
             && AUDIT_AND_WARN_LABELS.into_iter().all(|name| label(name).is_none())
         {
@@ -100,14 +100,14 @@ impl Plugin for PodSecurity {
     }
 }
 
-/// Where the template is of the pods that a workload makes; `None` for other kinds.
+/// The JSON pointer to a workload's pod template; `None` for other kinds.
 fn template_pointer(attributes: &Attributes<'_>) -> Option<&'static str> {
     let mut workloads = WORKLOADS.iter();
     workloads.find(|(group, plural, _)| attributes.row.is(group, plural)).map(|(.., pointer)| *pointer)
 }
 
-/// Whether an update of a pod leaves what the standards look at: only images can change, and
-/// ephemeral containers come.
+/// Whether a pod update leaves all containers unchanged. Of what the standards check, an update can only
+/// change images and add ephemeral containers.
 fn has_same_containers(old: &Value, new: &Value) -> bool {
     ["containers", "initContainers", "ephemeralContainers"].iter().all(|key| {
         let of = |pod: &Value| pod.get("spec").map(|spec| items(spec, key).to_vec()).unwrap_or_default();
@@ -115,7 +115,7 @@ fn has_same_containers(old: &Value, new: &Value) -> bool {
     })
 }
 
-/// The labels of a namespace must say something, and its pods may turn out not to meet them.
+/// Validates a namespace's labels, and warns about existing pods that violate a new enforce level.
 async fn validate_namespace(
     attributes: &Attributes<'_>,
     new: &Value,
@@ -130,7 +130,7 @@ async fn validate_namespace(
         modes.filter_map(|mode| of(Some(object), mode).err()).flat_map(|(_, errors)| errors).collect()
     };
     let failures = errors(new);
-    // What was wrong before in just the same way may stay.
+    // Tolerate errors that the old object already had.
     if !failures.is_empty() && attributes.old.is_none_or(|old| errors(old) != failures) {
         return Err(Status::invalid("", "Namespace", attributes.name, failures));
     }
@@ -149,7 +149,7 @@ async fn validate_namespace(
     Ok(())
 }
 
-/// Warnings about pods that are there already and do not meet a standard.
+/// Returns warnings about existing pods that violate `standard`.
 async fn existing_pod_warnings(
     namespace: &str,
     standard: LevelVersion,
@@ -158,7 +158,7 @@ async fn existing_pod_warnings(
     let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for pod in handles.lister.list_latest_in("", "pods", namespace).await?.iter().take(PODS_MAX) {
         let failures = pod.value().map(|pod| violations(standard, &pod));
-        // Only what is wrong is told, not with which container.
+        // Keep the reason and drop the per-container detail.
         let failures = failures.unwrap_or_default();
         let failures: Vec<&str> = failures.iter().filter_map(|one| one.split(" (").next()).collect();
         if !failures.is_empty() {

@@ -25,7 +25,7 @@ impl Plugin for PodTopologyLabels {
         object: &mut Value,
         handles: &Handles,
     ) -> Result<(), Status> {
-        // A binding hands its labels on to the pod.
+        // A Binding's labels are copied to the pod.
         let name = match attributes.subresource {
             "" => &object["spec"]["nodeName"],
             _ if object["target"]["kind"] == "Node" => &object["target"]["name"],
@@ -42,7 +42,7 @@ impl Plugin for PodTopologyLabels {
     }
 }
 
-/// Gives `object` those labels of a node that say where it is, over its own.
+/// Copies a node's topology labels to `object`, overwriting existing values.
 fn copy_topology_labels<'a>(label: impl Fn(&str) -> Option<&'a str>, object: &mut Value) {
     let found = LABELS.into_iter().filter_map(|name| Some((name, label(name)?)));
     for (name, value) in found {

@@ -1,17 +1,17 @@
-//! Policies that are WebAssembly components, and the program around this server that runs them.
+//! The interface through which the embedding program runs WebAssembly admission policies.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-/// Runs components that judge what is written (`admission.coracle.dev`).
+/// Runs admission policy components (`admission.coracle.dev`).
 pub trait PolicyRuntime: Send + Sync {
-    /// Gives a component an AdmissionReview, and what it answers back. It is stopped after `time`, and
-    /// has no more than `memory_bytes`.
+    /// Passes an AdmissionReview to a component and returns its response. The run is limited by `timeout` and
+    /// `memory_bytes`.
     ///
     /// # Errors
-    /// Why there is no answer.
+    /// A message, if the component produces no response.
     fn review(
         &self,
         image: String,

@@ -13,10 +13,10 @@ use crate::admission::{Attributes, Handles, Operation, Plugin};
 
 const GROUP: &str = "scheduling.k8s.io";
 const PLURAL: &str = "priorityclasses";
-/// Finds how the default class says so.
+/// Finds the `globalDefault` flag in serialised JSON.
 static GLOBAL_DEFAULT_FINDER: LazyLock<Finder<'static>> =
     LazyLock::new(|| Finder::new("\"globalDefault\":true"));
-/// What a class that does not say otherwise means.
+/// The default preemption policy.
 const PREEMPT: &str = "PreemptLowerPriority";
 
 /// The plugin.
@@ -48,7 +48,7 @@ impl Plugin for Priority {
     }
 }
 
-/// A pod keeps what it got from its class, when an update leaves it out.
+/// Preserves the stored priority and preemption policy when an update omits them.
 fn preserve_priority(pod: &mut Value, old: &Value) {
     for name in ["priority", "preemptionPolicy"] {
         let stored = old.get("spec").and_then(|spec| spec.get(name)).filter(|value| !value.is_null());
@@ -76,7 +76,7 @@ async fn admit_class(attributes: &Attributes<'_>, class: &Value, handles: &Handl
 
 async fn default_class(handles: &Handles) -> Result<Option<Value>, Status> {
     let classes = handles.lister.list(GROUP, PLURAL).await?;
-    // Every pod asks, and hardly any class is the default: most need not be parsed.
+    // This runs on pod creation and few classes are the default, so filter before parsing.
     let defaults = classes
         .iter()
         .filter(|class| GLOBAL_DEFAULT_FINDER.find(class.json()).is_some())

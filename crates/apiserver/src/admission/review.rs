@@ -1,5 +1,4 @@
-//! The request of an AdmissionReview (`admission.k8s.io/v1`): what expressions, webhooks and
-//! components are told about a write.
+//! Builds the AdmissionRequest (`admission.k8s.io/v1`) passed to CEL expressions, webhooks and components.
 
 use serde_json::{Value, json};
 
@@ -18,7 +17,7 @@ impl Operation {
     }
 }
 
-/// Everything but the uid and the objects. `seen` is the resource by which the rules matched.
+/// Builds the request without `uid` and the objects. `matched` is the resource that the rules matched.
 pub(super) fn request(attributes: &Attributes<'_>, matched: &ResourceRow) -> Value {
     let resource = |row: &ResourceRow| {
         let resource = &row.resource;
@@ -59,7 +58,7 @@ pub(super) fn request(attributes: &Attributes<'_>, matched: &ResourceRow) -> Val
     if !attributes.name.is_empty() {
         request["name"] = json!(attributes.name);
     }
-    // A namespace is in itself.
+    // For a Namespace, `namespace` is its own name.
     let is_namespace = attributes.row.is("", "namespaces");
     let namespace = if is_namespace { attributes.name } else { attributes.namespace };
     if !namespace.is_empty() {

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert, items};
 
-/// Why a pod cannot be of its class.
+/// A conflict between a pod and its RuntimeClass.
 #[derive(Debug, thiserror::Error)]
 enum ClassError {
     #[error("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead")]
@@ -69,12 +69,12 @@ async fn class_of(attributes: &Attributes<'_>, spec: &Value, handles: &Handles) 
         .ok_or_else(|| attributes.forbidden(format!("pod rejected: RuntimeClass {wanted:?} not found")))
 }
 
-/// What a class adds to the needs of a pod.
+/// The class's `overhead.podFixed`.
 fn overhead(class: &Value) -> Option<&Value> {
     class.pointer("/overhead/podFixed").filter(|fixed| fixed.is_object())
 }
 
-/// Gives a pod's spec what its class says; `Null` is no class.
+/// Merges a class's overhead and scheduling constraints into a pod spec. `Null` means no class.
 fn apply(spec: &mut Value, class: &Value) -> Result<(), ClassError> {
     if class.is_null() {
         return Ok(());

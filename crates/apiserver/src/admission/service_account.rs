@@ -1,5 +1,5 @@
-//! ServiceAccount: every pod runs as a service account of its namespace that exists, and
-//! finds the account's token where client libraries look for it.
+//! ServiceAccount: requires a pod's service account to exist, and mounts its token where client libraries
+//! expect it.
 
 use std::collections::HashSet;
 use std::sync::LazyLock;
@@ -20,23 +20,23 @@ use crate::admission::{Attributes, Handles, Operation, Plugin, get_or_insert, it
 const DEFAULT: &str = "default";
 /// Where containers find the token.
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// What the token's volume is called, before five random characters.
+/// The token volume's name prefix; five random characters follow.
 const VOLUME_PREFIX: &str = "kube-api-access-";
-/// Life of the token in seconds: an hour, and a little so that it can be told from others.
+/// Token lifetime in seconds: just over an hour, which distinguishes it from other tokens.
 const TOKEN_TTL_S: i64 = 3_607;
-/// How often the default account of a new namespace is looked for: a controller makes it.
+/// Lookup attempts for the default account, which a controller creates shortly after the namespace.
 const DEFAULT_ATTEMPTS_MAX: u32 = 10;
-/// The pause in between, in milliseconds.
+/// The delay between attempts.
 const DEFAULT_RETRY_DELAY_MS: u64 = 100;
 
 /// The annotation of accounts whose pods may use no secrets but those that the account lists.
 const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
-/// Finds it in an account. Hardly any has it, and the others need not be parsed.
+/// Finds the annotation in serialised JSON. It is rare, so most accounts need not be parsed.
 static ENFORCE_FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(ENFORCE));
-/// Find what an account may say of its pods, which is as rare.
+/// Likewise for the account fields that affect pods.
 static POD_FIELD_FINDERS: LazyLock<[Finder<'static>; 2]> =
     LazyLock::new(|| ["automountServiceAccountToken", "imagePullSecrets"].map(Finder::new));
-/// The volume with the token, but for its name: every pod gets a copy.
+/// The template of the token volume, without its name.
 static TOKEN_VOLUME: LazyLock<Value> = LazyLock::new(|| {
     json!({"projected": {"defaultMode": 0o644, "sources": [
         {"serviceAccountToken": {"expirationSeconds": TOKEN_TTL_S, "path": "token"}},
@@ -45,8 +45,8 @@ static TOKEN_VOLUME: LazyLock<Value> = LazyLock::new(|| {
             {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
     ]}})
 });
-/// Fields by which a pod depends on other objects, and what it does by them. A kubelet runs the pod that
-/// it mirrors without asking, so it cannot have any.
+/// Fields that reference other objects, each with its message fragment. Mirror pods may have none, since the
+/// kubelet runs them without the API server.
 const REFERENCES: [(&[&str], &str); 6] = [
     (&["serviceAccount", "serviceAccountName"], "reference service accounts"),
     (
@@ -58,7 +58,7 @@ const REFERENCES: [(&[&str], &str); 6] = [
     (&["ephemeral", "persistentVolumeClaim"], "reference persistentvolumeclaims"),
     (&["resourceClaims"], "reference resourceclaims"),
 ];
-/// Fields with names that are anybody's.
+/// Maps with user-defined keys, which are not searched for references.
 const FREE_FORM_MAPS: [&str; 4] = ["matchLabels", "nodeSelector", "options", "volumeAttributes"];
 
 /// The plugin.
@@ -76,7 +76,7 @@ impl Plugin for ServiceAccount {
         object: &mut Value,
         handles: &Handles,
     ) -> Result<(), Status> {
-        // A mirror pod shows what a kubelet runs already; it gets no account.
+        // A mirror pod reflects a pod that is already running; it gets no account.
         if meta::annotation(object, MIRROR_ANNOTATION).is_some() {
             return self.validate(attributes, object, handles).await;
         }
@@ -135,7 +135,8 @@ fn contains_field(value: &Value, names: &[&str]) -> bool {
     }
 }
 
-/// The first secret of a pod that its account does not list, if the account is strict about that.
+/// Describes the pod's first secret that its account does not list, if the account enforces mountable
+/// secrets.
 fn unlisted_secret_denial(account: &Value, spec: &Value) -> Option<String> {
     if meta::annotation(account, ENFORCE) != Some("true") {
         return None;
@@ -174,7 +175,7 @@ fn unlisted_secret_denial(account: &Value, spec: &Value) -> Option<String> {
     Some(format!("imagePullSecrets[{i}].name=\"{name}\" {}", reason("imagePullSecret")))
 }
 
-/// What an account says of the pods that run as it.
+/// The ServiceAccount fields that affect pods.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Account {

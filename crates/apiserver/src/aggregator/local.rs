@@ -1,9 +1,9 @@
-//! APIServices of what this server serves itself, so that clients find every group version there.
+//! Registers APIServices for locally served group versions, so that clients find all of them there.
 //!
-//! Those of built-in groups are put right once, at start; those of custom resources follow their
-//! definitions. Both carry a label, and one that lost it belongs to whoever took it off: the rules
-//! of kube-aggregator's autoregistration. One that is gone comes back at any time, also that of a built-in group,
-//! which kube-aggregator leaves out until its next start: the group is served all the same.
+//! As in kube-aggregator's autoregistration, built-in groups are reconciled once at startup, and custom
+//! groups track their CRDs. Both carry a label; removing it opts out. A deleted APIService is always
+//! recreated, since its group is still served. For built-in groups, kube-aggregator would wait until its next
+//! start.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,15 +18,15 @@ use crate::loopback::{self, DriftWatch, ResourcePath};
 use crate::registry::Registry;
 use crate::resources::ResourceIndex;
 
-/// Marks what is kept here; its value says how.
+/// Marks managed APIServices; the value selects the mode.
 const LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
-/// Put right when a server starts: built-in groups.
+/// Reconciled at startup only: built-in groups.
 const ON_START: &str = "onstart";
-/// Always as wanted, and deleted when nothing is served there any more: custom resources.
+/// Reconciled continuously, and deleted when no longer served: custom resources.
 const ALWAYS: &str = "true";
-/// Changes that come together are written together.
+/// Coalesces a burst of changes into one sync.
 const DEBOUNCE: Duration = Duration::from_millis(100);
-/// How many are written at a time.
+/// Maximum number of concurrent writes.
 const WRITES_MAX: usize = 32;
 
 /// The priority of built-in groups, as kube-apiserver 1.36 has them; discovery lists high ones first.
@@ -52,19 +52,19 @@ const GROUP_PRIORITIES: &[(&str, u64)] = &[
     ("flowcontrol.apiserver.k8s.io", 16_100),
     ("resource.k8s.io", 15_900),
 ];
-/// That of built-in groups which Kubernetes does not have.
+/// The priority of Coracle's own built-in groups.
 const OWN_GROUP_PRIORITY: u64 = 15_700;
-/// Those of a custom group and of each of its versions.
+/// The group and version priorities of custom resources.
 const CUSTOM_PRIORITIES: (u64, u64) = (1_000, 100);
 
-/// Keeps them until the caller drops this.
+/// Reconciles the local APIServices until the future is dropped.
 pub(super) async fn run(registry: &Registry) {
     let mut changes = registry.index_changes();
     let mut drift = DriftWatch::new(vec![ResourcePath::v1(GROUP, PLURAL)]);
     let mut is_start = true;
     loop {
         changes.mark_unchanged();
-        // Armed first, so that what is deleted meanwhile is not missed.
+        // Start watching first, so that a concurrent deletion is not missed.
         let armed = drift.arm(registry).await;
         match armed.and(reconcile(registry, is_start).await) {
             Ok(()) => {
@@ -83,7 +83,7 @@ pub(super) async fn run(registry: &Registry) {
     }
 }
 
-/// What is to be done to one APIService.
+/// A pending write to one APIService.
 #[derive(Debug, PartialEq)]
 enum Step {
     Create(Value),
@@ -112,7 +112,7 @@ async fn execute(registry: &Registry, step: Step) -> Result<(), Status> {
         Step::Delete(name) => loopback::delete(registry, all.named(name)).await,
     };
     match outcome {
-        // Another master was faster, or somebody changed it meanwhile: the next round sees that.
+        // A conflict with another master or client; the next sync picks it up.
         Err(status) if matches!(status.code, 404 | 409) => Ok(()),
         other => other,
     }
@@ -147,7 +147,7 @@ fn desired_services(index: &ResourceIndex) -> BTreeMap<String, Value> {
     desired
 }
 
-/// Of a built-in group and one of its versions.
+/// The group and version priorities of a built-in group version.
 fn priorities(group: &str, version: &str) -> (u64, u64) {
     let group_priority = GROUP_PRIORITIES
         .iter()

@@ -1,7 +1,7 @@
-//! `metrics.k8s.io/v1beta1`: what nodes and pods use, for `kubectl top` and autoscalers.
+//! `metrics.k8s.io/v1beta1`: node and pod resource usage, for `kubectl top` and autoscalers.
 //!
-//! Asked of the kubelets at every request; nothing is kept. It is served while there is an APIService
-//! of this group that names no other server, which the controllers make when a node comes.
+//! Each request scrapes the kubelets; nothing is cached. The group is served while it has a local APIService,
+//! which the controllers create when a node joins.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -24,16 +24,16 @@ pub(crate) const GROUP: &str = "metrics.k8s.io";
 pub(crate) const VERSION: &str = "v1beta1";
 /// The APIService by which it is served.
 pub(crate) const API_SERVICE: &str = "v1beta1.metrics.k8s.io";
-/// What kubelets are asked.
+/// The kubelet endpoint to scrape.
 const SUMMARY: &str = "/stats/summary?only_cpu_and_memory=true";
-/// Kubelets that are asked at the same time.
+/// Maximum number of concurrent scrapes.
 const SCRAPES_MAX: usize = 32;
-/// How long one may take; the others' answers are given without it.
+/// A kubelet that takes longer is left out of the response.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Over how long kubelets that do not say take their rates.
+/// The sampling window assumed if a kubelet reports none.
 const WINDOW_DEFAULT: &str = "10s";
 
-/// What there is in the group.
+/// The group's resources, for discovery.
 pub(crate) fn resources() -> Vec<Resource> {
     let row = |plural: &'static str, kind: &'static str, scope| Resource {
         group: GROUP.into(),
@@ -54,10 +54,10 @@ pub(crate) fn resources() -> Vec<Resource> {
     vec![row("nodes", "NodeMetrics", Scope::Cluster), row("pods", "PodMetrics", Scope::Namespaced)]
 }
 
-/// Answers a request of the group.
+/// Handles a request to the group.
 ///
 /// # Errors
-/// 404 for what is not there or not measured, 405 for anything but reading.
+/// 404 if the object or its metrics are missing; 405 for verbs other than get and list.
 pub(crate) async fn handle(registry: &Registry, info: &RequestInfo) -> Result<Value, Status> {
     if !matches!(info.verb, Verb::Get | Verb::List) {
         return Err(Status::method_unknown());
@@ -103,7 +103,7 @@ pub(crate) async fn handle(registry: &Registry, info: &RequestInfo) -> Result<Va
     }))
 }
 
-/// What a node's kubelet has measured, with the node's name; `None` where it does not say.
+/// Returns a node's name and its kubelet's stats summary; `None` if the scrape fails.
 async fn scrape(registry: &Registry, node: Value) -> Option<(String, Value)> {
     let name = meta::name(&node).to_owned();
     match registry.outbound().get_from_kubelet(&node, SUMMARY, SCRAPE_TIMEOUT).await {
@@ -138,7 +138,7 @@ fn pod_metrics(pod: &Value, summary: &Value) -> Option<Value> {
     Some(metrics)
 }
 
-/// The part that both have.
+/// Builds the fields common to NodeMetrics and PodMetrics.
 fn metrics_object(kind: &str, source: &Value, stats: &Value) -> Value {
     let mut metadata =
         json!({ "name": meta::name(source), "creationTimestamp": time::seconds(Timestamp::now()) });

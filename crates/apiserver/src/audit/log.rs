@@ -1,4 +1,4 @@
-//! The audit log: lines in a file that is turned over when it has grown.
+//! The audit log backend: one event per line, in a file rotated by size.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -8,15 +8,15 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::mpsc;
 
-/// Events on their way to the file. Beyond it, requests wait for the disk: none goes unrecorded.
+/// Capacity of the event queue. When it is full, requests wait rather than go unrecorded.
 const QUEUE_MAX: usize = 10_000;
 
-/// Where the log is, and how much of it is kept.
+/// The audit log's location and retention.
 #[derive(Clone, Debug)]
 pub struct LogConfig {
     /// The file; `-` is the standard output.
     pub path: PathBuf,
-    /// Size at which the file is turned over, in bytes.
+    /// The size at which the file is rotated.
     pub max_bytes: u64,
     /// Old files that are kept; 0 keeps all.
     pub max_backups: usize,
@@ -24,7 +24,7 @@ pub struct LogConfig {
     pub max_age: Duration,
 }
 
-/// Opens the log; what is sent is written by a thread of its own, which ends with the senders.
+/// Opens the log and spawns its writer thread, which exits when all senders are dropped.
 ///
 /// # Errors
 /// When the file cannot be opened.

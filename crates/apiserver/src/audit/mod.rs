@@ -1,7 +1,7 @@
-//! Auditing: who asked for what, and what came of it, as `audit.k8s.io/v1` events in a log.
+//! Auditing: logs requests and their outcomes as `audit.k8s.io/v1` events.
 //!
-//! A request carries its [`Record`] among its extensions from the moment it arrives; whoever learns
-//! something about it says so there. Without an audit policy there is no record and no cost.
+//! A request carries an [`AuditContext`] in its extensions from arrival, and each handler adds to it. Without
+//! an audit policy there is no context and no overhead.
 
 mod log;
 mod policy;
@@ -29,7 +29,7 @@ pub use log::LogConfig;
 pub(crate) use policy::{Level, Policy, Stage};
 use policy::{PolicyError, RequestAuditConfig};
 
-/// What is written down, and where.
+/// The audit policy and log settings.
 #[derive(Clone, Debug)]
 pub struct AuditConfig {
     /// An `audit.k8s.io/v1 Policy`, as YAML or JSON.
@@ -38,18 +38,18 @@ pub struct AuditConfig {
     pub log: LogConfig,
 }
 
-/// Why there can be no audit log.
+/// A failure to set up auditing.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Nothing says what is written down.
+    /// The policy is invalid.
     #[error("the audit policy is invalid")]
     Policy(#[from] PolicyError),
-    /// There is nowhere to write.
+    /// The log file cannot be opened.
     #[error("the audit log {} cannot be opened", path.display())]
     Log {
-        /// Where it should be.
+        /// The log's path.
         path: PathBuf,
-        /// The system's answer.
+        /// The I/O error.
         source: io::Error,
     },
 }
@@ -65,7 +65,7 @@ impl Audit {
     /// Opens the log.
     ///
     /// # Errors
-    /// What is wrong with policy or file.
+    /// If the policy is invalid or the file cannot be opened.
     pub(crate) fn open(config: AuditConfig) -> Result<Self, OpenError> {
         let policy = Policy::parse(&config.policy)?;
         let path = config.log.path.clone();
@@ -73,7 +73,7 @@ impl Audit {
         Ok(Self { policy: Arc::new(policy), log })
     }
 
-    /// The record of a new request.
+    /// Creates the audit context for a new request.
     pub(crate) fn new_context(&self, id: &str) -> Arc<AuditContext> {
         let state = AuditState { id: id.to_owned(), received: Timestamp::now(), ..AuditState::default() };
         Arc::new(AuditContext { audit: self.clone(), state: Mutex::new(state) })
@@ -81,18 +81,17 @@ impl Audit {
 }
 
 tokio::task_local! {
-    /// The record of the request that a task answers.
+    /// The audit context of the request that this task is handling.
     static CURRENT: Arc<AuditContext>;
 }
 
-/// Notes something about the request that this task answers; `value` is made only where somebody
-/// reads it.
+/// Adds an audit annotation to the current request. `value` is called only if auditing is enabled.
 pub(crate) fn annotate(key: impl Into<String>, value: impl FnOnce() -> String) {
-    // Without a record nothing is written down.
+    // No context means that the request is not audited.
     let _ = CURRENT.try_with(|context| context.annotate(key.into(), value()));
 }
 
-/// What is known of one request.
+/// The audit data collected for one request.
 pub(crate) struct AuditContext {
     audit: Audit,
     state: Mutex<AuditState>,
@@ -103,7 +102,7 @@ struct AuditState {
     id: String,
     received: Timestamp,
     config: RequestAuditConfig,
-    /// Who it was before impersonation.
+    /// The authenticated user, before impersonation.
     actor: Option<UserInfo>,
     event: Value,
     request: Option<Value>,
@@ -112,27 +111,27 @@ struct AuditState {
 }
 
 impl AuditContext {
-    /// The record that a request carries.
+    /// Returns the context from a request's extensions.
     pub(crate) fn from_parts(parts: &Parts) -> Option<&Arc<Self>> {
         parts.extensions.get::<Arc<Self>>()
     }
 
-    /// Runs what answers the request, so that it can [`annotate`] it.
+    /// Runs `handler` with this as the current context, so that it can call [`annotate`].
     pub(crate) fn scope<T>(self: Arc<Self>, handler: impl Future<Output = T>) -> impl Future<Output = T> {
         CURRENT.scope(self, handler)
     }
 
-    /// Notes something about the request.
+    /// Adds an audit annotation.
     pub(crate) fn annotate(&self, key: String, value: String) {
         self.state.lock().annotations.insert(key, value);
     }
 
-    /// The credential's own user; another may act in the end.
+    /// Records the authenticated user, before impersonation.
     pub(crate) fn set_actor(&self, actor: &UserInfo) {
         self.state.lock().actor = Some(actor.clone());
     }
 
-    /// Who asks for what is known now.
+    /// Evaluates the audit policy for the request and logs the `RequestReceived` stage.
     pub(crate) async fn log_received(&self, parts: &Parts, info: &RequestInfo, user: &UserInfo) {
         let line = {
             let mut state = self.state.lock();
@@ -143,28 +142,28 @@ impl AuditContext {
         self.write(line).await;
     }
 
-    /// Whether objects of this level are wanted.
+    /// Whether the request is audited at `level` or higher.
     pub(crate) fn is_enabled(&self, level: Level) -> bool {
         self.state.lock().config.level >= level
     }
 
-    /// The object that the client sent.
+    /// Records the request body.
     pub(crate) fn set_request(&self, object: Value) {
         self.state.lock().request = Some(object);
     }
 
-    /// The object that it gets.
+    /// Records the response body.
     pub(crate) fn set_response(&self, object: Value) {
         self.state.lock().response = Some(object);
     }
 
-    /// A stage of the answer is reached.
+    /// Logs a response stage.
     pub(crate) async fn log_stage(&self, stage: Stage, code: StatusCode) {
         let line = self.state.lock().line(stage, Some(code));
         self.write(line).await;
     }
 
-    /// Tells the end of an answer that streams when it is dropped.
+    /// Returns a guard that logs `ResponseComplete` when dropped.
     pub(crate) fn completion_guard(self: &Arc<Self>, code: StatusCode) -> PendingCompletion {
         PendingCompletion { context: self.clone(), code }
     }
@@ -178,7 +177,7 @@ impl AuditContext {
     }
 }
 
-/// An answer that still streams.
+/// Logs the completion of a streaming response on drop.
 pub(crate) struct PendingCompletion {
     context: Arc<AuditContext>,
     code: StatusCode,
@@ -196,7 +195,7 @@ impl Drop for PendingCompletion {
 }
 
 impl AuditState {
-    /// The event of a stage; `None` where it is not wanted.
+    /// Serialises the event for a stage; `None` if the policy omits it.
     fn line(&self, stage: Stage, code: Option<StatusCode>) -> Option<Vec<u8>> {
         if self.config.level == Level::None || self.config.omit_stages.contains(&stage) {
             return None;
@@ -229,7 +228,7 @@ impl AuditState {
     }
 }
 
-/// What all events of a request have in common.
+/// Builds the fields common to all events of a request.
 fn base_event(state: &AuditState, parts: &Parts, info: &RequestInfo, user: &UserInfo) -> Value {
     let actor = state.actor.as_ref().unwrap_or(user);
     let mut event = json!({

@@ -1,32 +1,32 @@
-//! `audit.k8s.io/v1 Policy`: how much of which request is written down.
+//! `audit.k8s.io/v1 Policy`: selects the audit level of each request.
 
 use coracle_plan::rbac::{Attributes, Target};
 use serde::Deserialize;
 
-/// How much is written down.
+/// How much of a request is logged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub(crate) enum Level {
     /// Nothing.
     #[default]
     None,
-    /// Who, what, when, and how it ended.
+    /// User, verb, resource, timestamps and response status.
     Metadata,
-    /// The object of the request too.
+    /// Metadata and the request body.
     Request,
-    /// That of the answer too.
+    /// Metadata and both bodies.
     RequestResponse,
 }
 
 /// A point in the life of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) enum Stage {
-    /// It was read and its sender is known.
+    /// The request has been parsed and authenticated.
     RequestReceived,
-    /// The answer has begun, which goes on for long.
+    /// A long-running response has started.
     ResponseStarted,
-    /// The answer is complete.
+    /// The response is complete.
     ResponseComplete,
-    /// Its handler failed in a way that it should not.
+    /// The handler panicked.
     Panic,
 }
 
@@ -42,13 +42,13 @@ impl Stage {
     }
 }
 
-/// Why an audit policy cannot be followed.
+/// An invalid audit policy.
 #[derive(Debug, thiserror::Error)]
 pub enum PolicyError {
-    /// It is not YAML, or has other fields. The parser tells the causes with the error.
+    /// Invalid YAML or unknown fields. The parser's message already includes its causes.
     #[error("{0}")]
     Yaml(serde_saphyr::Error),
-    /// It is something else.
+    /// The document has the wrong kind or version.
     #[error("it is {api_version} {kind}, not audit.k8s.io/v1 Policy")]
     Kind {
         /// The `apiVersion` that it has.
@@ -61,7 +61,7 @@ pub enum PolicyError {
     NoRules,
 }
 
-/// Rules, of which the first that fits a request decides.
+/// An audit policy; the first matching rule applies.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Policy {
@@ -100,10 +100,10 @@ struct Resources {
     resource_names: Vec<String>,
 }
 
-/// What the policy says of one request.
+/// The result of evaluating the policy for one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RequestAuditConfig {
-    /// How much.
+    /// The audit level.
     pub(crate) level: Level,
     /// Stages that are left out.
     pub(crate) omit_stages: Vec<Stage>,
@@ -115,7 +115,7 @@ impl Policy {
     /// Reads a policy from YAML or JSON.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If it is malformed, of the wrong kind, or has no rules.
     pub(crate) fn parse(text: &str) -> Result<Self, PolicyError> {
         let policy: Self = serde_saphyr::from_str(text).map_err(PolicyError::Yaml)?;
         if (policy.api_version.as_str(), policy.kind.as_str()) != ("audit.k8s.io/v1", "Policy") {
@@ -127,12 +127,12 @@ impl Policy {
         Ok(policy)
     }
 
-    /// What is demanded of a request.
+    /// Returns the audit settings for a request.
     pub(crate) fn evaluate(&self, attributes: &Attributes<'_>) -> RequestAuditConfig {
         let Some(rule) = self.rules.iter().find(|rule| rule.matches(attributes)) else {
             return RequestAuditConfig::default();
         };
-        // Nobody learns secrets from the log.
+        // Never log bodies that contain secrets.
         let is_secret = matches!(
             attributes.target,
             Target::Resource { plural: "secrets" | "tokenreviews", .. }

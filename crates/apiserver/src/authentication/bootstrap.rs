@@ -1,9 +1,9 @@
-//! Bootstrap tokens: how what does not belong to the cluster yet proves that it was invited.
+//! Bootstrap token authentication, for joining a cluster.
 //!
-//! A token `<id>.<secret>` is the Secret `bootstrap-token-<id>` of namespace `kube-system`, of
-//! type `bootstrap.kubernetes.io/token`. Whoever shows it is `system:bootstrap:<id>`, in group
-//! `system:bootstrappers` and in those that the Secret adds; what these may do is RBAC's. The
-//! fields are those of the Kubernetes documentation on bootstrap tokens.
+//! A token `<id>.<secret>` is backed by the Secret `bootstrap-token-<id>` in `kube-system`, of type
+//! `bootstrap.kubernetes.io/token`. It authenticates as `system:bootstrap:<id>`, in `system:bootstrappers`
+//! and the Secret's extra groups; RBAC decides what these may do. The fields follow the Kubernetes
+//! documentation on bootstrap tokens.
 
 use base64::Engine as _;
 use coracle_api::status::Status;
@@ -23,7 +23,7 @@ const GROUP_BYTES_MAX: usize = 256 + GROUP.len();
 /// Why a bootstrap token is refused.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BootstrapTokenError {
-    /// There is no such token, or the store does not answer.
+    /// The Secret does not exist or cannot be read.
     #[error(transparent)]
     Lookup(#[from] Status),
     #[error("the Secret is not of type {SECRET_TYPE}")]
@@ -42,14 +42,14 @@ pub(crate) enum BootstrapTokenError {
     Group { group: String },
 }
 
-/// Whether a bearer token has the form of a bootstrap token, and its two parts.
+/// Splits a token into ID and secret; `None` if it is not in bootstrap token format.
 pub(super) fn parse(token: &str) -> Option<(&str, &str)> {
     let (id, secret) = token.split_once('.')?;
     let plain = |text: &str| text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     (id.len() == 6 && secret.len() == 16 && plain(id) && plain(secret)).then_some((id, secret))
 }
 
-/// Who shows the token.
+/// Checks a token against its Secret and returns its user.
 ///
 /// # Errors
 /// Why it is refused, for the log.
@@ -75,7 +75,7 @@ fn check(stored: &Value, id: &str, secret: &str, now: Timestamp) -> Result<UserI
         let text = stored.get("data")?.get(name)?.as_str()?;
         String::from_utf8(base64::engine::general_purpose::STANDARD.decode(text).ok()?).ok()
     };
-    // Digests are compared, so that the time it takes tells nothing about the secret.
+    // Compare digests, so that timing does not leak the secret.
     let same = |a: &str, b: &str| Sha256::digest(a.as_bytes()) == Sha256::digest(b.as_bytes());
     if field("token-id").as_deref() != Some(id) || !field("token-secret").is_some_and(|s| same(&s, secret)) {
         return Err(BootstrapTokenError::Secret);
@@ -99,7 +99,7 @@ fn check(stored: &Value, id: &str, secret: &str, now: Timestamp) -> Result<UserI
     Ok(UserInfo::new(format!("system:bootstrap:{id}"), groups))
 }
 
-/// Only groups below `system:bootstrappers:` can be had by a token.
+/// Whether `group` is a valid extra group, which must start with `system:bootstrappers:`.
 fn is_bootstrap_group(group: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b':' || b == b'-';
     group.len() <= GROUP_BYTES_MAX

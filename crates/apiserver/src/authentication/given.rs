@@ -1,4 +1,4 @@
-//! Tokens from a file, and tokens that a server elsewhere knows.
+//! Static token file and webhook token authentication.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use crate::outbound::{CallError, Outbound, ReviewWebhook};
 
-/// A line of a token file that does not say whose token it has.
+/// A token file line that lacks a required field.
 #[derive(Debug, thiserror::Error)]
 #[error("line {line}: token, user and uid are needed")]
 pub struct TokenFileError {
@@ -16,12 +16,12 @@ pub struct TokenFileError {
     line: usize,
 }
 
-/// Why the webhook vouches for nobody.
+/// A failed webhook token review.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReviewError {
     #[error(transparent)]
     Call(#[from] CallError),
-    /// It refuses the token, in its own words.
+    /// The webhook rejected the token.
     #[error("{message}")]
     Refused { message: String },
     #[error("the webhook names no user")]
@@ -33,10 +33,10 @@ pub(crate) enum ReviewError {
 pub(super) struct StaticTokens(HashMap<[u8; 32], UserInfo>);
 
 impl StaticTokens {
-    /// Reads the lines.
+    /// Parses a token file.
     ///
     /// # Errors
-    /// Which line is wrong.
+    /// The first incomplete line.
     pub(super) fn parse(text: &str) -> Result<Self, TokenFileError> {
         let mut tokens = HashMap::new();
         for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
@@ -54,7 +54,7 @@ impl StaticTokens {
         Ok(Self(tokens))
     }
 
-    /// The user of a token. Digests are compared, so that no time tells how much of it was right.
+    /// Looks up a token by its digest, so that timing does not leak a matching prefix.
     pub(super) fn user(&self, token: &str) -> Option<&UserInfo> {
         if self.0.is_empty() {
             return None;
@@ -63,7 +63,7 @@ impl StaticTokens {
     }
 }
 
-/// The fields of a line of comma-separated values, which quotes may hold together.
+/// Splits a CSV line, honouring double quotes.
 fn split_csv(line: &str) -> Vec<String> {
     let (mut all, mut quoted) = (vec![String::new()], false);
     for c in line.trim().chars() {
@@ -76,10 +76,10 @@ fn split_csv(line: &str) -> Vec<String> {
     all.into_iter().map(|field| field.trim().to_owned()).collect()
 }
 
-/// Asks a server whose token it is.
+/// Authenticates a token by sending a TokenReview to the webhook.
 ///
 /// # Errors
-/// When it does not know, or does not answer.
+/// If the call fails or the token is rejected.
 pub(super) async fn review_token(
     remote: &ReviewWebhook,
     outbound: &Outbound,

@@ -1,5 +1,4 @@
-//! Acting as somebody else: the `Impersonate-*` headers, each of which the caller needs the
-//! `impersonate` right for.
+//! Impersonation: each `Impersonate-*` header requires the `impersonate` verb on its value.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +11,7 @@ use percent_encoding::percent_decode_str;
 use super::ANONYMOUS;
 use crate::authorization::Authorizer;
 
-/// What the names of all these headers begin with.
+/// The common prefix of the headers.
 const PREFIX: &str = "impersonate-";
 const USER: &str = "impersonate-user";
 const UID: &str = "impersonate-uid";
@@ -21,7 +20,7 @@ const EXTRA: &str = "impersonate-extra-";
 const SERVICE_ACCOUNT: &str = "system:serviceaccount:";
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
-/// What the headers ask for.
+/// The identity requested by the headers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ImpersonatedUser {
     name: String,
@@ -33,7 +32,7 @@ struct ImpersonatedUser {
 /// The user to act as: the one that the headers name, or `actor` when there are none.
 ///
 /// # Errors
-/// 403 when `actor` lacks the right to one of them, 400 when no user is named.
+/// 403 if `actor` may not impersonate part of the identity, 400 if no user is named.
 pub(super) async fn apply(
     actor: UserInfo,
     headers: &HeaderMap,
@@ -48,7 +47,7 @@ pub(super) async fn apply(
 }
 
 impl ImpersonatedUser {
-    /// Everything that one must be allowed to impersonate.
+    /// The resources on which the caller needs the `impersonate` verb.
     fn targets(&self) -> Vec<Target<'_>> {
         let mut targets = vec![match service_account(&self.name) {
             Some((namespace, name)) => target("", "serviceaccounts", None, Some(namespace), name),

@@ -1,5 +1,5 @@
-//! Client certificates that are bound to a Node. Their subject has the Node's uid, and they prove nothing from the
-//! moment in which that Node is deleted: this is how a stolen device is revoked.
+//! Client certificates bound to a Node. Their subject carries the Node's UID, and they become invalid when
+//! that Node is deleted. This is how a stolen device is revoked.
 
 use std::sync::Arc;
 
@@ -27,12 +27,12 @@ pub(crate) fn certificate_user(certificate: &CertificateDer<'_>) -> Option<UserI
 pub(crate) struct BoundNode(Arc<UserInfo>);
 
 impl BoundNode {
-    /// That of a request, whomever it impersonates.
+    /// The bound Node of a request's connection, regardless of impersonation.
     pub(crate) fn of(parts: &Parts) -> Option<Self> {
         Self::of_peer(parts.extensions.get()?)
     }
 
-    /// That of a connection.
+    /// The bound Node of a connection, if any.
     pub(crate) fn of_peer(peer: &Peer) -> Option<Self> {
         let user = peer.certificate.as_ref()?;
         (!user.uid.is_empty() && node_of(&user.name, &user.groups).is_some()).then(|| Self(Arc::clone(user)))
@@ -43,7 +43,7 @@ impl BoundNode {
         node_of(&self.0.name, &self.0.groups).unwrap_or_default()
     }
 
-    /// Whether `node` is this very Node, and nobody has asked for its deletion.
+    /// Whether `node` has the bound UID and is not being deleted.
     pub(crate) fn matches(&self, node: &Object) -> bool {
         #[derive(Deserialize)]
         struct Node {
@@ -63,7 +63,7 @@ impl BoundNode {
     /// Checks that the Node exists.
     ///
     /// # Errors
-    /// 401 if it does not; the store's, if that cannot tell.
+    /// 401 if it does not, or the store's error if the read fails.
     pub(crate) async fn check(&self, lister: &Lister) -> Result<(), Status> {
         let Some(cached) = lister.lookup("", "nodes", "", self.name()).await? else {
             return Err(Status::unauthorized());
@@ -71,7 +71,7 @@ impl BoundNode {
         if self.matches(&cached) {
             return Ok(());
         }
-        // The cache may still have the Node that had the name before.
+        // The cache may still hold an earlier Node of the same name.
         match Box::pin(lister.get_latest("", "nodes", "", self.name())).await {
             Ok(newest) if self.matches(&newest) => Ok(()),
             Err(status) if status.code != 404 => Err(status),

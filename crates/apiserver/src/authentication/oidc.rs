@@ -1,5 +1,4 @@
-//! Tokens of other issuers: OpenID Connect, configured as kube-apiserver's structured
-//! authentication is (KEP-3331).
+//! OpenID Connect tokens, configured like kube-apiserver's structured authentication (KEP-3331).
 
 use std::time::{Duration, Instant};
 
@@ -13,11 +12,11 @@ use tokio::sync::Mutex;
 
 use crate::outbound::{AddressError, CallError, Outbound, Server};
 
-/// How long an issuer may take to tell its keys.
+/// Timeout of each discovery or JWKS request.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How soon an issuer is asked again when a token names a key that it has not told.
+/// Minimum interval between JWKS fetches triggered by an unknown key.
 const REFETCH_INTERVAL: Duration = Duration::from_secs(10);
-/// Where an issuer tells about itself (OpenID Connect Discovery).
+/// The path of the OpenID Connect discovery document.
 const DISCOVERY: &str = "/.well-known/openid-configuration";
 
 /// `AuthenticationConfiguration` of `apiserver.config.k8s.io`.
@@ -28,7 +27,7 @@ pub(super) struct Configuration {
     kind: String,
     #[serde(default)]
     jwt: Vec<Authenticator>,
-    /// Requests without credentials; `None` lets them pass as `system:anonymous`.
+    /// Rules for anonymous requests; `None` accepts them all as `system:anonymous`.
     #[serde(default)]
     pub(super) anonymous: Option<Anonymous>,
 }
@@ -49,7 +48,7 @@ struct AnonymousPath {
 }
 
 impl Anonymous {
-    /// Whether a request for this path may.
+    /// Whether anonymous requests to `path` are accepted.
     pub(super) fn allows(&self, path: &str) -> bool {
         self.enabled && (self.conditions.is_empty() || self.conditions.iter().any(|one| one.path == path))
     }
@@ -115,28 +114,28 @@ struct ExtraMapping {
     value_expression: String,
 }
 
-/// Why an `AuthenticationConfiguration` cannot be followed.
+/// An invalid `AuthenticationConfiguration`.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigurationError {
-    /// It is not YAML, or has other fields. The parser tells the causes with the error.
+    /// Invalid YAML or unknown fields. The parser's message already includes its causes.
     #[error("{0}")]
     Yaml(serde_saphyr::Error),
-    /// It is something else.
+    /// The document has the wrong kind or version.
     #[error("it is no apiserver.config.k8s.io/v1 AuthenticationConfiguration")]
     Kind,
-    /// An issuer does not say for whom its tokens are.
+    /// An issuer has no audiences, or an unsupported match policy.
     #[error("issuer {issuer}: audiences are missing, or not matched by MatchAny")]
     Audiences {
         /// Its URL.
         issuer: String,
     },
-    /// An issuer does not say how its users are called.
+    /// An issuer has no username mapping.
     #[error("issuer {issuer}: claimMappings.username is missing")]
     Username {
         /// Its URL.
         issuer: String,
     },
-    /// An issuer is nowhere to be found.
+    /// An issuer's URL is invalid.
     #[error(transparent)]
     Address(#[from] AddressError),
     /// An expression does not compile.
@@ -144,9 +143,9 @@ pub enum ConfigurationError {
     Expression {
         /// The URL of its issuer.
         issuer: String,
-        /// As it was written.
+        /// The expression's source.
         expression: String,
-        /// What the compiler says.
+        /// The compiler's message.
         why: String,
     },
 }
@@ -154,27 +153,27 @@ pub enum ConfigurationError {
 /// Why the token of an issuer is refused.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IssuerTokenError {
-    /// The issuer does not tell its keys.
+    /// The discovery or JWKS request failed.
     #[error(transparent)]
     Call(#[from] CallError),
-    /// The issuer does not say where its keys are.
+    /// The issuer's `jwks_uri` is missing or invalid.
     #[error(transparent)]
     Address(#[from] AddressError),
     #[error("the issuer calls itself {reported:?}, not {url:?}")]
     IssuerMismatch { reported: String, url: String },
     #[error("{issuer} does not know the token's key")]
     UnknownKey { issuer: String },
-    /// It was not signed by the issuer, has expired, or is meant for others.
+    /// The signature, expiry or audience check failed.
     #[error(transparent)]
     Token(#[from] coracle_pki::Error),
-    /// A rule of the configuration does not hold.
+    /// A claim or user validation rule failed.
     #[error("{message}")]
     Rule { message: String },
     #[error("the email address is not verified")]
     EmailNotVerified,
     #[error("the token names no user")]
     NoUser,
-    /// An expression of the configuration has no value for this token.
+    /// A configured expression failed to evaluate.
     #[error("{why}")]
     Expression { why: String },
 }
@@ -183,7 +182,7 @@ impl Configuration {
     /// Reads a configuration from YAML or JSON.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If it is malformed or of the wrong kind.
     pub(super) fn parse(text: &str) -> Result<Self, ConfigurationError> {
         let configuration: Self = serde_saphyr::from_str(text).map_err(ConfigurationError::Yaml)?;
         let version = configuration.api_version.strip_prefix("apiserver.config.k8s.io/");
@@ -193,16 +192,16 @@ impl Configuration {
         Ok(configuration)
     }
 
-    /// The issuers that it names, ready to be asked.
+    /// Validates and compiles the configured issuers.
     ///
     /// # Errors
-    /// What is wrong with one of them.
+    /// The first issuer's error.
     pub(super) fn issuers(self) -> Result<Vec<Issuer>, ConfigurationError> {
         self.jwt.into_iter().map(Issuer::new).collect()
     }
 }
 
-/// An issuer whose tokens are believed.
+/// A trusted OIDC issuer.
 pub(super) struct Issuer {
     config: Authenticator,
     server: Server,
@@ -244,7 +243,7 @@ impl Issuer {
         &self.config.issuer.url
     }
 
-    /// The user that a token speaks for.
+    /// Verifies a token and maps its claims to a user.
     ///
     /// # Errors
     /// Why it is refused, for the log.
@@ -339,7 +338,7 @@ impl Issuer {
 }
 
 impl Authenticator {
-    /// Every expression, compiled.
+    /// Compiles all CEL expressions.
     fn programs(&self) -> Result<Vec<(String, Program)>, ConfigurationError> {
         let mappings = &self.claim_mappings;
         let of_claims = self.claim_validation_rules.iter().map(|rule| &rule.expression);
@@ -368,7 +367,7 @@ impl Mapping {
 }
 
 impl Rule {
-    /// The refusal of a token that it does not hold for.
+    /// The error for a token that fails this rule.
     fn violation(&self) -> IssuerTokenError {
         let message = match (self.message.as_str(), self.claim.as_str()) {
             ("", "") => format!("failed expression: {}", self.expression),
@@ -379,7 +378,7 @@ impl Rule {
     }
 }
 
-/// One text or a list of them, without empty ones.
+/// Reads a string or an array of strings, skipping empty ones.
 fn strings(value: &Value) -> Vec<String> {
     let all = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
     all.iter().filter_map(Value::as_str).filter(|text| !text.is_empty()).map(str::to_owned).collect()

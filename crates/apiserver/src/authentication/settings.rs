@@ -1,4 +1,4 @@
-//! What an administrator may add to the credentials that every cluster believes.
+//! Configuration of the optional authenticators.
 
 use std::sync::Arc;
 
@@ -10,8 +10,7 @@ use crate::authentication::given::TokenFileError;
 use crate::authentication::oidc::ConfigurationError;
 use crate::outbound::{ConfigFile, KubeconfigError};
 
-/// Credentials that an administrator adds. Files are given as their texts, which are read as
-/// kube-apiserver does.
+/// Optional authenticators. Files are passed by content, in kube-apiserver's formats.
 #[derive(Clone, Default)]
 pub struct Authentication {
     /// Lines `token,user,uid,"group1,group2"` (`--token-auth-file`).
@@ -21,26 +20,26 @@ pub struct Authentication {
     /// The kubeconfig of a server that answers TokenReviews
     /// (`--authentication-token-webhook-config-file`).
     pub webhook: Option<ConfigFile>,
-    /// Knows the tokens that the console makes.
+    /// Authenticates the console's session tokens.
     pub sessions: Option<Arc<dyn TokenAuthenticator>>,
 }
 
-/// A component of the program around this server that makes bearer tokens of its own.
+/// Authenticates bearer tokens issued by the embedding program.
 pub trait TokenAuthenticator: Send + Sync {
-    /// The user of a token, which is not remembered; `None` if the token is of another kind.
+    /// Authenticates a token; `None` if it is of another type. The result is not cached.
     fn user_of<'a>(&'a self, token: &'a str) -> Option<BoxFuture<'a, Result<UserInfo, Status>>>;
 }
 
-/// Which of the files of [`Authentication`] is not what it should be.
+/// An invalid file in [`Authentication`].
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
-    /// Of the tokens.
+    /// The token file is invalid.
     #[error("the token file")]
     Tokens(#[source] TokenFileError),
-    /// Of the issuers.
+    /// The `AuthenticationConfiguration` is invalid.
     #[error("the authentication configuration")]
     Configuration(#[source] ConfigurationError),
-    /// Of the webhook.
+    /// The webhook's kubeconfig is invalid.
     #[error("the kubeconfig of the token webhook")]
     Webhook(#[source] KubeconfigError),
 }

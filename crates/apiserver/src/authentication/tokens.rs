@@ -1,5 +1,4 @@
-//! ServiceAccount tokens as credentials: signature, audience, and whether what they are
-//! bound to still exists.
+//! ServiceAccount token authentication: checks signature and audience, and that bound objects still exist.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,10 +15,10 @@ use sha2::{Digest as _, Sha256};
 use crate::loopback::{self, ResourcePath};
 use crate::registry::Registry;
 
-/// How long after the deletion time of its pod a token still works, in seconds: containers
-/// that are being stopped may finish their calls.
+/// How long a token stays valid after its bound object's deletion timestamp, so that terminating containers
+/// can finish their calls.
 const DELETED_LEEWAY_S: i64 = 60;
-/// The label with the day on which the token in a Secret was used last.
+/// The label with the date on which a legacy token was last used.
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 /// The label of a Secret whose token is no longer accepted.
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
@@ -27,10 +26,10 @@ const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 /// Why the token of a ServiceAccount is refused; safe to show.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AccountTokenError {
-    /// It is not ours, has expired, or is meant for others.
+    /// The signature, expiry or audience check failed.
     #[error(transparent)]
     Token(#[from] coracle_pki::Error),
-    /// What it is bound to is gone, or cannot be read.
+    /// A bound object is missing or cannot be read.
     #[error(transparent)]
     Lookup(#[from] Status),
     #[error("{plural} {name:?}: {reason}")]
@@ -39,7 +38,7 @@ pub(crate) enum AccountTokenError {
     Legacy(#[from] LegacyTokenError),
 }
 
-/// Why a token that should be in a Secret is refused.
+/// Why a legacy, Secret-based token was rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LegacyTokenError {
     #[error("Token has been invalidated")]
@@ -54,7 +53,7 @@ pub(crate) enum LegacyTokenError {
     MarkedInvalid { namespace: String, name: String },
 }
 
-/// Believes or refuses tokens.
+/// Issues and verifies ServiceAccount tokens.
 pub(crate) struct ServiceAccountTokens {
     signer: Signer,
     verifier: Verifier,
@@ -62,17 +61,17 @@ pub(crate) struct ServiceAccountTokens {
 }
 
 impl ServiceAccountTokens {
-    /// Those that `signer` makes and `verifier` believes.
+    /// Bound objects are looked up in `registry`.
     pub(crate) fn new(signer: Signer, verifier: Verifier, registry: Registry) -> Self {
         Self { signer, verifier, registry }
     }
 
-    /// Makes tokens; its issuer is also the audience that this server is.
+    /// The token signer. Its issuer is also this server's audience.
     pub(crate) fn signer(&self) -> &Signer {
         &self.signer
     }
 
-    /// The user of a token that is meant for this server.
+    /// Authenticates a token whose audience is this server.
     ///
     /// # Errors
     /// Why it is refused, for the log.
@@ -84,8 +83,8 @@ impl ServiceAccountTokens {
         Ok(user_of(&self.verify(token, &[&audience]).await?))
     }
 
-    /// The claims of a token that is meant for one of `audiences` and whose ServiceAccount
-    /// and bound object exist.
+    /// Returns a token's claims after checking that it is valid for one of `audiences` and that its
+    /// ServiceAccount and bound object exist.
     ///
     /// # Errors
     /// Why it is refused; safe to show.
@@ -98,7 +97,7 @@ impl ServiceAccountTokens {
         if let Some(pod) = &bound.pod {
             self.check_bound_object(within("pods"), pod, now_s).await?;
         } else if let Some(node) = &bound.node {
-            // Beside a pod, the node only says where that is.
+            // In a pod-bound token the node claim is only informational.
             self.check_bound_object(ResourcePath::core("nodes"), node, now_s).await?;
         }
         if let Some(secret) = &bound.secret {
@@ -107,7 +106,7 @@ impl ServiceAccountTokens {
         Ok(claims)
     }
 
-    /// The user of a token from a Secret, which must still hold it.
+    /// Authenticates a legacy token, which its Secret must still contain.
     async fn authenticate_legacy(&self, token: &str) -> Result<UserInfo, AccountTokenError> {
         let claims = self.verifier.verify_legacy(token)?;
         let within = |plural| ResourcePath::core(plural).within(&claims.namespace);
@@ -119,7 +118,7 @@ impl ServiceAccountTokens {
         Ok(service_account(&claims.sub, &claims.namespace, &claims.account_uid))
     }
 
-    /// Writes the day of a token's last use on its Secret, so that unused ones can be found.
+    /// Labels the Secret with today's date in the background, so that unused tokens can be found.
     fn record_last_use(&self, mut secret: Value) {
         let now = Timestamp::now();
         let day = |time: Timestamp| time.strftime("%Y-%m-%d").to_string();
@@ -136,7 +135,7 @@ impl ServiceAccountTokens {
         tokio::spawn(async move {
             let path =
                 ResourcePath::core("secrets").within(meta::namespace(&secret)).named(meta::name(&secret));
-            // Whoever changed it meanwhile leaves the note to the next use.
+            // On a conflict, the next use tries again.
             if let Err(status) = loopback::update(&registry, path, &secret).await {
                 tracing::debug!(%status, "the use of a token was not noted");
             }
@@ -159,7 +158,7 @@ impl ServiceAccountTokens {
     }
 }
 
-/// Whether a Secret still holds the token, and its account is still the one that it was made for.
+/// Checks that the Secret still contains the token and that its account has the claimed UID.
 fn validate_legacy(
     token: &str,
     claims: &LegacyClaims,
@@ -170,7 +169,7 @@ fn validate_legacy(
         return Err(LegacyTokenError::Invalidated);
     }
     let held = secret.pointer("/data/token").and_then(Value::as_str).unwrap_or_default();
-    // Compared as digests, whose difference tells nothing of the token.
+    // Compare digests, so that timing does not leak the token.
     if Sha256::digest(held) != Sha256::digest(STANDARD.encode(token)) {
         return Err(LegacyTokenError::TokenMismatch);
     }
@@ -201,7 +200,7 @@ fn validate_bound(object: &Value, bound: &BoundObject, now_s: i64) -> Result<(),
     Ok(())
 }
 
-/// A ServiceAccount as a user, in the groups that all accounts and those of its namespace have.
+/// Builds a ServiceAccount's user, with the global and per-namespace groups.
 fn service_account(name: &str, namespace: &str, uid: &str) -> UserInfo {
     let groups = ["system:serviceaccounts".to_owned(), format!("system:serviceaccounts:{namespace}")];
     let mut user = UserInfo::new(name, groups);
@@ -209,7 +208,7 @@ fn service_account(name: &str, namespace: &str, uid: &str) -> UserInfo {
     user
 }
 
-/// The user that a token speaks for, with the extra facts that kube-apiserver adds.
+/// Builds the user for a token's claims, with the `extra` keys that kube-apiserver sets.
 pub(crate) fn user_of(claims: &Claims) -> UserInfo {
     let bound = &claims.kubernetes;
     let mut user = service_account(&claims.sub, &bound.namespace, &bound.serviceaccount.uid);

@@ -1,4 +1,4 @@
-//! What the pods of a node refer to, for the Node authorizer.
+//! Finds the objects that a node's pods reference, for the Node authorizer.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::storage::{Caches, INDEXED_FIELD, KeyScope, Object, key};
 
-/// A view of the pods; cheap to clone.
+/// A view of the watch caches; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct NodeRelations(Caches);
 
@@ -20,8 +20,8 @@ impl NodeRelations {
         Self(caches)
     }
 
-    /// Whether a pod on `node` is an object of its namespace or refers to it, also by way of a volume. No
-    /// while the pods are not known yet.
+    /// Whether the object is a pod on `node` or is referenced by one, directly or through a volume. `false`
+    /// until the pod cache has synced.
     pub(crate) fn is_related(&self, node: &str, namespace: &str, plural: &str, name: &str) -> bool {
         self.is_referred_to(node, namespace, plural, name)
             || (plural == "secrets" && self.is_volume_secret(node, namespace, name))
@@ -32,8 +32,8 @@ impl NodeRelations {
         let pods = pods.snapshot(&KeyScope::Namespace(namespace.to_owned()), None).objects;
         let mut own = pods.iter().filter(|pod| pod.attributes.field(INDEXED_FIELD) == Some(node));
         own.any(|pod| {
-            // Few pods are worth parsing: a token is asked for with every pod that starts. But the claim of an
-            // ephemeral volume has a name that stands nowhere in its pod: it is put together.
+            // Avoid parsing most pods, since every pod start requests a token. Claims skip this filter: an
+            // ephemeral volume's claim name is derived and does not appear in the pod.
             let may_refer =
                 || plural == "persistentvolumeclaims" || memmem::find(pod.json(), name.as_bytes()).is_some();
             (plural == "serviceaccounts" && pod.attributes.field("spec.serviceAccountName") == Some(name))
@@ -42,12 +42,13 @@ impl NodeRelations {
         })
     }
 
-    /// The Node of this name, as the cache has it.
+    /// Looks up a Node in the watch cache.
     pub(crate) fn node(&self, name: &str) -> Option<Arc<Object>> {
         self.0.get_if_ready(&key::kind_path("", "nodes"))?.get(name)
     }
 
-    /// Whether a pod on `node` names an image that `is_meant` accepts. Mirror pods do not count: nodes write them.
+    /// Whether a pod on `node` uses an image accepted by `is_match`. Mirror pods do not count, since nodes
+    /// write them.
     pub(crate) fn has_image(&self, node: &str, is_match: &dyn Fn(&str) -> bool) -> bool {
         let Some(pods) = self.0.get_if_ready(&key::kind_path("", "pods")) else { return false };
         let pods = pods.snapshot(&KeyScope::All, None).objects;
@@ -55,7 +56,7 @@ impl NodeRelations {
         own.filter_map(|pod| pod.value()).any(|pod| scheduled_images(&pod).any(is_match))
     }
 
-    /// Whether an object that is in no namespace says that it is about `node`.
+    /// Whether a cluster-scoped object's `spec.nodeName` is `node`.
     pub(crate) fn is_assigned_to(&self, node: &str, group: &str, plural: &str, name: &str) -> bool {
         let Some(objects) = self.0.get_if_ready(&key::kind_path(group, plural)) else { return false };
         let objects = objects.snapshot(&KeyScope::Object(name.to_owned()), None).objects;
@@ -63,7 +64,7 @@ impl NodeRelations {
         object.is_some_and(|object| object.pointer("/spec/nodeName").is_some_and(|own| own == node))
     }
 
-    /// Whether a volume is a directory of `node`, or that of a claim which a pod there refers to.
+    /// Whether a volume is a local-path volume of `node`, or is bound to a claim used by a pod there.
     pub(crate) fn has_volume(&self, node: &str, name: &str) -> bool {
         let volumes = self.volumes(&KeyScope::Object(name.to_owned()));
         let Some(volume) = volumes.first().and_then(|volume| volume.value()) else { return false };

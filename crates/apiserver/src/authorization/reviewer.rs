@@ -1,4 +1,5 @@
-//! A server elsewhere that is asked where roles do not allow something (`--authorization-webhook-config-file`).
+//! The authorization webhook (`--authorization-webhook-config-file`), consulted when no role allows a
+//! request.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -13,16 +14,16 @@ use serde_json::{Value, json};
 use super::{AccessDecision, RawSelectors};
 use crate::outbound::{CallError, Outbound, ReviewWebhook};
 
-/// How long a yes is believed (kube-apiserver's figure).
+/// How long an allow is cached, as in kube-apiserver.
 const ALLOW_TTL: Duration = Duration::from_secs(300);
-/// How long a no is believed.
+/// How long a denial is cached.
 const DENY_TTL: Duration = Duration::from_secs(30);
-/// Most answers that are remembered; beyond it all are forgotten.
+/// Maximum number of cached decisions. The cache is cleared when full.
 const CACHE_ENTRIES_MAX: usize = 10_000;
-/// Longest question whose answer is remembered, in bytes: whoever asks chooses names and selectors.
+/// Larger reviews are not cached, since clients control names and selectors.
 const CACHE_KEY_BYTES_MAX: usize = 10_000;
 
-/// Asks the webhook.
+/// Sends SubjectAccessReviews and caches the decisions.
 pub(crate) struct WebhookAuthorizer {
     remote: ReviewWebhook,
     outbound: Outbound,
@@ -34,10 +35,10 @@ impl WebhookAuthorizer {
         Self { remote, outbound, cache: Mutex::default() }
     }
 
-    /// Whether the webhook allows it to `who`.
+    /// Returns the webhook's decision for `user`, possibly from the cache.
     ///
     /// # Errors
-    /// Why it cannot be asked.
+    /// If the call fails.
     pub(crate) async fn authorize(
         &self,
         user: &UserInfo,
@@ -108,8 +109,8 @@ fn review(user: &UserInfo, attrs: &Attributes<'_>, selection: RawSelectors<'_>, 
     json!({ "kind": "SubjectAccessReview", "apiVersion": "authorization.k8s.io/v1", "spec": spec })
 }
 
-/// A selector in the form of reviews (KEP-4601). What cannot be said in it is left out: selectors only narrow
-/// what is asked for. One that cannot be read selects nothing that a webhook could go by.
+/// Converts a selector to review requirements (KEP-4601). Terms that cannot be expressed are dropped, which
+/// is safe because selectors only narrow a request. An invalid selector yields none.
 fn field_requirements(selector: &str) -> Vec<Value> {
     let terms = FieldSelector::parse(selector).unwrap_or_default().terms;
     let requirement = |term: FieldTerm| {

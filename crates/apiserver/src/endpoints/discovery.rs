@@ -1,10 +1,8 @@
-//! What is served: `/api`, `/apis` and below, in the legacy form (one document per group
-//! version) and in the aggregated one (`apidiscovery.k8s.io/v2` and `v2beta1`: one document
-//! for everything, with an ETag), in JSON and in protobuf.
+//! Discovery at `/api`, `/apis` and below, in JSON and protobuf. The legacy form has one document per group
+//! version; the aggregated form (`apidiscovery.k8s.io/v2` and `v2beta1`) has a single document with an ETag.
 //!
-//! All of it is read off the resource index, and off what extension servers say that they have;
-//! nothing here lists resources. Aggregated
-//! documents are built once per generation of the index.
+//! Everything is derived from the resource index and from extension servers' discovery. Aggregated documents
+//! are built once per index generation.
 
 use std::sync::Arc;
 
@@ -30,7 +28,7 @@ use crate::resources::ResourceIndex;
 
 const AGGREGATED_GROUP: &str = "apidiscovery.k8s.io";
 const AGGREGATED_KIND: &str = "APIGroupDiscoveryList";
-/// Bytes of a digest that tell forms of storage apart.
+/// The number of digest bytes in a `storageVersionHash`.
 const STORAGE_HASH_BYTES: usize = 8;
 
 /// Versions of the aggregated form.
@@ -71,7 +69,7 @@ struct Document {
     etag: HeaderValue,
 }
 
-/// Everything that clients can find: what this server has, and what extension servers have beside it.
+/// All discoverable resources: local ones and those of extension servers.
 #[derive(Clone, Copy)]
 pub(crate) struct Catalog<'a> {
     pub(crate) index: &'a ResourceIndex,
@@ -79,12 +77,12 @@ pub(crate) struct Catalog<'a> {
 }
 
 impl<'a> Catalog<'a> {
-    /// What extension servers have, but for what this server serves too.
+    /// The extensions whose group version is not also served locally.
     fn extension_versions(self) -> impl Iterator<Item = &'a Extension> {
         self.extensions.all.iter().filter(move |one| !self.index.serves(&one.group, &one.version))
     }
 
-    /// Group and version, once or more often each.
+    /// All group and version pairs, with duplicates.
     fn versions(self) -> impl Iterator<Item = (&'a str, &'a str)> {
         let own = self.index.rows().map(|row| (&*row.resource.group, &*row.resource.version));
         own.chain(self.extension_versions().map(|one| (one.group.as_str(), one.version.as_str())))
@@ -100,13 +98,13 @@ impl<'a> Catalog<'a> {
         self.versions().any(|known| known == (group, version))
     }
 
-    /// Whether nobody knows if the resources of a version are still those.
+    /// Whether the version's extension server is unavailable, so its resources may be outdated.
     fn is_stale(self, group: &str, version: &str) -> bool {
         self.extension_versions().any(|one| one.group == group && one.version == version && !one.is_available)
     }
 
-    /// What changes when objects of a resource are stored in another form (kube-apiserver's hash of group,
-    /// version and kind). Only of what this server stores.
+    /// The `storageVersionHash`: a hash of the storage GVK, as in kube-apiserver. `None` if this server does
+    /// not store the resource.
     fn storage_hash(self, resource: &Resource) -> Option<String> {
         let row = self.index.find(&resource.group, &resource.version, &resource.plural)?;
         let (api_version, kind) = (&row.stored.api_version, &row.stored.kind);
@@ -120,7 +118,7 @@ impl<'a> Catalog<'a> {
     }
 }
 
-/// Answers discovery; owns the aggregated documents of the newest generation asked for.
+/// The discovery handler. Caches the aggregated documents of the last generation requested.
 #[derive(Default)]
 pub(crate) struct Discovery {
     documents: Mutex<Documents>,
@@ -134,10 +132,10 @@ struct Documents {
 }
 
 impl Discovery {
-    /// Answers a GET at or below `/api` or `/apis`; `path` has no trailing slash.
+    /// Handles a GET at or below `/api` or `/apis`; `path` has no trailing slash.
     ///
     /// # Errors
-    /// 404 for a version that its group does not have, 406.
+    /// 404 for an unknown version of a known group, 406 if negotiation fails.
     pub(crate) fn handle(
         &self,
         path: &str,
@@ -219,7 +217,7 @@ pub(crate) fn etag(bytes: &[u8]) -> HeaderValue {
     HeaderValue::from_str(&format!("\"{digest}\"")).unwrap_or_else(|_| HeaderValue::from_static("\"\""))
 }
 
-/// Whether the client has this document already.
+/// Whether `If-None-Match` matches `etag`.
 pub(crate) fn not_modified(headers: &HeaderMap, etag: &HeaderValue) -> bool {
     let Ok(etag) = etag.to_str() else { return false };
     headers
@@ -231,8 +229,7 @@ pub(crate) fn not_modified(headers: &HeaderMap, etag: &HeaderValue) -> bool {
         .any(|given| given == "*" || given == etag)
 }
 
-/// The aggregated version that the client prefers, if it prefers any to the legacy form, and its
-/// encoding.
+/// Negotiates the aggregated version and encoding; `None` for legacy discovery.
 fn negotiate_aggregated(headers: &HeaderMap) -> Option<(AggregatedVersion, Encoding)> {
     for clause in accepted(headers) {
         let encoding = match clause.media_type {
@@ -330,7 +327,7 @@ fn group_list(catalog: Catalog<'_>) -> Value {
     json!({ "kind": "APIGroupList", "apiVersion": "v1", "groups": groups })
 }
 
-/// One group; with `typed`, as a document of its own.
+/// Builds an APIGroup; with `typed`, including `kind` and `apiVersion`.
 fn group_value(catalog: Catalog<'_>, group: &str, typed: bool) -> Value {
     let versions: Vec<Value> = groups(catalog)
         .into_iter()
@@ -367,7 +364,7 @@ fn resource_list(catalog: Catalog<'_>, group: &str, version: &str) -> Value {
         "groupVersion": coracle_api::resource::api_version(group, version),
         "resources": resources,
     });
-    // The core group's list is older than the field.
+    // The core group's list predates `apiVersion`.
     if !group.is_empty() {
         value["apiVersion"] = "v1".into();
     }

@@ -1,12 +1,12 @@
-//! Endpoints: what requests and answers look like.
+//! Endpoints: the wire format of requests and responses.
 //!
 //! | concern | module |
 //! |---|---|
-//! | in what form: `Accept`, `Content-Type` | [`negotiate`] |
-//! | answers of the registry as HTTP responses | [`respond`] |
+//! | content negotiation: `Accept`, `Content-Type` | [`negotiate`] |
+//! | registry replies as HTTP responses | [`respond`] |
 //! | `/api`, `/apis` | [`discovery`] |
 //! | `/openapi/v2`, `/openapi/v3` | [`openapi`] |
-//! | resources that are answered and never stored: reviews, tokens, logs | [`virtual_resources`] |
+//! | resources without storage: reviews, tokens, logs | [`virtual_resources`] |
 
 pub(crate) mod discovery;
 pub(crate) mod negotiate;

@@ -1,9 +1,8 @@
-//! In which form an answer is wanted (`Accept`), after kube-apiserver's rules: clauses in
-//! order of preference, exact types or `*/*` only, and the parameters `as`, `g`, `v` that
-//! ask for a Table or for metadata alone; and in which form a body came (`Content-Type`).
+//! Content negotiation (`Accept` and `Content-Type`) by kube-apiserver's rules: clauses in order of
+//! preference, exact types or `*/*` only, and the `as`, `g` and `v` parameters to request a Table or partial
+//! metadata.
 //!
-//! Tables have no protobuf form, nor have custom resources; the metadata of these alone has,
-//! and so has every `Status`.
+//! Tables and custom resources have no protobuf encoding. Partial metadata and `Status` always do.
 
 use coracle_api::field::FieldError;
 use coracle_api::status::{Details, Status};
@@ -16,9 +15,9 @@ use crate::request::{
     BODY_MEDIA_TYPES, Encoding, Include, MetaVersion, ObjectFormat, Query, RequestInfo, Shape, Verb,
 };
 
-/// Most clauses of an `Accept` header that are looked at; later ones are ignored.
+/// Maximum number of `Accept` clauses parsed; the rest are ignored.
 const CLAUSES_MAX: usize = 32;
-/// What watches may be in.
+/// The media types of watch streams.
 const STREAM_MEDIA_TYPES: [&str; 2] =
     ["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
 
@@ -54,7 +53,7 @@ impl<'a> Clause<'a> {
     }
 }
 
-/// The clauses of all `Accept` headers, best first. None means anything is fine.
+/// The clauses of all `Accept` headers, best first. An empty list accepts anything.
 pub(crate) fn accepted(headers: &HeaderMap) -> Vec<Clause<'_>> {
     let mut clauses: Vec<Clause<'_>> = headers
         .get_all(ACCEPT)
@@ -71,7 +70,7 @@ pub(crate) fn accepted(headers: &HeaderMap) -> Vec<Clause<'_>> {
     clauses
 }
 
-/// What the objects of a resource can be written as.
+/// The encodings that a resource supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Representations {
     /// JSON, YAML and protobuf: built-in kinds.
@@ -80,10 +79,10 @@ pub(crate) enum Representations {
     Text,
 }
 
-/// The form in which the answer to a request on a resource is wanted.
+/// Negotiates the response format of a resource request.
 ///
 /// # Errors
-/// 406 when nothing on offer is accepted, 400 for an unknown `includeObject`.
+/// 406 if no supported format is acceptable, 400 for an unknown `includeObject`.
 pub(crate) fn resource_format(
     headers: &HeaderMap,
     info: &RequestInfo,
@@ -108,7 +107,7 @@ pub(crate) fn resource_format(
     Ok(format)
 }
 
-/// JSON, YAML or protobuf, for answers that have no other shape.
+/// Negotiates JSON, YAML or protobuf for a response with no Table or metadata form.
 ///
 /// # Errors
 /// 406 when none is accepted.
@@ -126,8 +125,7 @@ pub(crate) fn plain_format(headers: &HeaderMap, query: &Query) -> Result<ObjectF
         .ok_or_else(|| not_acceptable(&clauses, Representations::All, false))
 }
 
-/// The form for an error: that of a `Status`, whatever the request is about. JSON when none is
-/// accepted.
+/// Negotiates the format of an error `Status`, falling back to JSON.
 pub(crate) fn error_format(headers: &HeaderMap) -> ObjectFormat {
     let encoding = accepted(headers)
         .iter()
@@ -137,12 +135,12 @@ pub(crate) fn error_format(headers: &HeaderMap) -> ObjectFormat {
     ObjectFormat { encoding, ..ObjectFormat::default() }
 }
 
-/// JSON whatever is accepted, for documents that are no objects of the API.
+/// JSON regardless of `Accept`, for documents that are not API objects.
 pub(crate) fn json_format(query: &Query) -> ObjectFormat {
     ObjectFormat { pretty: query.flag("pretty") == Some(true), ..ObjectFormat::default() }
 }
 
-/// Whether the answer may be compressed: the client takes gzip, and it is a read.
+/// Allows compression if the client accepts gzip and the verb is get or list.
 pub(crate) fn compression(headers: &HeaderMap, info: &RequestInfo) -> Compress {
     let accepts_gzip = headers
         .get_all(ACCEPT_ENCODING)
@@ -193,7 +191,7 @@ fn clause_format(clause: &Clause<'_>, representations: Representations) -> Optio
     Some(ObjectFormat { encoding, shape, pretty: clause.parameter("pretty") == Some("1") })
 }
 
-/// Refuses the metadata of a list where there is one object, and the other way round.
+/// Rejects `PartialObjectMetadata` for a list and `PartialObjectMetadataList` for a get.
 fn check_shape(kind: Option<&str>, verb: Verb) -> Result<(), Status> {
     let message = match (kind, verb) {
         (Some("PartialObjectMetadata"), Verb::List) => {
@@ -236,8 +234,8 @@ fn include_object(query: &Query) -> Result<Include, Status> {
     }
 }
 
-/// Types that no route of built-in kinds has are refused before those whose parameters ask too much, and in
-/// other words.
+/// Builds the 406. For built-in kinds, an unknown media type is worded differently from unsupported
+/// parameters.
 fn not_acceptable(clauses: &[Clause<'_>], representations: Representations, streams: bool) -> Status {
     if representations == Representations::Text
         || clauses.iter().any(|clause| encoding(clause.media_type).is_some())

@@ -1,9 +1,8 @@
 //! `/openapi/v3`: an index, and one document per group version; `/openapi/v2`: all in one.
 //!
-//! Documents are made when they are first asked for and kept compressed, at most one per
-//! group version. The index names each with a hash of what it is made of, so that clients
-//! ask again only for what has changed. v3 is JSON; v2 is protobuf too, which is what client-go
-//! asks for.
+//! Documents are built on first request and cached gzipped, at most one per group version. The index lists
+//! each with a hash of its inputs, so clients refetch only what changed. v3 is JSON; v2 is also served as
+//! protobuf, which client-go requests.
 
 mod custom;
 mod document;
@@ -38,7 +37,7 @@ use crate::registry::Registry;
 use crate::request::RequestInfo;
 use crate::resources::{ResourceIndex, ResourceRow};
 
-/// The forms of `/openapi/v2`.
+/// The encodings of `/openapi/v2`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum V2Encoding {
     Json,
@@ -46,7 +45,7 @@ enum V2Encoding {
 }
 
 impl V2Encoding {
-    /// The form that a client prefers, if it takes any.
+    /// The client's preferred encoding; `None` if it accepts neither.
     fn negotiate(headers: &HeaderMap) -> Option<Self> {
         let clauses = accepted(headers);
         if clauses.is_empty() {
@@ -59,7 +58,6 @@ impl V2Encoding {
         })
     }
 
-    /// The name of the document among the kept ones.
     const fn cache_key(self) -> &'static str {
         match self {
             Self::Json => "v2",
@@ -87,24 +85,24 @@ const JSON: &str = "application/json";
 
 /// A finished document.
 struct CachedDocument {
-    /// Hash of what it was made of.
+    /// Hash of the document's inputs.
     hash: String,
     etag: HeaderValue,
     media_type: &'static str,
     gzipped: Bytes,
 }
 
-/// Answers `/openapi`; owns the documents that were asked for.
+/// The `/openapi` handler and its document cache.
 #[derive(Default)]
 pub(crate) struct OpenApi {
     documents: Mutex<HashMap<String, Arc<CachedDocument>>>,
 }
 
 impl OpenApi {
-    /// Answers a GET below `/openapi`; `path` has no trailing slash.
+    /// Handles a GET below `/openapi`; `path` has no trailing slash.
     ///
     /// # Errors
-    /// 406 when no form on offer is accepted, 500 when a document cannot be made.
+    /// 406 if no supported format is acceptable, 500 if a document cannot be built.
     pub(crate) async fn handle(
         &self,
         path: &str,
@@ -158,12 +156,12 @@ impl OpenApi {
         Ok(send(&cached, &parts.headers, hash_given.is_some()))
     }
 
-    /// The kept document `name`, if it is made of what `hash` stands for.
+    /// Returns the cached document `name` if its input hash is `hash`.
     fn cached(&self, name: &str, hash: &str) -> Option<Arc<CachedDocument>> {
         self.documents.lock().get(name).filter(|cached| cached.hash == hash).cloned()
     }
 
-    /// The kept document `name`, made anew when it is missing or made of something else.
+    /// Returns the cached document `name`, rebuilding it if it is missing or stale.
     async fn get_or_build(
         &self,
         name: &str,
@@ -194,7 +192,7 @@ fn custom_versions(index: &ResourceIndex) -> BTreeSet<(String, String)> {
     custom.map(|row| (row.resource.group.to_string(), row.resource.version.to_string())).collect()
 }
 
-/// What a document is made of: rows, and the definitions of custom resources as written.
+/// Collects a document's inputs: the resources and their CRDs.
 async fn source(registry: &Registry, index: &ResourceIndex, group: &str, version: &str) -> document::Source {
     let rows: Vec<_> = index
         .rows()
@@ -235,9 +233,9 @@ fn index_value(catalog: Catalog<'_>) -> Value {
         for version in versions {
             let root = if group.is_empty() { "api" } else { "apis" };
             let hash = match catalog.extensions.find(group, version) {
-                // What kubelets say has no document.
+                // Locally served resource metrics have no document.
                 Some(extension) if extension.server.is_none() => continue,
-                // Its server has a hash of its own; ours says when to ask again.
+                // The extension server has its own hash; ours only tells clients when to refetch.
                 Some(extension) => hex::encode_upper(Sha256::digest(format!("{extension:?}"))),
                 None => hash_of(catalog.index, group, version),
             };
@@ -248,14 +246,14 @@ fn index_value(catalog: Catalog<'_>) -> Value {
     json!({ "paths": paths })
 }
 
-/// A hash of what the document of a group version is made of.
+/// Hashes the inputs of a group version's document.
 fn hash_of(index: &ResourceIndex, group: &str, version: &str) -> String {
     let is_in = |row: &&Arc<ResourceRow>| row.resource.group == group && row.resource.version == version;
     hash_of_rows(index.rows().filter(is_in))
 }
 
-/// A hash of what is said of rows. Built-in definitions change only with the program; custom ones are hashed
-/// as they are.
+/// Hashes resources. Built-in schemas change only with the binary's version; custom schemas are hashed by
+/// content.
 fn hash_of_rows<'a>(rows: impl Iterator<Item = &'a Arc<ResourceRow>>) -> String {
     let mut hash = Sha256::new();
     hash.update(VERSION);
@@ -284,7 +282,7 @@ fn moved(location: &str) -> Response<Body> {
     response
 }
 
-/// Sends a document; `named` says that the client asked for exactly this one by its hash.
+/// Builds the response. `is_immutable` means that the client requested the document by its hash.
 fn send(cached: &CachedDocument, headers: &HeaderMap, is_immutable: bool) -> Response<Body> {
     let mut response = if not_modified(headers, &cached.etag) {
         let mut response = Response::new(Body::empty());

@@ -1,7 +1,7 @@
-//! Turning answers into HTTP: JSON, YAML, protobuf, indentation, compression, warnings.
+//! Builds HTTP responses: JSON, YAML, protobuf, pretty-printing, compression and warnings.
 //!
-//! Bodies arrive as JSON, or as lists in protobuf, in the form that was negotiated; nothing here
-//! knows what they mean.
+//! Bodies arrive as JSON, or as protobuf for lists, already in the negotiated shape. This module does not
+//! interpret them.
 
 use std::convert::Infallible;
 use std::io::{self, Write};
@@ -23,15 +23,14 @@ use serde_json::Value;
 use crate::registry::Reply;
 use crate::request::{Encoding, ObjectFormat};
 
-/// Bodies below this size are sent as they are even to clients that take gzip, in bytes:
-/// below it compression costs more time than the transfer it saves (kube-apiserver's figure).
+/// Smaller bodies are never compressed, which would cost more time than it saves. As in kube-apiserver.
 const GZIP_BYTES_MIN: usize = 128 * 1024;
-/// Longest text of one `Warning` header, in bytes; what is longer is cut.
+/// A longer `Warning` text is truncated.
 const WARNING_BYTES_MAX: usize = 1024;
-/// Most bytes of all warnings of one answer; later warnings are dropped.
+/// The total size of one response's warnings; later ones are dropped.
 const WARNINGS_BYTES_MAX: usize = 4096;
 
-/// Whether the client takes compressed answers.
+/// Whether a response may be compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Compress {
     /// Send as it is.
@@ -40,17 +39,17 @@ pub(crate) enum Compress {
     Gzip,
 }
 
-/// An answer of plain text.
+/// Builds a plain text response.
 pub(crate) fn text(code: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
     with_body(code, "text/plain; charset=utf-8", body.into())
 }
 
-/// The 404 of a path that nobody serves.
+/// The 404 response for an unknown path.
 pub(crate) fn page_not_found() -> Response<Body> {
     text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
-/// An answer with a body of the given media type.
+/// Builds a response with a body of the given media type.
 pub(crate) fn with_body(code: StatusCode, media_type: &'static str, body: Bytes) -> Response<Body> {
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = code;
@@ -58,12 +57,12 @@ pub(crate) fn with_body(code: StatusCode, media_type: &'static str, body: Bytes)
     response
 }
 
-/// A value as an object of the negotiated encoding.
+/// Serialises `value` into a response in the negotiated encoding.
 pub(crate) fn object(code: StatusCode, value: &impl Serialize, format: ObjectFormat) -> Response<Body> {
     let bytes = match format.encoding {
         Encoding::Json if format.pretty => serde_json::to_vec_pretty(value).map_err(|e| e.to_string()),
         Encoding::Json => serde_json::to_vec(value).map_err(|e| e.to_string()),
-        // By way of a value, whose keys are sorted: YAML is written as kube-apiserver writes it.
+        // Go through a `Value` to sort the keys, as in kube-apiserver's YAML.
         Encoding::Yaml => serde_json::to_value(value).map_err(|e| e.to_string()).and_then(|value| {
             serde_saphyr::to_string(&value).map(String::into_bytes).map_err(|e| e.to_string())
         }),
@@ -91,7 +90,7 @@ pub(crate) fn status(status: &Status, format: ObjectFormat) -> Response<Body> {
     response
 }
 
-/// An answer of the registry.
+/// Converts a registry reply to a response.
 pub(crate) fn reply(reply: Reply, format: ObjectFormat, compress: Compress) -> Response<Body> {
     match reply {
         Reply::Object { code, encoding, body, warnings } => {
@@ -147,8 +146,8 @@ fn from_chunks(
     response
 }
 
-/// Compresses piece by piece as the connection takes them, so that a large list neither
-/// needs a second copy in memory nor holds a worker thread for long.
+/// Compresses chunk by chunk as the connection polls, so that a large list needs no second copy and does not
+/// block a worker thread for long.
 fn gzip(chunks: Vec<Bytes>) -> Body {
     let encoder = GzEncoder::new(Vec::new(), Compression::fast());
     let frames = stream::unfold((chunks.into_iter(), Some(encoder)), |(mut chunks, encoder)| async move {

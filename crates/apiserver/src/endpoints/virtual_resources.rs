@@ -1,6 +1,6 @@
-//! Answers that need no storage of their own: access reviews, tokens, logs.
+//! Resources without storage: access reviews, tokens and logs.
 //!
-//! They are found by resource and subresource before the registry is asked; everything else is the registry's.
+//! They are matched by resource and subresource first; all other requests go to the registry.
 
 mod access_review;
 mod log;
@@ -34,10 +34,10 @@ pub(crate) use log::container as container_of;
 
 const AUTHENTICATION: &str = "authentication.k8s.io";
 const AUTHORIZATION: &str = "authorization.k8s.io";
-/// Reviews whose answers hold nothing of what was stated.
+/// Reviews whose response does not echo the request.
 const NON_ECHOING_KINDS: [&str; 2] = ["SelfSubjectReview", "SelfSubjectRulesReview"];
 
-/// What is asked for.
+/// A resource or subresource that has its own handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum VirtualResource {
     SelfSubjectAccessReview,
@@ -50,7 +50,7 @@ pub(crate) enum VirtualResource {
     PodLog,
 }
 
-/// Answers calls on them.
+/// The handlers of virtual resources.
 pub(crate) struct VirtualResources {
     registry: Registry,
     authenticator: Arc<Authenticator>,
@@ -63,7 +63,7 @@ impl VirtualResources {
         Self { registry, authenticator, authorizer }
     }
 
-    /// What a request asks for, if that is one of them.
+    /// The virtual resource that a request targets, if any.
     pub(crate) fn find(&self, info: &RequestInfo) -> Option<VirtualResource> {
         let at = (info.group.as_str(), info.plural.as_str(), info.subresource.as_deref());
         let resource = match at {
@@ -80,10 +80,10 @@ impl VirtualResources {
         Some(resource)
     }
 
-    /// Answers a call.
+    /// Handles a request.
     ///
     /// # Errors
-    /// 405 for a verb that it does not know, and those of the single resources.
+    /// 405 for an unsupported verb, or the handler's error.
     pub(crate) async fn handle(
         &self,
         resource: VirtualResource,
@@ -145,11 +145,11 @@ impl VirtualResources {
         Ok(response)
     }
 
-    /// What the body states, of version `v1` of a group, as admission leaves it. `sent` becomes what the
-    /// client has sent, and what is to be told of that.
+    /// Decodes the body as `v1` of `group` and returns it after admission. `sent` receives the original
+    /// object and the warnings.
     ///
     /// # Errors
-    /// As of [`body`], 400 for an object of another kind, and admission's refusal.
+    /// Those of [`decode_body`], 400 for the wrong kind, or an admission rejection.
     async fn decode_and_admit(
         &self,
         call: &Call,
@@ -165,8 +165,8 @@ impl VirtualResources {
     }
 }
 
-/// Writes into the answer to a review who stated which of its fields, as for every object that is
-/// created, although nothing is stored; not where the answer holds nothing that was stated.
+/// Adds `managedFields` to a review's response as for any created object, unless the response does not echo
+/// the request.
 fn set_managed_fields(call: &Call, mut object: Value, response: &mut Value) {
     let (api_version, kind) = (meta::api_version(response), meta::kind(response));
     let Some((group, version)) = api_version.split_once('/') else { return };
@@ -195,7 +195,7 @@ fn set_managed_fields(call: &Call, mut object: Value, response: &mut Value) {
 /// Decodes the body as an object of version `v1` of a group.
 ///
 /// # Errors
-/// 415 for a media type that is not read, and the decoder's.
+/// 415 for an unsupported media type, or the decoder's error.
 fn decode_body(call: &Call, group: &'static str, kind: &'static str) -> Result<Decoded, Status> {
     let definition = Resource::definition(group, "v1", kind);
     let schema = schema::builtin(&definition)

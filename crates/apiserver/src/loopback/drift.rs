@@ -1,7 +1,6 @@
-//! Tells when objects that this server keeps in order have drifted: somebody made, changed or deleted one.
+//! Detects drift in objects that this server reconciles: any create, update or delete.
 //!
-//! Whoever keeps them arms the watch, puts everything right, and then waits: what happens in between is
-//! not missed.
+//! A reconciler arms the watch, reconciles, and then waits, so that no change in between is missed.
 
 use std::time::Duration;
 
@@ -13,8 +12,8 @@ use tokio::time::Instant;
 use crate::loopback::{self, ResourcePath};
 use crate::registry::{Frames, Registry};
 
-/// Drift is told of this often at most, so that servers of different versions that disagree about an
-/// object write it once a second each, not without end.
+/// Minimum interval between notifications, so that servers of different versions that disagree about an
+/// object each rewrite it at most once a second.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Watches of some objects or collections.
@@ -25,15 +24,15 @@ pub(crate) struct DriftWatch {
 }
 
 impl DriftWatch {
-    /// Of these; it hears nothing before it is armed.
+    /// Creates an unarmed watch of these paths.
     pub(crate) fn new(watched: Vec<ResourcePath<'static>>) -> Self {
         Self { watched, drifts: None, not_before: Instant::now() }
     }
 
-    /// Watches from now on, unless it does already.
+    /// Starts watching, unless already armed.
     ///
     /// # Errors
-    /// The registry's; arm it again later.
+    /// The registry's error; retry later.
     pub(crate) async fn arm(&mut self, registry: &Registry) -> Result<(), Status> {
         if self.drifts.is_none() {
             let watches = self.watched.iter().map(|path| loopback::watch_from_now(registry, *path));
@@ -42,8 +41,7 @@ impl DriftWatch {
         Ok(())
     }
 
-    /// Waits for a drift since it was armed, or for the end of a watch, after which it has to be armed again.
-    /// Never returns where it is not armed.
+    /// Waits for a change since arming, or for a watch to end, which disarms it. Never returns if not armed.
     pub(crate) async fn drifted(&mut self) {
         let Some(drifts) = &mut self.drifts else { return std::future::pending().await };
         tokio::time::sleep_until(self.not_before).await;
@@ -54,7 +52,7 @@ impl DriftWatch {
     }
 }
 
-/// An item for each frame; ends with the first watch that does.
+/// Yields one item per frame, and ends as soon as any watch ends.
 fn drifts(watches: Vec<Frames>) -> BoxStream<'static, ()> {
     let with_end_marker = |frames: Frames| frames.map(|_| true).chain(stream::iter([false])).boxed();
     let all = stream::select_all(watches.into_iter().map(with_end_marker));

@@ -1,4 +1,4 @@
-//! How a connection comes about: to a host, or through a kubelet into the pods' network.
+//! Dials connections: directly to a host, or through a kubelet into the pod network.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -18,10 +18,10 @@ use tower::Service;
 
 use super::{ConnectError, Server, ServerAuth, ServerLocation, ServiceResolver, kubelet};
 
-/// Opens a connection to a place.
+/// Opens a connection to a host or Service.
 ///
 /// # Errors
-/// Why there is none, as Go's dialler words it.
+/// The dial error, worded as in Go.
 pub(super) async fn open(
     resolver: &ServiceResolver,
     location: &ServerLocation,
@@ -48,7 +48,7 @@ pub(super) async fn open(
     }
 }
 
-/// `shown` is the address in messages.
+/// Opens a TCP connection. `display_address` is used in errors.
 async fn dial(
     address: impl tokio::net::ToSocketAddrs,
     display_address: String,
@@ -62,7 +62,7 @@ async fn dial(
 /// Opens a connection to an address of the pods' network through the kubelet of a node.
 ///
 /// # Errors
-/// What the kubelet says.
+/// If the kubelet is unreachable or rejects the stream.
 pub(super) async fn pod_connection(
     resolver: &ServiceResolver,
     node: &serde_json::Value,
@@ -74,7 +74,7 @@ pub(super) async fn pod_connection(
     Ok(Box::new(stream))
 }
 
-/// Makes the encrypted connections of one server's client.
+/// Opens TLS connections for one server's HTTP client.
 #[derive(Clone)]
 pub(super) struct Connector {
     resolver: ServiceResolver,
@@ -118,7 +118,8 @@ impl Service<Uri> for Connector {
         let this = self.clone();
         Box::pin(async move {
             let stream = open(&this.resolver, &this.location).await;
-            // As text: of the client's error the innermost cause is shown, and this one says more than its own.
+            // Flatten to a string: only the innermost cause is reported, and this error says more than its
+            // source.
             let stream = stream.map_err(|error| io::Error::other(error.to_string()))?;
             let stream = TlsConnector::from(this.tls).connect(this.name, stream).await?;
             Ok(TokioIo::new(Dialed(Box::new(stream))))

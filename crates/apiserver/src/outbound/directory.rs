@@ -1,4 +1,4 @@
-//! Who stands behind a Service, and through which kubelet it is reached.
+//! Resolves a Service to an endpoint and to the kubelet through which it is reached.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,17 +15,17 @@ use crate::storage::KeyScope;
 /// The group of endpoint slices.
 const SLICES: &str = "discovery.k8s.io";
 
-/// What is known of Services, their endpoints and nodes; cheap to clone.
+/// Looks up Services, endpoints and nodes; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ServiceResolver {
     lister: Lister,
-    /// How kubelets are spoken to; without it no pod is reached.
+    /// The kubelet client; without it, pods are unreachable.
     kubelets: Option<kubelet::Kubelets>,
-    /// How extension servers know this server.
+    /// The front-proxy client certificate, presented to extension servers.
     pub(super) front_proxy: Option<Arc<Identity>>,
 }
 
-/// Why a Service leads nowhere.
+/// A failure to resolve a Service.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServiceError {
     #[error("service {name:?} not found")]
@@ -39,7 +39,7 @@ pub(crate) enum ServiceError {
     Lookup(#[from] Status),
 }
 
-/// One place where a Service is served.
+/// One backend of a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     /// The address in the pods' network.
@@ -51,7 +51,7 @@ pub(crate) struct Endpoint {
 }
 
 impl ServiceResolver {
-    /// A view of what `lister` reads.
+    /// Creates a resolver that reads through `lister`.
     pub(crate) fn new(
         lister: Lister,
         kubelets: Option<kubelet::Kubelets>,
@@ -60,7 +60,7 @@ impl ServiceResolver {
         Self { lister, kubelets, front_proxy }
     }
 
-    /// How kubelets are spoken to.
+    /// The kubelet client.
     ///
     /// # Errors
     /// [`kubelet::Error::NotConfigured`].
@@ -68,10 +68,10 @@ impl ServiceResolver {
         self.kubelets.as_ref().ok_or(kubelet::Error::NotConfigured)
     }
 
-    /// How the kubelet of a node is spoken to, and where it listens.
+    /// Returns the kubelet client and the endpoint of a node's kubelet.
     ///
     /// # Errors
-    /// When this server speaks to none, or the node does not tell.
+    /// If no client is configured or the node reports no address.
     pub(super) fn kubelet(
         &self,
         node: &Value,
@@ -89,7 +89,7 @@ impl ServiceResolver {
         services.into_iter().next().ok_or_else(|| ServiceError::NotFound { name: name.to_owned() })
     }
 
-    /// The name outside of the cluster that a Service stands for, if it does.
+    /// The host of an `ExternalName` Service; `None` for other types.
     ///
     /// # Errors
     /// When there is no such Service.
@@ -104,11 +104,10 @@ impl ServiceResolver {
         Ok(external.filter(|_| is_external).map(str::to_owned))
     }
 
-    /// A ready endpoint of a Service's port, which is told by number or name (the empty one for a
-    /// port without name); another one each time.
+    /// Picks a random ready endpoint of a Service port, given by number or name (empty for an unnamed port).
     ///
     /// # Errors
-    /// What there is not.
+    /// If the Service or port is missing, or no endpoint is ready.
     pub(crate) async fn endpoint(
         &self,
         namespace: &str,

@@ -1,7 +1,7 @@
-//! Why another server cannot be asked, or gives no answer.
+//! Errors of outbound calls.
 //!
-//! Clients read these texts in refusals, statuses and conditions, and know many of them from Go's HTTP client. So
-//! each error says all there is to say, its cause included.
+//! These messages reach clients in rejections, statuses and conditions, and many mirror Go's HTTP client.
+//! Each therefore includes its cause.
 
 use std::error::Error;
 use std::io;
@@ -15,15 +15,15 @@ use rustls::pki_types::InvalidDnsNameError;
 use super::directory::ServiceError;
 use super::kubelet;
 
-/// Why a configuration does not say where a server is. It has no source: whoever prints those too would repeat them.
+/// An invalid server address. It has no `source`, since printing the chain would repeat the cause.
 #[derive(Debug, thiserror::Error)]
 pub enum AddressError {
-    /// The URL cannot be read.
+    /// The URL cannot be parsed.
     #[error("the URL {url:?} is invalid: {error}")]
     Invalid {
-        /// As it was written.
+        /// The URL as configured.
         url: String,
-        /// What is wrong with it.
+        /// The parse error.
         error: InvalidUri,
     },
     /// The URL is only a path.
@@ -32,18 +32,18 @@ pub enum AddressError {
         /// The URL.
         url: Uri,
     },
-    /// The server could not be verified.
+    /// The scheme is not `https`, so the server could not be verified.
     #[error("the URL {url} is not https")]
     NotHttps {
         /// The URL.
         url: Uri,
     },
-    /// The authorities that the server is believed by are not in base64.
+    /// The CA bundle is not valid base64.
     #[error("caBundle: {0}")]
     CaBundle(base64::DecodeError),
 }
 
-/// Why there is no connection to a server.
+/// A failure to connect to a server.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
     #[error(transparent)]
@@ -54,39 +54,39 @@ pub(crate) enum ConnectError {
     Dial { address: String, source: io::Error },
     #[error(transparent)]
     Kubelet(#[from] kubelet::Error),
-    /// The authorities or the certificate that belong to the server cannot be used.
+    /// The CA bundle or client certificate is invalid.
     #[error(transparent)]
     Credentials(#[from] coracle_pki::Error),
     #[error("{name:?} is no name of a server")]
     ServerName { name: String },
     #[error(transparent)]
     DnsName(#[from] InvalidDnsNameError),
-    /// The connection broke off before it could be used.
+    /// An I/O error while setting up the connection.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// Why a request has no answer.
+/// A failure to send a request or read its response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SendError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The request cannot be written in HTTP.
+    /// The request is not valid HTTP.
     #[error(transparent)]
     Request(#[from] http::Error),
     #[error("{}", innermost(.0))]
     Http(#[from] legacy::Error),
-    /// The answer broke off, or is longer than what is read.
+    /// The response body was cut short or exceeds the size limit.
     #[error("{0}")]
     Body(#[source] Box<dyn Error + Send + Sync>),
 }
 
-/// Why a server does not answer a call with an object.
+/// A failed JSON call.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     #[error("{}: {source}", path.display())]
     TokenFile { path: PathBuf, source: io::Error },
-    /// The request cannot be written in HTTP.
+    /// The request is not valid HTTP.
     #[error(transparent)]
     Request(#[from] http::Error),
     /// `call` is the method and the URL, as Go's client writes them.
@@ -94,14 +94,14 @@ pub(crate) enum CallError {
     Send { call: String, source: Box<SendError> },
     #[error("{call}: context deadline exceeded")]
     Timeout { call: String },
-    /// `text` is the first line of the answer.
+    /// A non-2xx response; `text` is the first line of its body.
     #[error("the server answered {code}: {text}")]
     HttpStatus { code: StatusCode, text: String },
     #[error("the answer is not JSON: {0}")]
     Json(#[from] serde_json::Error),
 }
 
-/// The innermost cause of an error, which says most.
+/// The root cause of an error, which is the most specific.
 fn innermost<'a>(mut error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     while let Some(source) = error.source() {
         error = source;

@@ -1,5 +1,4 @@
-//! Kubeconfig files, by which an administrator says where a webhook for authentication or
-//! authorization is.
+//! Kubeconfig files that configure authentication and authorization webhooks.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,35 +12,35 @@ use serde_json::Value;
 
 use super::{AddressError, CallError, Outbound, Server, ServerAuth};
 
-/// A file that may name others beside it.
+/// A configuration file that may contain relative paths.
 #[derive(Debug, Clone)]
 pub struct ConfigFile {
-    /// What it says.
+    /// The file's contents.
     pub text: String,
-    /// Where it is.
+    /// The directory that relative paths are resolved against.
     pub folder: PathBuf,
 }
 
-/// Why a kubeconfig does not say which server is to be asked, or how.
+/// An invalid webhook kubeconfig.
 #[derive(Debug, thiserror::Error)]
 pub enum KubeconfigError {
-    /// It is not YAML. The parser tells the causes with the error.
+    /// Invalid YAML. The parser's message already includes its causes.
     #[error("{0}")]
     Yaml(serde_saphyr::Error),
-    /// A certificate or key within it is not in base64.
+    /// An embedded certificate or key is not valid base64.
     #[error("{key}-data")]
     Base64 {
         /// Its field, without `-data`.
         key: &'static str,
-        /// What is wrong.
+        /// The decode error.
         source: base64::DecodeError,
     },
-    /// A certificate or key within it is no text.
+    /// An embedded certificate or key is not UTF-8.
     #[error("{key}-data")]
     Text {
         /// Its field, without `-data`.
         key: &'static str,
-        /// What is wrong.
+        /// The decode error.
         source: FromUtf8Error,
     },
     /// A file that it names cannot be read.
@@ -49,13 +48,13 @@ pub enum KubeconfigError {
     File {
         /// The file.
         path: PathBuf,
-        /// The system's answer.
+        /// The I/O error.
         source: io::Error,
     },
     /// The server's URL is missing or wrong.
     #[error(transparent)]
     Address(#[from] AddressError),
-    /// The user has credentials of another sort.
+    /// The user's credential type is unsupported.
     #[error("a user's {field} is not offered here: use a certificate or a token")]
     Credentials {
         /// The field that has them.
@@ -63,10 +62,10 @@ pub enum KubeconfigError {
     },
 }
 
-/// How long such a webhook may take.
+/// Timeout of a webhook call.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A server and the path that it is asked at.
+/// A webhook's server and request path.
 #[derive(Clone, Debug)]
 pub(crate) struct ReviewWebhook {
     server: Server,
@@ -74,10 +73,10 @@ pub(crate) struct ReviewWebhook {
 }
 
 impl ReviewWebhook {
-    /// What the current context of a kubeconfig names; relative files in it are beside `folder`.
+    /// Reads the current context of a kubeconfig, resolving relative paths against `folder`.
     ///
     /// # Errors
-    /// What is missing or wrong.
+    /// If the kubeconfig is invalid or a referenced file cannot be read.
     pub(crate) fn from_kubeconfig(yaml: &str, folder: &Path) -> Result<Self, KubeconfigError> {
         let config: Value = serde_saphyr::from_str(yaml).map_err(KubeconfigError::Yaml)?;
         let named = |list: &str, name: &str, what: &str| -> Value {
@@ -110,13 +109,13 @@ impl ReviewWebhook {
     /// Posts a review and reads it back with its status.
     ///
     /// # Errors
-    /// As of [`Outbound::post_json`].
+    /// Same as [`Outbound::post_json`].
     pub(crate) async fn review(&self, outbound: &Outbound, review: &Value) -> Result<Value, CallError> {
         outbound.post_json(&self.server, &self.path, review, WEBHOOK_TIMEOUT).await
     }
 }
 
-/// A certificate or key of a cluster or user, which is within the kubeconfig or in a file; empty where there is none.
+/// Reads a cluster's or user's PEM from `<key>-data` or from the file at `<key>`; empty if neither is set.
 fn read_pem(section: &Value, key: &'static str, folder: &Path) -> Result<String, KubeconfigError> {
     let (data, file) = (text(section, &format!("{key}-data")), text(section, key));
     if !data.is_empty() {

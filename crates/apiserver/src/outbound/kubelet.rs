@@ -1,10 +1,9 @@
-//! Asking a node's kubelet over mutual TLS.
+//! The kubelet client, over mutual TLS.
 //!
-//! A kubelet is believed by its node's name, which its certificate holds, wherever the node's
-//! status says that it listens: addresses change, and a node must not pass for another.
-//! A node that has dialled a master is reached through that connection.
-//! Each question is a connection of its own: logs are rare and long, and a stream into the pods'
-//! network takes one whole. Owns nothing.
+//! A kubelet's certificate is verified against its node name, not its address: addresses change, and a node
+//! must not impersonate another. A node with an uplink is reached through it. Each request opens a new
+//! connection, since log requests are rare and long-lived, and a pod network stream takes over its
+//! connection. Holds no state.
 
 use std::io;
 use std::net::IpAddr;
@@ -29,18 +28,17 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// How long a kubelet may take to accept a connection and start its answer. Beyond it: 500,
-/// as for a kubelet that is not there.
+/// Timeout for connecting and receiving the response headers. Reported as 500, like an unreachable kubelet.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for one with an uplink, which may be slow and lose packets.
 const UPLINK_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Most bytes of a kubelet's error text that are passed on; the rest is not read.
+/// The size limit for a kubelet's error body.
 const ERROR_BYTES_MAX: usize = 16 * 1024;
 
 /// The protocol of a stream into the pods' network.
 const STREAM: &str = "coracle-stream";
 
-/// Why a kubelet gives no answer, or no stream.
+/// A failed kubelet request or stream.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("this server does not speak to kubelets")]
@@ -59,20 +57,20 @@ pub(crate) enum Error {
     Timeout(Duration),
     #[error(transparent)]
     Uplink(#[from] coracle_uplink::Error),
-    /// Its node tells no address, or it gives no stream.
+    /// The node reports no address, or the kubelet rejected the stream.
     #[error(transparent)]
     Refused(#[from] Status),
 }
 
-/// Why a kubelet does not answer with an object.
+/// A failure to read JSON from a kubelet.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error(transparent)]
     Kubelet(#[from] Error),
-    /// It cannot be reached or believed.
+    /// The kubelet is unreachable or fails TLS verification.
     #[error(transparent)]
     Get(#[from] Status),
-    /// The answer broke off, or is longer than what is read.
+    /// The response body was cut short or exceeds the size limit.
     #[error("{0}")]
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("the kubelet answered {code}")]
@@ -83,12 +81,12 @@ pub(crate) enum ReadError {
     Timeout,
 }
 
-/// How this server gets to kubelets.
+/// The transport to kubelets.
 #[derive(Debug, Clone)]
 pub struct Kubelets {
-    /// How it proves itself to them, and which it believes.
+    /// The client certificate and trusted CAs.
     pub tls: Arc<rustls::ClientConfig>,
-    /// The connections that nodes dial to this server, which chooses [`coracle_uplink::ALPN`] for them.
+    /// The uplinks that nodes open to this server, negotiated with [`coracle_uplink::ALPN`].
     pub hub: Hub,
 }
 
@@ -97,16 +95,16 @@ pub struct Kubelets {
 pub(crate) struct Endpoint {
     node: String,
     address: IpAddr,
-    /// 0 where the node opens none.
+    /// 0 if the kubelet does not listen on a port.
     port: u16,
     has_uplink: bool,
 }
 
 impl Endpoint {
-    /// The endpoint that a Node's status tells.
+    /// Reads the endpoint from a Node's status.
     ///
     /// # Errors
-    /// 500 when it tells none.
+    /// 500 if it reports none.
     pub(crate) fn from_node(node: &Value) -> Result<Self, Status> {
         let addresses = node.pointer("/status/addresses").and_then(Value::as_array);
         let address = addresses
@@ -139,10 +137,10 @@ impl Endpoint {
     }
 }
 
-/// Sends a GET and gives the answer, whatever its status.
+/// Sends a GET and returns the response, whatever its status.
 ///
 /// # Errors
-/// 500 when the kubelet cannot be reached or believed.
+/// 500 if the kubelet is unreachable or fails TLS verification.
 pub(crate) async fn get(
     kubelets: &Kubelets,
     endpoint: &Endpoint,
@@ -154,10 +152,10 @@ pub(crate) async fn get(
     round_trip(kubelets, endpoint, Request::get(path)).await.map_err(failed)
 }
 
-/// The object that a GET is answered with; of a longer answer than `bytes_max` nothing is made.
+/// Sends a GET and parses the JSON response.
 ///
 /// # Errors
-/// Why there is none.
+/// If the request fails, or the body is not JSON or exceeds `bytes_max`.
 pub(super) async fn get_json(
     kubelets: &Kubelets,
     endpoint: &Endpoint,
@@ -173,10 +171,10 @@ pub(super) async fn get_json(
     Ok(serde_json::from_slice(&body.to_bytes())?)
 }
 
-/// Sends a request whose answer may be a stream, and gives the answer, whatever its status.
+/// Sends a request that may upgrade the connection, and returns the response, whatever its status.
 ///
 /// # Errors
-/// 500 when the kubelet cannot be reached or believed.
+/// 500 if the kubelet is unreachable or fails TLS verification.
 pub(crate) async fn send(
     kubelets: &Kubelets,
     endpoint: &Endpoint,
@@ -186,10 +184,10 @@ pub(crate) async fn send(
     round_trip(kubelets, endpoint, request).await.map_err(failed)
 }
 
-/// A stream to where `path` of the kubelet leads: an address in the pods' network.
+/// Opens a stream through the kubelet to the pod network address in `path`.
 ///
 /// # Errors
-/// What the kubelet says, or why it cannot be asked.
+/// If the request fails or the kubelet rejects the upgrade.
 pub(crate) async fn connect(
     kubelets: &Kubelets,
     endpoint: &Endpoint,
@@ -203,10 +201,10 @@ pub(crate) async fn connect(
     Err(error_status(response, "nodes", &endpoint.node).await.into())
 }
 
-/// A connection to a kubelet that has proved who it is.
+/// Opens a verified TLS connection to a kubelet.
 ///
 /// # Errors
-/// Why there is none.
+/// If dialling or the handshake fails.
 pub(super) async fn open(kubelets: &Kubelets, endpoint: &Endpoint) -> Result<TlsStream<BoxIo>, Error> {
     let stream = dial(&kubelets.hub, endpoint).await?;
     let name = ServerName::try_from(endpoint.node.clone())
@@ -214,7 +212,7 @@ pub(super) async fn open(kubelets: &Kubelets, endpoint: &Endpoint) -> Result<Tls
     TlsConnector::from(kubelets.tls.clone()).connect(name, stream).await.map_err(Error::Handshake)
 }
 
-/// Through the node's uplink where it has one: its address may be of a network that masters do not reach.
+/// Prefers the node's uplink, since its address may be unreachable from the masters.
 async fn dial(hub: &Hub, endpoint: &Endpoint) -> Result<BoxIo, Error> {
     if endpoint.has_uplink {
         match hub.open(&endpoint.node, Port::Kubelet).await {
@@ -228,7 +226,7 @@ async fn dial(hub: &Hub, endpoint: &Endpoint) -> Result<BoxIo, Error> {
     Ok(Box::new(stream))
 }
 
-/// Asks within [`ANSWER_TIMEOUT`].
+/// Sends one request on a new connection, within [`RESPONSE_TIMEOUT`] or its uplink equivalent.
 async fn round_trip(
     kubelets: &Kubelets,
     endpoint: &Endpoint,
@@ -238,7 +236,7 @@ async fn round_trip(
         let stream = TokioIo::new(open(kubelets, endpoint).await?);
         let (mut sender, connection) = http1::handshake(stream).await?;
         tokio::spawn(async move {
-            // Ends with the answer's body, or when the reader of that body goes away.
+            // Finishes when the response body ends or is dropped.
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "connection to a kubelet ended");
             }
@@ -250,7 +248,7 @@ async fn round_trip(
     tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(Error::Timeout(timeout)))
 }
 
-/// The status of an answer that is no success.
+/// Converts an error response to a `Status`.
 pub(crate) async fn error_status(response: Response<Incoming>, plural: &str, name: &str) -> Status {
     let code = response.status();
     let text = match Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await {

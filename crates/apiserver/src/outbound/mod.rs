@@ -1,8 +1,7 @@
 //! Calls that the API server makes: to webhooks and extension servers, at a URL or behind a Service.
 //!
-//! The pods' network exists only on the nodes, so a Service is reached through the kubelet of a node
-//! that has one of its endpoints. Connections are kept for the next call. Owns the clients, one for
-//! each server that was called.
+//! The pod network exists only on the nodes, so a Service is reached through the kubelet of a node that hosts
+//! one of its endpoints. There is one HTTP client per server, each with a connection pool.
 
 mod connect;
 mod directory;
@@ -42,48 +41,48 @@ pub(crate) use error::{CallError, ConnectError, SendError};
 pub(crate) use kubeconfig::ReviewWebhook;
 pub use kubeconfig::{ConfigFile, KubeconfigError};
 
-/// Most bytes of an answer that are read; a longer one is an error.
+/// A larger response body is an error.
 const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Who asks extension servers when it is for nobody else.
+/// The user for the aggregator's own requests to extension servers.
 const AGGREGATOR: &str = "system:kube-aggregator";
-/// How long a connection that nobody uses is kept.
+/// How long an idle connection stays in the pool.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Servers whose clients are kept; beyond it all are forgotten and made anew when needed.
+/// Maximum number of cached clients. The cache is cleared when full.
 const CLIENTS_MAX: usize = 256;
 
-/// A server that is called.
+/// A remote server and its TLS settings.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Server {
-    /// Where it is.
+    /// Its address.
     pub(crate) location: ServerLocation,
-    /// The authorities that it is believed by, as PEM; empty for those of this machine.
+    /// The CA bundle as PEM; empty for the system roots.
     pub(crate) ca_pem: Vec<u8>,
-    /// Whether anybody is believed.
+    /// Whether to accept any server certificate.
     pub(crate) skip_verification: bool,
-    /// How this server proves itself.
+    /// The credentials to present.
     pub(crate) auth: ServerAuth,
 }
 
-/// How the API server proves who it is.
+/// The credentials that the API server presents to a remote server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ServerAuth {
-    /// Not at all, or by what a request says.
+    /// None, beyond any in the request itself.
     None,
-    /// By certificate and key, PEM.
+    /// A client certificate and key, as PEM.
     Certificate(String, String),
-    /// By a bearer token.
+    /// A bearer token.
     Token(String),
-    /// By the bearer token that a file has at the time: somebody renews it.
+    /// A bearer token read from a file on every call, since it may be rotated.
     TokenFile(PathBuf),
-    /// As the front proxy, which says for whom it asks.
+    /// The front-proxy certificate, with the user in request headers.
     FrontProxy,
 }
 
 impl Server {
-    /// The server and path of an `https` URL, believed by these authorities.
+    /// Splits an `https` URL into a server, verified against `ca_pem`, and a path.
     ///
     /// # Errors
-    /// What is wrong with the URL.
+    /// If the URL is invalid or not `https`.
     pub(crate) fn from_url(url: &str, ca_pem: Vec<u8>) -> Result<(Self, String), AddressError> {
         let parsed: Result<Uri, _> = url.parse();
         let url = parsed.map_err(|error| AddressError::Invalid { url: url.to_owned(), error })?;
@@ -100,7 +99,7 @@ impl Server {
 /// Where a server is.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ServerLocation {
-    /// At an `https` URL of which this is host and port.
+    /// The host and port of an `https` URL.
     Host(String, u16),
     /// Behind a port of a Service: namespace, name, and the port by number or name.
     Service(String, String, String),
@@ -127,7 +126,7 @@ impl ServerLocation {
 /// The server and path of a `WebhookClientConfig`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// If its URL or CA bundle is invalid.
 pub(crate) fn parse_client_config(client_config: &Value) -> Result<(Server, String), AddressError> {
     let ca_pem = STANDARD.decode(text(client_config, "caBundle")).map_err(AddressError::CaBundle)?;
     let Some(service) = client_config.get("service").filter(|service| !service.is_null()) else {
@@ -157,10 +156,10 @@ impl Outbound {
         Self { resolver, clients: Arc::default() }
     }
 
-    /// A connection to a server, of which nothing is encrypted yet.
+    /// Opens a connection to a server, without TLS.
     ///
     /// # Errors
-    /// Why there is none.
+    /// If resolving or dialling fails.
     pub(crate) async fn connect(&self, location: &ServerLocation) -> Result<Box<dyn Io>, ConnectError> {
         connect::open(&self.resolver, location).await
     }
@@ -168,7 +167,7 @@ impl Outbound {
     /// A connection to an address of the pods' network, through the kubelet of a node.
     ///
     /// # Errors
-    /// Why there is none.
+    /// If the kubelet is unreachable or rejects the stream.
     pub(crate) async fn pod_connection(
         &self,
         node: &Value,
@@ -178,7 +177,7 @@ impl Outbound {
         connect::pod_connection(&self.resolver, node, address, port).await
     }
 
-    /// How kubelets are spoken to.
+    /// The kubelet client.
     ///
     /// # Errors
     /// [`kubelet::Error::NotConfigured`].
@@ -186,19 +185,19 @@ impl Outbound {
         self.resolver.kubelets()
     }
 
-    /// A connection to a kubelet, encrypted already.
+    /// Opens a TLS connection to a node's kubelet.
     ///
     /// # Errors
-    /// Why there is none.
+    /// If the kubelet is unreachable or fails TLS verification.
     pub(crate) async fn connect_kubelet(&self, node: &Value) -> Result<Box<dyn Io>, ConnectError> {
         let (kubelets, endpoint) = self.resolver.kubelet(node)?;
         Ok(Box::new(kubelet::open(kubelets, &endpoint).await?))
     }
 
-    /// What a kubelet answers to a GET, as JSON.
+    /// Sends a GET to a node's kubelet and parses the JSON response.
     ///
     /// # Errors
-    /// Why there is none.
+    /// If the request fails or times out.
     pub(crate) async fn get_from_kubelet(
         &self,
         node: &Value,
@@ -210,7 +209,7 @@ impl Outbound {
         tokio::time::timeout(timeout, round_trip).await.unwrap_or(Err(kubelet::ReadError::Timeout))
     }
 
-    /// Encrypts a connection to a server that is not verified.
+    /// Wraps a connection in TLS without verifying the server.
     ///
     /// # Errors
     /// When the handshake fails.
@@ -243,7 +242,7 @@ impl Outbound {
     /// Sends a request whose URI has only path and query.
     ///
     /// # Errors
-    /// Why there is no answer.
+    /// If connecting or sending fails.
     pub(crate) async fn send(
         &self,
         server: &Server,
@@ -257,10 +256,10 @@ impl Outbound {
         Ok(client.request(request).await?)
     }
 
-    /// Posts an object and reads the one that is answered.
+    /// Posts JSON and parses the JSON response.
     ///
     /// # Errors
-    /// What went wrong, as Go's client words it.
+    /// The failure, worded as in Go's HTTP client.
     pub(crate) async fn post_json(
         &self,
         server: &Server,
@@ -274,10 +273,10 @@ impl Outbound {
         self.exchange(server, request, Bytes::from(body.to_string()), timeout).await
     }
 
-    /// Reads an object.
+    /// Sends a GET and parses the JSON response.
     ///
     /// # Errors
-    /// As of [`Outbound::post_json`].
+    /// Same as [`Outbound::post_json`].
     pub(crate) async fn get(
         &self,
         server: &Server,

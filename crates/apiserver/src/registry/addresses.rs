@@ -1,8 +1,7 @@
-//! IPAddress objects: for every cluster IP one object that says whose it is.
+//! IPAddress objects: one per cluster IP, naming its owner.
 //!
-//! The objects of Services are written and deleted in the transaction that writes or deletes the
-//! Service, so that neither is ever seen without the other. An IPAddress that a client makes
-//! claims its address, so that no Service gets it.
+//! A Service's IPAddresses are written and deleted in the same transaction as the Service, so neither is ever
+//! seen without the other. An IPAddress created by a client claims its address, so that no Service gets it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -26,14 +25,14 @@ const GROUP: &str = "networking.k8s.io";
 const PLURAL: &str = "ipaddresses";
 const FAMILY_LABEL: &str = "ipaddress.kubernetes.io/ip-family";
 const MANAGER_LABEL: &str = "ipaddress.kubernetes.io/managed-by";
-/// Who makes the objects of Services, as a label of theirs.
+/// The `managed-by` label value on the IPAddresses of Services.
 const MANAGER: &str = "ipallocator.k8s.io";
 
 fn key_of(address: Ipv4Addr) -> ObjectKey {
     ObjectKey::new(&prefix(GROUP, PLURAL), "", &address.to_string())
 }
 
-/// Whether an IPAddress says that a Service has it.
+/// Whether an IPAddress's `parentRef` is this Service.
 fn has_parent(object: &Value, service: &Value) -> bool {
     let parent = |field: &str| {
         object.pointer("/spec/parentRef").and_then(|parent| parent.get(field)).and_then(Value::as_str)
@@ -48,7 +47,7 @@ pub(super) struct IpAddressStrategy;
 
 #[async_trait]
 impl Strategy for IpAddressStrategy {
-    /// The address of an object that goes is free, unless a Service has it still.
+    /// Deleting an IPAddress frees its address, unless a Service still uses it.
     async fn reserve(
         &self,
         registry: &Registry,
@@ -61,7 +60,7 @@ impl Strategy for IpAddressStrategy {
         else {
             return Ok(None);
         };
-        // What cannot be found out stays claimed.
+        // Keep the claim if Services cannot be listed.
         let Ok(services) = registry.0.lister.list("", "services").await else { return Ok(None) };
         let mut all = services.iter().filter_map(|object| object.value());
         let is_taken = all.any(|service| registry.0.services.addresses_of(&service).contains(&address));
@@ -87,10 +86,10 @@ impl Strategy for IpAddressStrategy {
 }
 
 impl Registry {
-    /// Adds to the transaction that changes a Service from `old` to `new` the objects of its addresses.
+    /// Adds IPAddress writes and deletes to the transaction that changes a Service from `old` to `new`.
     ///
     /// # Errors
-    /// 500 when the object of an address cannot be made, which does not happen.
+    /// 500 if an IPAddress cannot be built, which should not happen.
     pub(super) fn mirror_addresses(
         &self,
         old: Option<&Value>,
@@ -111,7 +110,7 @@ impl Registry {
         Ok(())
     }
 
-    /// The IPAddress of a Service, as it is stored.
+    /// Builds a Service's IPAddress, encoded for storage.
     fn address_object(&self, address: Ipv4Addr, service: &Value) -> Result<bytes::Bytes, Status> {
         let index = self.resources();
         let row = index
@@ -136,11 +135,11 @@ impl Registry {
         row.stored.seal(&key_of(address).bytes(), &row.encode(&object)?)
     }
 
-    /// Makes the IPAddresses that Services of an older version do not have, removes those whose
-    /// Service is gone, and claims what clients made. The Services are loaded already.
+    /// Repairs IPAddresses at startup: creates those missing for Services written by an older version,
+    /// deletes orphans, and claims those created by clients. Services must be loaded first.
     ///
     /// # Errors
-    /// [`StartError`] when the store does not answer.
+    /// [`StartError`] if the store fails.
     pub(super) async fn load_addresses(&self) -> Result<(), StartError> {
         let mut owners: BTreeMap<Ipv4Addr, Value> = BTreeMap::new();
         for service in self.load_cached("", "services").await?.iter().filter_map(|object| object.value()) {
@@ -180,7 +179,7 @@ impl Registry {
         Ok(())
     }
 
-    /// What the cache of a kind holds at the start.
+    /// Loads a resource's watch cache and returns its objects.
     async fn load_cached(&self, group: &str, plural: &str) -> Result<Vec<Arc<Object>>, StartError> {
         let index = self.resources();
         let Some(row) = index.find_stored(group, plural) else { return Ok(Vec::new()) };

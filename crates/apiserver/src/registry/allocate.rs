@@ -1,4 +1,4 @@
-//! A bitmap of what is taken out of a fixed range: addresses and ports.
+//! An allocation bitmap over a fixed range of addresses or ports.
 
 /// Which of `len` numbers are taken.
 #[derive(Debug, Clone)]
@@ -8,7 +8,7 @@ pub(super) struct Bitmap {
 }
 
 impl Bitmap {
-    /// Nothing is taken.
+    /// Creates a bitmap with all numbers free.
     pub(super) fn new(len: usize) -> Self {
         Self { words: vec![0; len.div_ceil(64)], len }
     }
@@ -18,12 +18,12 @@ impl Bitmap {
         self.len
     }
 
-    /// Whether `at` is taken.
+    /// Whether `index` is allocated.
     pub(super) fn is_taken(&self, index: usize) -> bool {
         self.words.get(index / 64).is_some_and(|word| word & (1 << (index % 64)) != 0)
     }
 
-    /// Takes `at`; false when it was taken already or is out of range.
+    /// Allocates `index`; `false` if it is already allocated or out of range.
     pub(super) fn take(&mut self, index: usize) -> bool {
         if index >= self.len || self.is_taken(index) {
             return false;
@@ -32,7 +32,7 @@ impl Bitmap {
         true
     }
 
-    /// Gives `at` back.
+    /// Frees `index`.
     pub(super) fn release(&mut self, index: usize) {
         if let Some(word) = self.words.get_mut(index / 64) {
             *word &= !(1 << (index % 64));

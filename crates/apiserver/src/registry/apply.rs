@@ -1,4 +1,4 @@
-//! Server-side apply: PATCH with `application/apply-patch+yaml`, which creates what is not there.
+//! Server-side apply: PATCH with `application/apply-patch+yaml`, which creates the object if it is missing.
 
 use std::sync::Arc;
 
@@ -17,24 +17,24 @@ use crate::registry::{Registry, Reply, bodies, render};
 use crate::request::Call;
 use crate::resources::{ResourceRow, ServedObject};
 
-/// How often an application tries to create what others create and delete meanwhile.
+/// Maximum attempts when the object is concurrently created and deleted.
 const ATTEMPTS_MAX: usize = 4;
 
-/// What the body of an application states.
+/// The parsed body of an apply request.
 pub(super) struct ApplyConfiguration {
-    /// The object, as far as it is stated.
+    /// The partial object.
     pub(super) value: Value,
-    /// What is to be told of the body.
+    /// Decoding warnings.
     pub(super) warnings: Vec<String>,
-    /// Why strict validation refuses it.
+    /// The deferred error of strict field validation.
     strict_error: Option<String>,
 }
 
 impl ApplyConfiguration {
-    /// That of a call.
+    /// Parses a request's body.
     ///
     /// # Errors
-    /// 400 for what is no YAML.
+    /// 400 unless it is a YAML mapping.
     pub(super) fn from_call(call: &Call) -> Result<Self, Status> {
         let (mut value, errors) = decode::yaml_document(&call.body)
             .map_err(|message| Status::bad_request(format!("error decoding YAML: {message}")))?;
@@ -61,8 +61,8 @@ impl ApplyConfiguration {
         Ok(Self { value, warnings, strict_error })
     }
 
-    /// Refuses a body that says a field twice, under strict validation. Kubernetes does so after it has applied the
-    /// statement, so that whatever is wrong with that comes first.
+    /// Rejects duplicate fields under strict validation. Kubernetes checks this after merging, so merge
+    /// errors take precedence.
     ///
     /// # Errors
     /// 400.
@@ -71,7 +71,7 @@ impl ApplyConfiguration {
     }
 }
 
-/// What a manager states about an object.
+/// An update by server-side apply.
 struct ApplyObject<'a> {
     row: &'a ResourceRow,
     configuration: &'a ApplyConfiguration,
@@ -85,7 +85,7 @@ struct ApplyObject<'a> {
 }
 
 impl ApplyObject<'_> {
-    /// The object with the statement laid over it, fitted to its schema, with its managers.
+    /// Merges the configuration into `stored`. The result is canonical and has its `managedFields`.
     fn merge(&self, stored: Option<&Value>) -> Result<Value, Status> {
         let writer = fields::writer(self.row, self.manager, self.part.as_str());
         let mut object =
@@ -109,7 +109,7 @@ impl ObjectUpdate for ApplyObject<'_> {
 }
 
 impl Registry {
-    /// Server-side apply of an object or of a part that speaks the object's own kind.
+    /// Server-side apply of an object, or of a subresource of the same kind.
     pub(super) async fn apply(
         &self,
         row: &Arc<ResourceRow>,
@@ -157,7 +157,7 @@ impl Registry {
         Err(Status::internal("an application ended without an answer"))
     }
 
-    /// Makes the object of what is stated and nothing else.
+    /// Creates the object from the apply configuration alone.
     async fn create_on_apply(
         &self,
         update: &ApplyObject<'_>,
@@ -173,13 +173,13 @@ impl Registry {
             return Err(Status::conflict(&row.resource.group, &row.resource.plural, update.name, message));
         }
         call.authorize_create()?;
-        // A version that nothing has any more does not stop the creation.
+        // A stale resourceVersion does not prevent creation.
         meta::set(&mut object, "resourceVersion", Value::Null);
         self.create_object(row, call, update.namespace, ServedObject(object), FieldTracking::Done).await
     }
 }
 
-/// Whether conflicts are to be won.
+/// Whether the `force` parameter is set, which overrides field conflicts.
 pub(super) fn is_forced(call: &Call) -> bool {
     call.info.query.flag("force").unwrap_or_default()
 }

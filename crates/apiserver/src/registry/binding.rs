@@ -1,4 +1,4 @@
-//! Binding: a pod gets its node, once.
+//! Binding: assigns a pod to a node, once.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::registry::{Registry, Reply, bodies};
 use crate::request::Call;
 use crate::resources::{ResourceRow, failure};
 
-/// Bindings that are posted to their namespace; `pods/binding` is the pods' own.
+/// The namespaced `bindings` resource. The pod strategy handles `pods/binding`.
 pub(super) struct BindingStrategy;
 
 impl Strategy for BindingStrategy {
@@ -82,7 +82,7 @@ impl ObjectUpdate for Bind {
         }
         let scheduled = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null});
         set_condition(&mut pod, scheduled, self.now);
-        // The node that the scheduler was making room on is of no interest any more.
+        // The nomination from preemption is obsolete once the pod is bound.
         if let Some(status) = pod.get_mut("status").and_then(Value::as_object_mut) {
             status.remove("nominatedNodeName");
         }
@@ -122,7 +122,7 @@ impl Registry {
     }
 }
 
-/// Refuses what no pod can be bound to, with the errors in the message alone, as kube-apiserver does.
+/// Validates `target`. As in kube-apiserver, errors appear only in the message, not as causes.
 fn check_target(binding: &Value) -> Result<(), Status> {
     let target = binding.get("target").unwrap_or(&Value::Null);
     let (kind, mut errors) = (text(target, "kind"), Vec::new());

@@ -1,4 +1,4 @@
-//! Request bodies: from bytes to an object that fits its schema and its place.
+//! Decodes request bodies and checks them against the schema and the request path.
 
 use coracle_api::field::FieldError;
 use coracle_api::meta;
@@ -13,10 +13,10 @@ use crate::resources::ResourceRow;
 /// The version before `policy/v1`, which old clients still evict pods by.
 const OLD_POLICY: &str = "policy/v1beta1";
 
-/// The form of a body.
+/// The body's format, from its content type.
 ///
 /// # Errors
-/// 415 for any that is not read.
+/// 415 if it is unsupported.
 pub(super) fn format(call: &Call) -> Result<Format, Status> {
     body_format(call.content_type.as_deref())
 }
@@ -35,7 +35,7 @@ pub(super) fn object(row: &ResourceRow, call: &Call) -> Result<Decoded, Status> 
     Ok(decoded)
 }
 
-/// A custom object must say what it is.
+/// Checks a custom object's `apiVersion` and `kind`.
 fn check_custom_type(row: &ResourceRow, object: &Value) -> Result<(), Status> {
     let (api_version, kind, expected) = (meta::api_version(object), meta::kind(object), &*row.resource.kind);
     if api_version != row.api_version {
@@ -51,10 +51,10 @@ fn check_custom_type(row: &ResourceRow, object: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// The object in the body of a call on a subresource that speaks a kind of its own.
+/// Decodes the body of a subresource that has its own kind.
 ///
 /// # Errors
-/// As of [`object`].
+/// Same as [`object`].
 pub(super) fn subresource(
     row: &ResourceRow,
     subresource: &Subresource,
@@ -71,10 +71,10 @@ pub(super) fn subresource(
     Ok(decoded)
 }
 
-/// Makes an object belong to the namespace of the path.
+/// Sets an object's namespace from the request path.
 ///
 /// # Errors
-/// 400 when it says another.
+/// 400 if it already has a different one.
 pub(super) fn ensure_namespace(object: &mut Value, namespace: &str) -> Result<(), Status> {
     match meta::namespace(object) {
         _ if namespace.is_empty() => meta::set(object, "namespace", Value::Null),

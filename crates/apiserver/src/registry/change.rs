@@ -1,10 +1,8 @@
-//! What is stored becomes something else, under optimistic concurrency.
+//! Read-modify-write under optimistic concurrency (upstream's `GuaranteedUpdate`).
 //!
-//! Every change of an object goes through [`Registry::change`], whatever asked for it: read
-//! (from the cache, where that is enough), make the new object, admit and validate it, and
-//! write it if nobody was faster; otherwise once more with what the other left. Errors and
-//! no-ops that were computed from the cache are confirmed with the store's state before they
-//! are answered.
+//! Every update goes through [`Registry::guaranteed_update`]: read (from the cache if possible), compute the
+//! new object, admit and validate it, then compare and swap. A conflict is retried against the newer object.
+//! Errors and no-ops computed from the cache are confirmed against the store before they are returned.
 
 mod revise;
 
@@ -23,16 +21,16 @@ use crate::request::{Call, Verb};
 use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
 use crate::storage::{self, Codec as _, ObjectKey, Transaction, TxnOutcome};
 
-/// How often a write that lost a race is tried again before it is refused. Of all who write one object at once
-/// only one wins each time, and kube-apiserver refuses none of them: this only ends what would never end.
+/// Maximum attempts of a conflicting write. Only one concurrent writer succeeds per round and kube-apiserver
+/// has no limit, so this only guards against livelock.
 pub(super) const ATTEMPTS_MAX: usize = 1_000;
 
-/// Which part of an object a change is about.
+/// The subresource, or main resource, that an update targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ObjectPart {
     /// Everything but the status.
     Object,
-    /// How many replicas there are to be, by way of a Scale.
+    /// The replica count, through a Scale.
     Scale,
     /// The status.
     Status,
@@ -44,7 +42,7 @@ pub(super) enum ObjectPart {
     EphemeralContainers,
     /// The resources of a pod's containers.
     Resize,
-    /// What the server itself sets (bindings, deletion marks): taken as it is.
+    /// A server-side update (binding, deletion timestamp), which skips admission and validation.
     Server,
 }
 
@@ -63,18 +61,17 @@ impl ObjectPart {
     }
 }
 
-/// What a request makes of the stored object. Called again when a race was lost.
+/// Computes the new object from the stored one. Called again after a conflict.
 pub(super) trait ObjectUpdate: Send + Sync {
-    /// The object as the request wants it, from the one stored (with resourceVersion); both as
-    /// clients see them.
+    /// Returns the updated object. Both it and `existing`, which has its resourceVersion, are in served form.
     fn apply(&self, existing: &Value) -> Result<UpdatedObject, Status>;
 }
 
-/// An object that a request wants, and warnings about it.
+/// The requested object, with warnings.
 pub(super) struct UpdatedObject {
     /// The object.
     pub(super) object: ServedObject,
-    /// What the client is to be told.
+    /// Warnings for the client.
     pub(super) warnings: Vec<String>,
 }
 
@@ -84,7 +81,7 @@ impl From<Value> for UpdatedObject {
     }
 }
 
-/// Where and how a change is made.
+/// The target and options of an update.
 pub(super) struct UpdateTarget<'a> {
     /// The resource.
     pub(super) row: &'a Arc<ResourceRow>,
@@ -92,23 +89,23 @@ pub(super) struct UpdateTarget<'a> {
     pub(super) key: &'a ObjectKey,
     /// Which part of it.
     pub(super) part: ObjectPart,
-    /// Who asks.
+    /// The requesting user.
     pub(super) user: &'a UserInfo,
-    /// How it was asked for.
+    /// The request's verb.
     pub(super) verb: Verb,
-    /// Whether to only pretend.
+    /// Whether this is a dry run.
     pub(super) dry_run: bool,
-    /// What else the request says, for admission.
+    /// The request's options, for admission.
     pub(super) options: &'a Value,
-    /// Whether the object is the client's own whole: one without resourceVersion is refused for
-    /// kinds that demand one, and another uid is a precondition.
+    /// Whether the client sent a whole object. Its UID is then a precondition, and its resourceVersion is
+    /// required unless the kind allows unconditional updates.
     pub(super) is_replace: bool,
-    /// Who finds out about the managers.
+    /// How `managedFields` is updated.
     pub(super) tracking: FieldTracking<'a>,
 }
 
 impl<'a> UpdateTarget<'a> {
-    /// The part of an object that a client's call is about. `options` are the call's own.
+    /// The target of a client's request, whose write options are `options`.
     pub(super) fn from_call(
         row: &'a Arc<ResourceRow>,
         key: &'a ObjectKey,
@@ -129,7 +126,7 @@ impl<'a> UpdateTarget<'a> {
         }
     }
 
-    /// An object that the server itself changes, since a user asked for something else.
+    /// The target of an update that the server makes as a side effect of a user's request.
     pub(super) fn for_server(
         row: &'a Arc<ResourceRow>,
         key: &'a ObjectKey,
@@ -150,15 +147,15 @@ impl<'a> UpdateTarget<'a> {
     }
 }
 
-/// How a change ended.
+/// The result of an update.
 pub(super) struct UpdateResult {
-    /// The object as it is now (or would be, or last was), as JSON with its version.
+    /// The resulting object as JSON with its resourceVersion; its last state if the update deleted it.
     pub(super) body: Bytes,
-    /// What the client is to be told.
+    /// Warnings for the client.
     pub(super) warnings: Vec<String>,
 }
 
-/// What is stored, as far as is known.
+/// The last known state of the stored object.
 struct ExistingObject {
     revision: i64,
     body: Bytes,
@@ -167,21 +164,21 @@ struct ExistingObject {
     confirmed: bool,
 }
 
-/// What a change comes to.
+/// The storage operation that an update requires.
 enum UpdateAction {
-    /// Nothing differs.
+    /// The update is a no-op.
     Unchanged,
-    /// This is to be stored.
+    /// Store this object.
     Write(InternalObject, Option<Reservation>),
-    /// The object is released, and goes; this is its last state.
+    /// Nothing blocks deletion any more: delete the object. This is its last state.
     Remove(InternalObject),
 }
 
 impl Registry {
-    /// Changes one object.
+    /// Updates one object, retrying on conflict.
     ///
     /// # Errors
-    /// 404, 409 and whatever the change, admission and validation refuse.
+    /// 404, 409, or a rejection by `update`, admission or validation.
     pub(super) async fn guaranteed_update(
         &self,
         target: &UpdateTarget<'_>,
@@ -210,7 +207,7 @@ impl Registry {
         Err(failure::object_modified(target.row, target.key.name()))
     }
 
-    /// Writes a revision; `Err` inside with what is stored when somebody was faster.
+    /// Executes an action by compare and swap. The inner `Err` is a conflict, with the stored value if any.
     async fn commit_update(
         &self,
         target: &UpdateTarget<'_>,
@@ -230,7 +227,7 @@ impl Registry {
                 }
                 let _quota_lock =
                     match self.charge_quotas(row, Some(old), Some(&value.0), &mut transaction).await {
-                        // What the cache shows may be past.
+                        // The cached object may be stale.
                         Err(_) if !current.confirmed => {
                             return Ok(Err(storage::get(&*self.0.storage.kv, key).await?));
                         }
@@ -271,7 +268,7 @@ impl Registry {
         }
     }
 
-    /// Deletes one object whose last change was `expected`, and frees what it had.
+    /// Deletes an object if its mod revision is `expected`, and releases its allocations and quota.
     pub(super) async fn remove(
         &self,
         row: &ResourceRow,
@@ -298,7 +295,7 @@ impl Registry {
         Ok(outcome)
     }
 
-    /// What the cache knows, or else the store.
+    /// Reads the object from the cache, falling back to the store.
     async fn read_existing(&self, target: &UpdateTarget<'_>) -> Result<ExistingObject, Status> {
         if let Some(object) = self
             .0
@@ -319,7 +316,6 @@ impl Registry {
         self.read_from_store(target).await
     }
 
-    /// What the store holds.
     async fn read_from_store(&self, target: &UpdateTarget<'_>) -> Result<ExistingObject, Status> {
         let found = storage::get(&*self.0.storage.kv, target.key.bytes()).await?;
         match found {

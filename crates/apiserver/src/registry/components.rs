@@ -1,5 +1,4 @@
-//! ComponentStatus: how the parts of the control plane are. Nothing of it is stored: it is found out when
-//! somebody asks.
+//! ComponentStatus: control plane health, computed on request and never stored.
 
 use std::sync::Arc;
 
@@ -15,7 +14,7 @@ use crate::registry::{Registry, Reply, options, render, selection};
 use crate::request::Call;
 use crate::resources::{ResourceRow, failure};
 
-/// Components of which one leads: their names, and those of their leases.
+/// Leader-elected components and the names of their leases.
 const ELECTED: [(&str, &str); 2] =
     [("scheduler", "kube-scheduler"), ("controller-manager", "kube-controller-manager")];
 /// The store, however many members it has.
@@ -67,7 +66,7 @@ impl Registry {
     }
 }
 
-/// Whether somebody has renewed a lease in time.
+/// Whether a lease has not expired.
 fn is_held(lease: &Value, now: Timestamp) -> bool {
     let spec = &lease["spec"];
     let duration_s = spec["leaseDurationSeconds"].as_i64().unwrap_or_default();

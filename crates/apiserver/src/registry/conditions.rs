@@ -5,7 +5,7 @@ use coracle_api::time;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-/// Sets a condition in an object's status. It holds from now on, or from when it came to be so.
+/// Sets a status condition. `lastTransitionTime` becomes `now` unless the status is unchanged.
 pub(super) fn set_condition(object: &mut Value, mut condition: Value, now: Timestamp) {
     let conditions = &mut object["status"]["conditions"];
     if !conditions.is_array() {

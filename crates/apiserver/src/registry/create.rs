@@ -18,10 +18,9 @@ use crate::request::Call;
 use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
 use crate::storage::{self, Codec as _, StorageError, Stored, Transaction, TxnOutcome};
 
-/// How often a generated name that is taken is generated anew.
+/// Maximum attempts to generate an unused name.
 const NAME_ATTEMPTS_MAX: usize = 8;
-/// How often a creation tries again when another master just took the addresses and ports of a
-/// Service, or changed what is left of a quota.
+/// Maximum retries when another master concurrently allocates a Service's IPs or ports, or charges a quota.
 const CONFLICT_RETRIES_MAX: usize = 8;
 
 impl Registry {
@@ -42,7 +41,7 @@ impl Registry {
         Ok(render::object(row, 201, body, call.format.shape)?.with_warnings(all))
     }
 
-    /// Stores a decoded object; answers its JSON and warnings.
+    /// Stores a decoded object and returns its JSON and warnings.
     pub(super) async fn create_object(
         &self,
         row: &Arc<ResourceRow>,
@@ -96,9 +95,8 @@ impl Registry {
         }
     }
 
-    /// Defaults, admission and validation of a new object, and what it reserves. A generated name
-    /// comes beside the object: what follows from it nobody owns, and who may change the object does not
-    /// know it yet.
+    /// Defaults, admits and validates a new object, and reserves its allocations. A generated name is passed
+    /// separately, so that no manager owns fields derived from it and mutating admission does not see it.
     async fn admit_new(
         &self,
         row: &Arc<ResourceRow>,
@@ -164,7 +162,7 @@ impl Registry {
         if !errors.is_empty() {
             return Err(Status::invalid(&row.stored.group, &row.stored.kind, &name, errors));
         }
-        // The client is told of what it left out itself.
+        // Compute warnings first, so that they cover fields the client omitted.
         let kind_warnings = row.rules.warnings(&object);
         row.rules.finish_create(&mut object);
         self.0.admission.validate(&attributes, &object).await?;
@@ -172,14 +170,14 @@ impl Registry {
         warnings.extend(kind_warnings);
         warnings.extend(strategy.warnings(&object));
         if row.is_custom() {
-            // The client's status is gone; its defaults are there whenever the object is read.
+            // The client's status was dropped; restore its defaults, which every read would show.
             defaults::apply(&mut object, schema);
         }
         fields::put(&mut object, managers);
         Ok((object, warnings, reservation))
     }
 
-    /// Writes a new object down, with what it reserved.
+    /// Stores a new object together with its reservation.
     async fn store_new(
         &self,
         row: &Arc<ResourceRow>,
@@ -229,8 +227,7 @@ impl Registry {
         }
     }
 
-    /// Writes one object if its last change was `expected`, together with the rest of the transaction. What has a
-    /// time to live gets a lease.
+    /// Writes an object with `transaction` if its mod revision is `expected`. Kinds with a TTL get a lease.
     pub(super) async fn put(
         &self,
         row: &ResourceRow,
@@ -257,13 +254,13 @@ impl Registry {
     }
 }
 
-/// What became of a new object.
+/// The result of storing a new object.
 enum CreateOutcome {
-    /// It is there; its JSON.
+    /// The object was created; this is its JSON.
     Stored(bytes::Bytes),
-    /// The name is taken, by this.
+    /// The name is in use; this is the existing object, if it can be decoded.
     AlreadyExists(Option<Value>),
-    /// Another master allocated one of its addresses or ports first.
+    /// A concurrent write took one of its IPs or ports, or changed a quota.
     Conflict,
 }
 
@@ -280,7 +277,7 @@ fn already_exists(row: &ResourceRow, name: &str, existing: Option<&Value>) -> St
     status
 }
 
-/// Drops owner references that repeat one before them; answers a warning when there were.
+/// Removes duplicate owner references, and returns a warning if there were any.
 pub(super) fn dedup_owner_references(object: &mut Value) -> Vec<String> {
     let owners = object.get_mut("metadata").and_then(|metadata| metadata.get_mut("ownerReferences"));
     let Some(owners) = owners.and_then(Value::as_array_mut) else { return Vec::new() };
@@ -301,7 +298,7 @@ pub(super) fn dedup_owner_references(object: &mut Value) -> Vec<String> {
     vec![warning]
 }
 
-/// The Status that answers a subresource which only acts.
+/// The 201 `Status` returned by action subresources such as `binding`.
 pub(super) fn created_status() -> Result<Reply, Status> {
     let mut status = Status::success(None);
     status.code = 201;

@@ -1,5 +1,5 @@
-//! CertificateSigningRequests: who asked is written by the server, and approval is a part of
-//! its own that only adds conditions.
+//! CertificateSigningRequests: the server records the requester, and the `approval` subresource sets
+//! conditions.
 
 use coracle_api::meta::text;
 use coracle_api::time;
@@ -43,8 +43,7 @@ fn record_requester(request: &mut Value, user: &UserInfo) {
     }
 }
 
-/// Leaves of a write of the approval its conditions and its metadata; new conditions get
-/// their times.
+/// Restricts an `approval` update to conditions and metadata, and timestamps new conditions.
 fn prepare_approval(new: &mut Value, old: &Value) {
     let requested = conditions(new).to_vec();
     let metadata = new.get("metadata").cloned();
@@ -66,8 +65,7 @@ fn prepare_approval(new: &mut Value, old: &Value) {
     set_condition_times(new, old);
 }
 
-/// Gives conditions that have none their times. When a condition last changed its status is known
-/// from the one before.
+/// Fills in missing condition timestamps. An unchanged status keeps its old `lastTransitionTime`.
 fn set_condition_times(new: &mut Value, old: &Value) {
     let now = time::seconds(crate::clock::now());
     let conditions = new.pointer_mut("/status/conditions").and_then(Value::as_array_mut);

@@ -1,8 +1,8 @@
-//! Custom resources: from a CustomResourceDefinition to rows of the index.
+//! Custom resources: syncs CustomResourceDefinitions into the resource index.
 //!
-//! Names are accepted, conditions written and rows put in or taken out by the server that
-//! carries out the write, before it answers: what was created can be used at once. A
-//! definition that is deleted first loses its objects, then its finalizer.
+//! The server that handles a CRD write accepts its names, sets its conditions and updates the index before
+//! responding, so a new CRD is usable at once. Deleting a CRD first deletes its objects, then removes its
+//! finalizer.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,15 +34,15 @@ mod definition;
 
 const GROUP: &str = "apiextensions.k8s.io";
 const PLURAL: &str = "customresourcedefinitions";
-/// Holds a definition until its objects are gone.
+/// The finalizer that holds a CRD until its objects are deleted.
 const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
-/// How often the objects of a deleted definition are looked for until none is left.
+/// Maximum number of clean-up passes over a deleted CRD's objects.
 const CLEANUP_ATTEMPTS_MAX: u32 = 3_600;
-/// The pause in between, in milliseconds: objects with finalizers take their time.
+/// The delay between passes, since objects with finalizers take time.
 const CLEANUP_DELAY_MS: u64 = 500;
-/// How long a lost watch of the definitions rests before it is opened again.
+/// The delay before retrying a CRD watch that failed to open.
 const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How often writing the status of a definition is tried when others write it too.
+/// Maximum attempts of a CRD status update under conflicts.
 const STATUS_ATTEMPTS_MAX: usize = 10;
 
 pub(super) struct DefinitionStrategy;
@@ -53,7 +53,7 @@ impl Strategy for DefinitionStrategy {
         registry.definition_changed(key.name()).await;
     }
 
-    /// First its objects go.
+    /// Adds the clean-up finalizer, so that the objects are deleted first.
     fn begin_delete(&self, definition: &mut Value, now: Timestamp) -> Option<DeleteAction> {
         if meta::is_deleting(definition) {
             return None;
@@ -64,7 +64,7 @@ impl Strategy for DefinitionStrategy {
     }
 }
 
-/// Brings a new custom object into the form that is stored.
+/// Sets a new custom object's generation, and drops its status if that is a subresource.
 pub(super) fn prepare_create(row: &ResourceRow, object: &mut Value) {
     if row.has_status()
         && let Some(object) = object.as_object_mut()
@@ -74,7 +74,7 @@ pub(super) fn prepare_create(row: &ResourceRow, object: &mut Value) {
     meta::set(object, "generation", 1);
 }
 
-/// Keeps the status, where it is a part of its own, and counts changes.
+/// Preserves the status if it is a subresource, and bumps the generation on a change.
 pub(super) fn prepare_update(row: &ResourceRow, new: &mut Value, old: &Value) {
     if row.has_status() {
         preserve_field(new, old, "status");
@@ -84,12 +84,12 @@ pub(super) fn prepare_update(row: &ResourceRow, new: &mut Value, old: &Value) {
     }
 }
 
-/// The members of an object whose changes count.
+/// The top-level fields whose changes bump the generation.
 fn generation_fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     object.as_object().into_iter().flatten().filter(|(name, _)| *name != "metadata")
 }
 
-/// Leaves of a write of the status nothing but the status.
+/// Restricts a status update to `status`.
 pub(super) fn prepare_status(new: &mut Value, old: &Value) {
     let status = new.get("status").cloned();
     *new = old.clone();
@@ -109,10 +109,10 @@ fn preserve_field(new: &mut Value, old: &Value, key: &str) {
     };
 }
 
-/// Holds a definition that is being deleted until its objects are gone, and tells of it.
+/// Adds the clean-up finalizer and the `Terminating` condition.
 fn hold_for_cleanup(definition: &mut Value, now: Timestamp) {
     let mut finalizers: Vec<String> = meta::finalizers(definition).into_iter().map(str::to_owned).collect();
-    // The second deletion of a definition that nobody cleans up any more must not hang.
+    // Do not re-add the finalizer on a second delete: nothing would remove it.
     if !meta::is_deleting(definition) && !finalizers.iter().any(|f| f == CLEANUP_FINALIZER) {
         finalizers.push(CLEANUP_FINALIZER.to_owned());
         meta::set(definition, "finalizers", json!(finalizers));
@@ -167,7 +167,8 @@ impl Registry {
         let prefix = row.stored.prefix().to_owned();
         tokio::spawn(async move {
             tokio::select! {
-                // The store is closed right after, which is no failure to log.
+                // Check shutdown first: the store closes right after, which should not be logged as a
+                // failure.
                 biased;
                 () = shutdown.cancelled() => {}
                 () = registry.watch_crds(&prefix) => {}
@@ -176,7 +177,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Puts into effect what other masters write, for ever.
+    /// Syncs CRD changes made by other masters. Never returns.
     async fn watch_crds(&self, prefix: &str) {
         loop {
             let mut changes =
@@ -188,7 +189,7 @@ impl Registry {
                         continue;
                     }
                 };
-            // What happened while nobody watched.
+            // Catch up on changes missed while not watching.
             self.sync_all_crds(prefix).await;
             while let Some(Ok(message)) = changes.recv().await {
                 let WatchMessage::Events { revision, events } = message else { continue };
@@ -203,8 +204,7 @@ impl Registry {
         }
     }
 
-    /// Puts into effect what any master has written up to now. Whoever has created a definition may use it at every
-    /// master at once.
+    /// Syncs all CRD writes committed so far, so that a new CRD is usable on every master at once.
     pub(crate) async fn catch_up_definitions(&self) {
         let index = self.resources();
         if let Some(row) = index.find(GROUP, "v1", PLURAL) {
@@ -212,7 +212,7 @@ impl Registry {
         }
     }
 
-    /// Settles every definition that is stored, and those that are gone but still served.
+    /// Syncs every stored CRD, and those that are deleted but still served.
     async fn sync_all_crds(&self, prefix: &str) {
         let request =
             RangeRequest { keys_only: true, ..RangeRequest::new(KeyRange::prefix(prefix.to_owned())) };
@@ -229,7 +229,7 @@ impl Registry {
         }
     }
 
-    /// Puts a definition into effect unless this server already has done so since `revision`.
+    /// Syncs a CRD unless it has already been synced at `revision` or later.
     async fn sync_crd_if_stale(&self, name: &str, revision: i64) {
         let _guard = self.0.crd_writes.lock().await;
         let synced = self.0.synced_crds.lock().get(name).copied();
@@ -238,15 +238,15 @@ impl Registry {
         }
     }
 
-    /// Brings index, conditions and clean-up in line with a definition that was written or
-    /// deleted. Failures are logged: the next write or start does it again.
+    /// Syncs the index, conditions and clean-up after a CRD was written or deleted. Failures are logged, and
+    /// retried on the next write or restart.
     async fn definition_changed(&self, name: &str) {
         let _guard = self.0.crd_writes.lock().await;
-        // Boxed, since writes of all kinds would have to have room for it.
+        // Boxed, or it would enlarge the future of every write.
         Box::pin(self.sync_crd_group(name)).await;
     }
 
-    /// Settles a definition, and then those that may wait for names which it has freed.
+    /// Syncs a CRD, then those that may be waiting for names it has freed.
     async fn sync_crd_group(&self, name: &str) {
         self.sync_crd(name).await;
         for other in self.unserved_siblings(name) {
@@ -254,7 +254,7 @@ impl Registry {
         }
     }
 
-    /// The other definitions of the same group that nothing is served of.
+    /// The other CRDs of the same group that are not served.
     fn unserved_siblings(&self, name: &str) -> BTreeSet<String> {
         let group = |name: &str| name.split_once('.').map(|(_, group)| group.to_owned());
         let (index, own) = (self.resources(), group(name));
@@ -279,7 +279,7 @@ impl Registry {
         tracing::error!(definition = name, "the status of a custom resource definition keeps changing");
     }
 
-    /// One attempt; false when somebody else wrote the definition meanwhile.
+    /// One sync attempt; `false` on a write conflict.
     async fn try_sync_crd(&self, name: &str) -> Result<bool, StorageError> {
         let index = self.resources();
         let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(true) };
@@ -330,8 +330,7 @@ impl Registry {
         Ok(true)
     }
 
-    /// Puts rows in the place of those that a definition had. Caches whose schema changed
-    /// start afresh.
+    /// Replaces a CRD's rows in the index, and drops watch caches whose schema changed.
     fn replace_rows(&self, definition: &str, rows: Vec<Arc<ResourceRow>>) {
         let index = self.resources();
         for old in index.crd_rows(definition) {
@@ -363,8 +362,7 @@ impl Registry {
         })
     }
 
-    /// Deletes what objects there are; when there were none the definition goes, and true is
-    /// answered.
+    /// Deletes the remaining objects, and finalizes the CRD if none are left. Returns `true` when done.
     async fn clean_up_once(&self, definition: &str) -> Result<bool, Status> {
         let index = self.resources();
         let row = index.crd_rows(definition).find(|row| row.is_storage_version()).cloned();
@@ -387,7 +385,7 @@ impl Registry {
         self.finalize_crd(definition).await
     }
 
-    /// Takes the clean-up finalizer off, and the definition away when it was the last.
+    /// Removes the clean-up finalizer, and deletes the CRD if it was the last. `false` on a conflict.
     async fn finalize_crd(&self, name: &str) -> Result<bool, Status> {
         let index = self.resources();
         let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(true) };
@@ -423,8 +421,7 @@ impl Registry {
     }
 }
 
-/// Whether a stored definition is served as it is: nothing about its names, its status or its end is
-/// left to do.
+/// Whether a stored CRD needs no sync: it is established, not terminating, and its status is current.
 fn is_synced(definition: &Value, builtin: &ResourceIndex) -> bool {
     let mut synced = without_versions(definition);
     !meta::is_deleting(definition)

@@ -1,4 +1,4 @@
-//! Delete: at once, or marked until grace has passed and finalizers are gone.
+//! Delete: immediate, or deferred until the grace period has passed and finalizers are removed.
 
 mod collection;
 mod step;
@@ -23,13 +23,13 @@ use step::plan_delete;
 
 pub(crate) use step::DeleteAction;
 
-/// What deleting came to.
+/// The result of a deletion.
 pub(super) struct Deleted {
-    /// The object as it was left, with its version.
+    /// The object's last state, with its resourceVersion.
     pub(super) body: Bytes,
     /// Whether it is gone from the store.
     pub(super) is_removed: bool,
-    /// What the client is to be told.
+    /// Warnings for the client.
     pub(super) warnings: Vec<String>,
 }
 
@@ -76,7 +76,7 @@ impl Registry {
             let mut before = stored.value()?;
             check_preconditions(row, key.name(), &before, current.mod_revision, options)?;
             let next = plan_delete(row, before.clone(), options, crate::clock::now());
-            // Nobody is asked again about what is on its way.
+            // Skip admission if the object is already terminating and nothing changes.
             let warnings = if options.is_admitted || matches!(next, DeleteAction::Unchanged) {
                 Vec::new()
             } else {
@@ -124,8 +124,8 @@ impl Registry {
         Err(failure::object_modified(row, key.name()))
     }
 
-    /// Removes an object whose last change was `expected`, and which goes from `before` to `last` first;
-    /// `Err` inside with what is stored when somebody was faster.
+    /// Removes an object at mod revision `expected`. For graceful kinds, first stores `last` if it differs
+    /// from `before`. The inner `Err` is a conflict, with the stored value if any.
     async fn finish_delete(
         &self,
         row: &ResourceRow,
@@ -135,7 +135,7 @@ impl Registry {
         last: &Value,
     ) -> Result<Result<Deleted, Option<coracle_store::KeyValue>>, Status> {
         let encoded = row.stored.encode(last);
-        // Who watches an object that is deleted gracefully sees that its time is up before it is gone.
+        // Watchers must see the grace period drop to zero before the object is deleted.
         let strategy = strategy::of(&row.stored).strategy;
         let is_graceful = strategy.grace_period_s(before, &DeleteOptions::default()).is_some();
         let writes_last_state = is_graceful && last != before;
@@ -146,7 +146,7 @@ impl Registry {
             }
         }
         match self.remove(row, key, expected, before).await? {
-            // A kubelet that saw it was faster.
+            // A kubelet saw the update and deleted the object first.
             TxnOutcome::Conflict(None) if writes_last_state => {
                 Ok(TxnOutcome::Committed(expected).into_deleted(encoded, true))
             }
@@ -154,7 +154,7 @@ impl Registry {
         }
     }
 
-    /// Has admission judge the deletion of an object, which has its version meanwhile; answers warnings.
+    /// Runs admission on a deletion and returns the warnings. `stored` temporarily gets its resourceVersion.
     async fn admit_deletion(
         &self,
         row: &Arc<ResourceRow>,
@@ -192,7 +192,7 @@ impl Registry {
 }
 
 impl TxnOutcome {
-    /// The deletion that a successful write makes, or what was stored instead.
+    /// Converts a commit to its `Deleted`, and a conflict to the stored value.
     fn into_deleted(
         self,
         stored: Stored,
@@ -207,7 +207,7 @@ impl TxnOutcome {
     }
 }
 
-/// Refuses a deletion that is meant for another object, or another version of this one.
+/// Checks the UID and resourceVersion preconditions.
 pub(super) fn check_preconditions(
     row: &ResourceRow,
     name: &str,

@@ -1,7 +1,7 @@
-//! Events go by themselves: each is attached to a lease of the store.
+//! Event expiry: each Event is attached to a store lease.
 //!
-//! One lease serves all events of a few minutes, so that a storm of events costs a handful
-//! of leases. An event lives at least its time to live, and at most that plus the span.
+//! Events written within a few minutes share one lease, so an event storm costs few leases. An event lives at
+//! least its TTL, and at most that plus the reuse period.
 
 use coracle_store::Kv;
 use tokio::sync::Mutex;
@@ -9,7 +9,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::storage::StorageError;
 
-/// How long one lease is handed out, in seconds.
+/// How long one lease is reused.
 const LEASE_REUSE_S: i64 = 300;
 
 /// The lease that new events get.
@@ -27,7 +27,7 @@ impl EventLeases {
     /// The lease for an event written now.
     ///
     /// # Errors
-    /// Of the store.
+    /// The store's error, if the lease cannot be granted.
     pub(super) async fn lease(&self, kv: &dyn Kv) -> Result<i64, StorageError> {
         let mut current = self.current.lock().await;
         if let Some((id, until)) = *current

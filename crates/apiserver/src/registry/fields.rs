@@ -1,7 +1,7 @@
-//! Who owns which field: what the registry tells `machinery::managed` about a write, and when.
+//! Field ownership (`managedFields`): the registry's calls into `machinery::managed`.
 //!
-//! Managers are settled right after decoding and defaulting. Until the object is stored they are
-//! kept apart from it, so that neither admission nor a kind's rules can touch them.
+//! Ownership is computed right after decoding and defaulting. `managedFields` is then held separately until
+//! the object is stored, so that neither admission nor a kind's rules can change it.
 
 use coracle_api::field::{FieldError, FieldErrors};
 use coracle_api::meta;
@@ -12,16 +12,16 @@ use serde_json::Value;
 use crate::request::FIELD_MANAGER_BYTES_MAX;
 use crate::resources::{InternalObject, ResourceRow};
 
-/// Who finds out about the managers of an object that is written.
+/// How a write updates `managedFields`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FieldTracking<'a> {
     /// This field manager owns what the write changes.
     Track(&'a str),
-    /// The object has its list already.
+    /// The object's `managedFields` is already up to date.
     Done,
 }
 
-/// The writer of one part of an object.
+/// Describes a field manager's write to an object or subresource.
 pub(super) fn writer<'a>(row: &'a ResourceRow, manager: &'a str, subresource: &'a str) -> Writer<'a> {
     let resource = &row.resource;
     Writer {
@@ -36,7 +36,7 @@ pub(super) fn writer<'a>(row: &'a ResourceRow, manager: &'a str, subresource: &'
     }
 }
 
-/// Writes into `new` who owns what of it after an update (or a creation). Owned is what the writer sees.
+/// Updates `managedFields` of `new` for a create or update. Ownership is tracked in the served version.
 pub(super) fn track(
     row: &ResourceRow,
     writer: &Writer<'_>,
@@ -55,19 +55,19 @@ pub(super) fn track(
     Ok(())
 }
 
-/// Takes the list of managers out of an object.
+/// Removes and returns an object's `managedFields`.
 pub(super) fn take(object: &mut Value) -> Value {
     let metadata = object.get_mut("metadata").and_then(Value::as_object_mut);
     metadata.and_then(|metadata| metadata.remove("managedFields")).unwrap_or_default()
 }
 
-/// Puts a list of managers into an object.
+/// Sets an object's `managedFields`.
 pub(super) fn put(object: &mut Value, managed_fields: Value) {
     meta::set(object, "managedFields", managed_fields);
 }
 
-/// Finds what is wrong with a list of managers, which clients may write themselves. As all that is wrong
-/// with metadata, it is told by the rules of all kinds and once more by those of the one.
+/// Validates `managedFields`, which clients may write. Like all metadata errors, each is reported twice: by
+/// generic and by per-kind validation.
 pub(super) fn validate(managed_fields: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
     for (index, entry) in managed_fields.as_array().into_iter().flatten().enumerate() {

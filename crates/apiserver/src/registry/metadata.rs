@@ -1,11 +1,11 @@
-//! The metadata that belongs to the server: identity, times, generation, deletion marks.
+//! System metadata: UID, timestamps, generation and deletion fields.
 
 use coracle_api::meta;
 use coracle_api::time;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-/// Replaces what a client may not say about a new object.
+/// Sets the system fields of a new object, overriding the client's.
 pub(super) fn init_system_fields(object: &mut Value, namespace: &str, now: Timestamp) {
     let Some(metadata) = meta::metadata_mut(object) else { return };
     for key in [
@@ -25,9 +25,9 @@ pub(super) fn init_system_fields(object: &mut Value, namespace: &str, now: Times
     metadata.insert("creationTimestamp".to_owned(), time::seconds(now).into());
 }
 
-/// Keeps what an update cannot change, whatever it says. Another name or uid stays, and so does what is said of
-/// a deletion that nobody asked for: the rules of the metadata refuse them. The prefix of a generated name
-/// has no meaning any more, and is the client's.
+/// Restores the system fields that an update cannot change. A different name or UID, or deletion fields
+/// without a prior delete, are left for validation to reject. `generateName` no longer matters and may
+/// change.
 pub(super) fn preserve_system_fields(new: &mut Value, old: &Value) {
     let Some(metadata) = meta::metadata_mut(new) else { return };
     let old = old.get("metadata").unwrap_or(&Value::Null);
@@ -70,7 +70,7 @@ pub(super) fn bump_generation(object: &mut Value) {
     }
 }
 
-/// Marks an object that goes as soon as nothing holds it.
+/// Marks an object as terminating with a grace period of zero.
 pub(super) fn mark_deleting(object: &mut Value, now: Timestamp) {
     if meta::deletion_grace_period_seconds(object).is_none() {
         bump_generation(object);
@@ -82,18 +82,18 @@ pub(super) fn mark_deleting(object: &mut Value, now: Timestamp) {
     meta::set(object, "deletionGracePeriodSeconds", 0);
 }
 
-/// Sets when an object must be gone.
+/// Sets the deletion timestamp and grace period.
 pub(super) fn mark_graceful(object: &mut Value, at: Timestamp, grace_s: i64) {
     meta::set(object, "deletionTimestamp", time::seconds(at));
     meta::set(object, "deletionGracePeriodSeconds", grace_s);
 }
 
-/// `time` moved by seconds, within what can be written.
+/// Adds `seconds` to `time`, saturating.
 pub(super) fn add_seconds(time: Timestamp, seconds: i64) -> Timestamp {
     time.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(time)
 }
 
-/// Whether an update leaves an object that is to go and that nothing holds any more.
+/// Whether an object is terminating with no finalizers and no grace period left.
 pub(super) fn is_finalized(new: &Value) -> bool {
     meta::is_deleting(new)
         && meta::finalizers(new).is_empty()

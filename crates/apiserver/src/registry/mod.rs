@@ -1,10 +1,9 @@
-//! The generic registry: what create, get, list, watch, update, patch and delete mean, once
-//! for every kind of the resource table and every established custom resource.
+//! The generic registry: one implementation of create, get, list, watch, update, patch and delete for all
+//! built-in kinds and established custom resources.
 //!
-//! A [`Registry`] owns the watch caches, the admission plugins and the address and port
-//! allocators, and is the only code that writes below `/coracle/registry/` in the store.
-//! It knows nothing of HTTP: it answers a [`Call`] with a [`Reply`] or a `Status`, and it
-//! trusts its caller to have authenticated and authorised that call.
+//! A [`Registry`] owns the watch caches, the admission plugins and the IP and port allocators, and is the
+//! only writer below `/coracle/registry/` in the store. It is independent of HTTP: it takes a [`Call`] and
+//! returns a [`Reply`] or a `Status`. The caller must have authenticated and authorised the call.
 
 mod addresses;
 mod allocate;
@@ -75,32 +74,32 @@ use change::ObjectPart;
 pub(crate) use reply::ChunkedDocument;
 pub use reply::{Frames, Reply};
 
-/// What the registry must know about the cluster.
+/// The registry's configuration.
 #[derive(Clone)]
 pub struct Config {
-    /// Where cluster IPs come from.
+    /// The range of cluster IPs.
     pub service_cidr: Ipv4Net,
-    /// Where node ports come from.
+    /// The range of node ports.
     pub node_ports: RangeInclusive<u16>,
     /// How long an Event is kept, in seconds.
     pub event_ttl_s: i64,
     /// Bytes of past events that one kind's watch cache keeps for watches that resume.
     pub history_bytes_per_kind: usize,
-    /// How kubelets are spoken to, through which webhooks behind Services are reached.
+    /// The kubelet client, through which webhooks behind Services are reached.
     pub kubelets: Option<crate::outbound::kubelet::Kubelets>,
-    /// How extension servers know this server.
+    /// The front-proxy client certificate, presented to extension servers.
     pub front_proxy: Option<Arc<Identity>>,
     /// Which kinds are encrypted in the store.
     pub encryption: Encryption,
     /// Runs admission policies that are components.
     pub policies: Option<Arc<dyn PolicyRuntime>>,
-    /// What tests make go wrong.
+    /// Fault injection for tests.
     pub faults: Option<Faults>,
     /// Admission plugins that do not run.
     pub disabled_admission_plugins: Vec<String>,
-    /// Everybody may do everything.
+    /// Authorizes every request.
     pub always_allow: bool,
-    /// Answers SubjectAccessReviews where roles do not allow something.
+    /// The authorization webhook, consulted when no role allows a request.
     pub(crate) authorization_webhook: Option<ReviewWebhook>,
 }
 
@@ -135,19 +134,19 @@ impl Default for Config {
 /// Why the registry could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The store did not answer.
+    /// A store request failed.
     #[error("reading {what} from the store failed")]
     Store {
         /// What was read.
         what: &'static str,
-        /// The store's answer.
+        /// The store's error.
         #[source]
         source: StorageError,
     },
-    /// A key management service gives no keys.
+    /// Encryption keys could not be obtained from a KMS plugin.
     #[error("there are no keys for what is encrypted: {message}")]
     Keys {
-        /// What it has said.
+        /// The KMS error.
         message: String,
     },
     /// A stored custom resource definition or Service could not be read.
@@ -155,7 +154,7 @@ pub enum StartError {
     Object {
         /// Its resource.
         what: &'static str,
-        /// What was wrong.
+        /// The error message.
         message: String,
     },
 }
@@ -169,7 +168,7 @@ struct Inner {
     storage: Storage,
     lister: Lister,
     index: Arc<ArcSwap<ResourceIndex>>,
-    /// Tells of every new index.
+    /// Signalled whenever the index is replaced.
     index_changes: tokio::sync::watch::Sender<()>,
     admission: Admission,
     authorizer: Authorizer,
@@ -183,7 +182,7 @@ struct Inner {
     services: services::Allocators,
     event_leases: event_ttl::EventLeases,
     crd_writes: tokio::sync::Mutex<()>,
-    /// Revision of each custom resource definition that was put into effect last.
+    /// The last synced revision of each CRD.
     synced_crds: parking_lot::Mutex<HashMap<String, i64>>,
 }
 
@@ -236,7 +235,7 @@ impl Registry {
     /// `shutdown`.
     ///
     /// # Errors
-    /// [`StartError`] when the store does not answer or holds what cannot be read.
+    /// [`StartError`] if the store fails or holds undecodable objects.
     pub async fn start(&self, shutdown: CancellationToken) -> Result<(), StartError> {
         self.start_key_refresh(shutdown.clone()).await?;
         let started = self.0.storage.caches.start(shutdown.clone()).await;
@@ -245,7 +244,7 @@ impl Registry {
         self.load_custom_resources(shutdown.clone()).await?;
         self.load_services(shutdown).await?;
         self.load_addresses().await?;
-        // What nodes may read follows from the pods; quotas may wait for their first count.
+        // The Node authorizer needs the pod cache, and new quotas may need their initial usage.
         let registry = self.clone();
         tokio::spawn(async move {
             if let Err(status) = registry.0.lister.list("", "pods").await {
@@ -257,12 +256,12 @@ impl Registry {
         Ok(())
     }
 
-    /// How long decisions take.
+    /// The authorization and admission latency metrics.
     pub(crate) fn decision_metrics(&self) -> &DecisionMetrics {
         self.0.admission.metrics()
     }
 
-    /// Reads of any kind, for decisions about other objects.
+    /// Reads objects of any kind for internal lookups.
     pub(crate) fn lister(&self) -> &Lister {
         &self.0.lister
     }
@@ -272,25 +271,24 @@ impl Registry {
         &self.0.outbound
     }
 
-    /// Who may do what, for decisions that depend on it.
+    /// The authorizer.
     pub(crate) fn authorizer(&self) -> &Authorizer {
         &self.0.authorizer
     }
 
-    /// What is served: built-in kinds and established custom resources. A snapshot; ask
-    /// again for a later one.
+    /// A snapshot of the served resources: built-in kinds and established custom resources.
     #[must_use]
     pub fn resources(&self) -> Arc<ResourceIndex> {
         self.0.index.load_full()
     }
 
-    /// Tells when [`Registry::resources`] has something new.
+    /// Subscribes to changes of [`Registry::resources`].
     pub(crate) fn index_changes(&self) -> tokio::sync::watch::Receiver<()> {
         self.0.index_changes.subscribe()
     }
 
-    /// Answers one call on a resource: create, get, list, watch, update, patch, delete or
-    /// deletecollection, of an object or one of its subresources.
+    /// Handles one request for a resource or subresource: create, get, list, watch, update, patch, delete or
+    /// deletecollection.
     ///
     /// # Errors
     /// A `Status` with kube-apiserver's code, reason and wording.
@@ -299,7 +297,7 @@ impl Registry {
         let info = &call.info;
         let row =
             index.find(&info.group, &info.version, &info.plural).ok_or_else(failure::resource_not_found)?;
-        // Parts of objects have no parts; what leads further, such as a proxy, does not come here.
+        // Subresources have no further path. Those that do, such as `proxy`, are routed elsewhere.
         if info.rest.iter().any(|segment| !segment.is_empty()) {
             return Err(failure::resource_not_found());
         }
@@ -330,9 +328,9 @@ impl Registry {
         if !fits || !row.resource.has_verb(verb.as_str()) {
             return Err(failure::no_such_verb(row, verb));
         }
-        // What writes and watches need is kept apart, so that reads do not have to move it about.
+        // Writes and watches are boxed to keep the future of reads small.
         match verb {
-            // Reviews are answered before they get here.
+            // Reviews are handled before they get here.
             _ if !row.resource.is_stored() => match self.handle_virtual(row, None, call) {
                 Some(reply) => reply.await,
                 None => Err(failure::resource_not_found()),
@@ -362,7 +360,7 @@ impl Registry {
             "finalize" => ObjectPart::Finalize,
             "ephemeralcontainers" => ObjectPart::EphemeralContainers,
             "resize" => ObjectPart::Resize,
-            // Parts that stream (log, exec, proxy) are not the registry's.
+            // Streaming subresources (log, exec, proxy) are handled elsewhere.
             _ => match self.handle_virtual(row, Some(subresource), call) {
                 Some(reply) => return reply.await,
                 None => return Err(failure::resource_not_found()),
@@ -376,7 +374,7 @@ impl Registry {
         }
     }
 
-    /// The answer to a call on what is not stored, where the kind has one.
+    /// Dispatches to the kind's handler for a resource or subresource without storage, if it has one.
     fn handle_virtual<'a>(
         &'a self,
         row: &'a Arc<ResourceRow>,
@@ -387,7 +385,7 @@ impl Registry {
     }
 }
 
-/// Whether an immediate deletion answers with the object instead of a Status.
+/// Whether an immediate deletion returns the object instead of a Status.
 pub(crate) fn returns_deleted_object(resource: &Resource) -> bool {
     strategy::find(&resource.group, &resource.plural).return_deleted_object
 }

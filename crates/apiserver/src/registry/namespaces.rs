@@ -1,4 +1,4 @@
-//! Namespaces: their phase, and the finalizers in their spec that a subresource takes off.
+//! Namespaces: their phase, and `spec.finalizers`, which the `finalize` subresource removes.
 
 use coracle_api::meta;
 use coracle_api::time;
@@ -50,7 +50,7 @@ fn set_phase(namespace: &mut Value, phase: &str) {
     namespace["status"]["phase"] = json!(phase);
 }
 
-/// A write of `finalize` changes the finalizers of the spec and nothing else.
+/// Restricts a `finalize` update to `spec.finalizers` and `metadata.finalizers`.
 fn prepare_finalize(new: &mut Value, old: &Value) {
     let finalizers = new.pointer("/spec/finalizers").cloned().unwrap_or_else(|| json!([]));
     let metadata_finalizers = meta::finalizers(new).into_iter().map(str::to_owned).collect::<Vec<_>>();

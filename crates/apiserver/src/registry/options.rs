@@ -1,4 +1,4 @@
-//! The options of list, watch and delete, judged as kube-apiserver judges them.
+//! List, watch and delete options, validated as in kube-apiserver.
 
 use coracle_api::field::FieldError;
 use coracle_api::status::Status;
@@ -15,7 +15,7 @@ use coracle_machinery::paging::Continue;
 /// The schema of the options of a deletion.
 const DEFINITION: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 
-/// The option that says how a resourceVersion is meant, and its values.
+/// The `resourceVersionMatch` option and its values.
 const MATCH: &str = "resourceVersionMatch";
 const EXACT: &str = "Exact";
 const NOT_OLDER_THAN: &str = "NotOlderThan";
@@ -23,7 +23,7 @@ const NOT_OLDER_THAN: &str = "NotOlderThan";
 /// Reads a resourceVersion.
 ///
 /// # Errors
-/// A 500 without reason when it is no number, as kube-apiserver has it.
+/// 500 without a reason if it is not a number, as in kube-apiserver.
 pub(super) fn parse_version(text: &str) -> Result<i64, Status> {
     match text.parse::<u64>() {
         Ok(version) => Ok(i64::try_from(version).unwrap_or(i64::MAX)),
@@ -37,8 +37,7 @@ fn invalid(kind: &str, errors: Vec<FieldError>) -> Status {
     Status::invalid("meta.k8s.io", kind, "", errors)
 }
 
-/// Settles what a watch begins with when it says nothing about it: without a version, or with any, with
-/// everything that exists.
+/// Defaults watch options: an unset or `0` resourceVersion implies `sendInitialEvents`.
 pub(super) fn default_watch(options: &mut ListOptions) {
     let is_explicit = options.send_initial_events.is_some() || options.resource_version_match.is_some();
     if !is_explicit && matches!(options.resource_version.as_deref(), None | Some("0")) {
@@ -47,10 +46,10 @@ pub(super) fn default_watch(options: &mut ListOptions) {
     }
 }
 
-/// Checks that the options of a list fit together.
+/// Validates the options of a list.
 ///
 /// # Errors
-/// 422 naming the options that do not.
+/// 422 naming the invalid options.
 pub(super) fn check_list(options: &ListOptions) -> Result<(), Status> {
     let mut errors = Vec::new();
     if let Some(matching) = options.resource_version_match.as_deref() {
@@ -74,10 +73,10 @@ pub(super) fn check_list(options: &ListOptions) -> Result<(), Status> {
     if errors.is_empty() { Ok(()) } else { Err(invalid("ListOptions", errors)) }
 }
 
-/// Checks that the options of a watch fit together.
+/// Validates the options of a watch.
 ///
 /// # Errors
-/// 422 naming the options that do not.
+/// 422 naming the invalid options.
 pub(super) fn check_watch(options: &ListOptions) -> Result<(), Status> {
     let mut errors = Vec::new();
     let (matching, initial) = (options.resource_version_match.as_deref(), options.send_initial_events);
@@ -103,11 +102,11 @@ fn match_forbidden(detail: &str) -> FieldError {
     FieldError::forbidden(MATCH, format!("{MATCH} {detail}"))
 }
 
-/// Which state a list is asked for, and from where it goes on.
+/// Resolves the revision that a list reads at, and its continue token.
 ///
 /// # Errors
-/// 400 for a token that is none, or one beside a resourceVersion; 500 without reason for a
-/// resourceVersion that is none.
+/// 400 for a token that is invalid or combined with a resourceVersion; 500 without a reason for an invalid
+/// resourceVersion.
 pub(super) fn resolve_list_version(
     options: &ListOptions,
 ) -> Result<(VersionMatch, Option<Continue>), Status> {
@@ -134,8 +133,8 @@ pub(super) fn resolve_list_version(
     Ok((at, None))
 }
 
-/// How many objects a list may have; `None`: all. Any state that is at hand is shown whole, as
-/// kube-apiserver's watch cache shows it.
+/// The page size; `None` for no limit. `resourceVersion=0` ignores the limit, like kube-apiserver's watch
+/// cache.
 pub(super) fn page_size(options: &ListOptions) -> Option<usize> {
     let ignores_limit = options.resource_version.as_deref() == Some("0") && options.continue_token.is_none();
     usize::try_from(options.limit).ok().filter(|limit| *limit > 0 && !ignores_limit)
@@ -146,30 +145,30 @@ pub(super) fn page_size(options: &ListOptions) -> Option<usize> {
 pub(super) enum Propagation {
     /// They stay, without owner.
     Orphan,
-    /// They go after it.
+    /// They are deleted after it.
     Background,
-    /// They go before it.
+    /// They are deleted before it.
     Foreground,
 }
 
 /// The options of a deletion.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct DeleteOptions {
-    /// Seconds that the object gets to finish.
+    /// `gracePeriodSeconds`.
     pub(super) grace_period_s: Option<i64>,
     /// What happens to dependents; `None`: the kind's default.
     pub(super) propagation: Option<Propagation>,
-    /// What `orphanDependents` said, from before there were policies.
+    /// The deprecated `orphanDependents`.
     pub(super) orphan_dependents: Option<bool>,
     /// The uid that the object must have.
     pub(super) uid: Option<String>,
     /// The resourceVersion that the object must have.
     pub(super) resource_version: Option<String>,
-    /// Only pretend.
+    /// Whether this is a dry run.
     pub(super) dry_run: bool,
-    /// Whether admission has agreed before, to the eviction that this is part of.
+    /// Skips admission, which has already run on the Eviction.
     pub(super) is_admitted: bool,
-    /// Whether the object goes with others of its collection, none of which the request names.
+    /// Whether this is part of a deletecollection, so the request names no object.
     pub(super) is_collection: bool,
 }
 
@@ -177,9 +176,8 @@ impl DeleteOptions {
     /// The options of a call: those in the body when there is one, else those in the query.
     ///
     /// # Errors
-    /// 500 without reason for a body that is no `DeleteOptions`, as kube-apiserver has it; 400 for a
-    /// number in the query that is none, 415 for a body in a form that is not read, 422 for values that
-    /// are not allowed.
+    /// 500 without a reason if the body is not `DeleteOptions`, as in kube-apiserver; 400 for an invalid
+    /// number in the query; 415 for an unsupported media type; 422 for invalid values.
     pub(super) fn from_call(call: &Call) -> Result<Self, Status> {
         if call.body.is_empty() {
             return Self::from_query(&call.info.query);
@@ -205,7 +203,7 @@ impl DeleteOptions {
         options.with_policy(query.get("propagationPolicy"), query.flag("orphanDependents"), &dry_run)
     }
 
-    /// The options in a `DeleteOptions` object (of a delete's body or an Eviction) that fits its schema.
+    /// Reads a decoded `DeleteOptions` object, from a delete's body or an Eviction.
     ///
     /// # Errors
     /// 422 for values that are not allowed.
@@ -223,13 +221,12 @@ impl DeleteOptions {
         options.with_policy(text("/propagationPolicy"), orphan, &dry_run)
     }
 
-    /// Whether `orphanDependents=false` asked for dependents to go: who says so is told with a 202 when
-    /// the object has to wait.
+    /// Whether `orphanDependents=false` was set. Such a request gets 202 if the deletion is deferred.
     pub(super) fn cascades(&self) -> bool {
         self.orphan_dependents == Some(false)
     }
 
-    /// The options as a `DeleteOptions` has them, for admission.
+    /// Serialises the options for admission.
     pub(super) fn to_value(&self) -> Value {
         let policy =
             self.propagation.filter(|_| self.orphan_dependents.is_none()).map(|policy| match policy {
@@ -250,7 +247,7 @@ impl DeleteOptions {
         all.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
     }
 
-    /// The same options with those that must fit together or be one of a few words.
+    /// Validates and sets the propagation policy and `dryRun`.
     fn with_policy(
         mut self,
         policy: Option<&str>,
@@ -325,7 +322,7 @@ mod tests {
         assert_eq!(resolve_list_version(&options("1x", "", 0)).unwrap_err().code, 500);
     }
 
-    /// The options that a query states, as a request has them.
+    /// Parses list options from a query string.
     fn parse_query(query: &str) -> ListOptions {
         RequestInfo::parse(&Method::GET, "/api/v1/pods", Some(query)).list_options().unwrap()
     }

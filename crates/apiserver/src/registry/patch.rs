@@ -1,4 +1,4 @@
-//! Patch: the request says how what is stored becomes something else.
+//! Patch: JSON, merge and strategic merge patches.
 
 use std::sync::Arc;
 
@@ -27,17 +27,17 @@ const BUILTIN_TYPES: &[&str] = &[
 ];
 /// Those of custom resources, whose schemas have no merge strategies.
 const CUSTOM_TYPES: &[&str] = &["application/json-patch+json", "application/merge-patch+json", APPLY];
-/// Server-side apply, of which CBOR is not read.
+/// Server-side apply. The CBOR variant is not supported.
 const APPLY: &str = "application/apply-patch+yaml";
 
-/// How a patch body is to be read.
+/// The format of a patch body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PatchType {
     /// RFC 6902.
     Json,
     /// RFC 7396.
     Merge,
-    /// Kubernetes' merge that knows lists.
+    /// Kubernetes' strategic merge patch.
     Strategic,
 }
 
@@ -46,7 +46,7 @@ pub(super) fn is_apply(call: &Call) -> bool {
     call.content_type.as_deref() == Some(APPLY)
 }
 
-/// 415 for a media type that is no patch at all.
+/// 415 for a media type that is not a patch type.
 fn unsupported_patch_type() -> Status {
     let mut status = Status::failure(415, "UnsupportedMediaType", "415: Unsupported Media Type");
     status.details = Some(Box::default());
@@ -54,10 +54,10 @@ fn unsupported_patch_type() -> Status {
 }
 
 impl PatchType {
-    /// The kind that a call's content type names.
+    /// The patch type of a request's `Content-Type`.
     ///
     /// # Errors
-    /// 415 for types that are no patch, or no patch of this resource.
+    /// 415 if it is not a patch type that the resource supports.
     pub(super) fn from_call(row: &ResourceRow, call: &Call) -> Result<Self, Status> {
         let supported = if row.is_custom() { CUSTOM_TYPES } else { BUILTIN_TYPES };
         match call.content_type.as_deref() {
@@ -71,10 +71,10 @@ impl PatchType {
         }
     }
 
-    /// Applies a patch body to an object, and fits what comes out to the object's kind.
+    /// Applies a patch to an object and decodes the result against the schema.
     ///
     /// # Errors
-    /// 400 for what is no patch, 422 for one that cannot be applied or does not leave such an object.
+    /// 400 for a malformed patch; 422 if it cannot be applied or the result does not decode.
     pub(super) fn apply(
         self,
         object: &Value,
@@ -89,7 +89,7 @@ impl PatchType {
             Status::invalid("", "", "", vec![FieldError::invalid("patch", value, detail)])
         };
         if self == Self::Strategic {
-            // Whatever it says, it is about an object of this kind.
+            // A strategic merge patch cannot change `apiVersion` or `kind`.
             meta::set_type(&mut patched, &gvk.api_version(), &gvk.kind);
             warnings.extend(decode::merged_into(&mut patched, object, schema).map_err(invalid)?);
         } else {
@@ -106,7 +106,7 @@ impl PatchType {
         Ok(UpdatedObject { object: ServedObject(patched), warnings })
     }
 
-    /// What a patch makes of an object, and what is to be told of the patch itself.
+    /// Returns the patched object and warnings about the patch itself.
     fn merge(
         self,
         object: &Value,
@@ -135,7 +135,7 @@ impl PatchType {
         }
     }
 
-    /// What refusals of a patched object show: the object, or the patch if it is a strategic one.
+    /// The value quoted in errors: the patched object, or for a strategic merge the patch.
     fn error_value(self, object: &Value, body: &[u8], schema: &Schema) -> String {
         if self == Self::Strategic {
             return patch::parse(body).map(|(patch, _)| patch::format_for_error(&patch)).unwrap_or_default();
@@ -170,7 +170,7 @@ impl ObjectUpdate for PatchObject<'_> {
 }
 
 impl Registry {
-    /// PATCH of an object or of a part that speaks the object's own kind.
+    /// PATCH of an object, or of a subresource of the same kind.
     pub(super) async fn patch(
         &self,
         row: &Arc<ResourceRow>,

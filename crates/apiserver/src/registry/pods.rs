@@ -1,4 +1,4 @@
-//! What is particular to pods: their grace, and their eviction, under disruption budgets.
+//! The pod strategy: grace periods, and eviction subject to disruption budgets.
 
 use std::sync::Arc;
 
@@ -27,13 +27,13 @@ use crate::request::Call;
 use crate::resources::{ResourceRow, failure};
 use crate::storage::{KeyScope, ObjectKey, VersionMatch};
 
-/// When to ask again for an eviction while its budget is still being looked at, in seconds.
+/// The `Retry-After` of an eviction whose budget has an outdated status.
 const EVICTION_RETRY_S: u32 = 10;
 
 pub(super) struct PodStrategy;
 
 impl Strategy for PodStrategy {
-    /// The kubelet of the pod's node finishes it.
+    /// Unscheduled and finished pods get no grace; the kubelet completes the deletion of the others.
     fn grace_period_s(&self, pod: &Value, options: &DeleteOptions) -> Option<i64> {
         let own =
             pod.pointer("/spec/terminationGracePeriodSeconds").and_then(Value::as_i64).unwrap_or_default();
@@ -120,7 +120,7 @@ fn negative_budget(budget: &str) -> Status {
     )
 }
 
-/// Says of a pod that it goes because somebody evicts it.
+/// Sets the `DisruptionTarget` condition on an evicted pod.
 struct MarkEvicted<'a> {
     row: &'a ResourceRow,
     options: &'a DeleteOptions,
@@ -140,8 +140,8 @@ impl ObjectUpdate for MarkEvicted<'_> {
 }
 
 impl Registry {
-    /// Writes down why a pod goes. Answers the options for its deletion, which may name the version
-    /// that this has made.
+    /// Sets `DisruptionTarget` and returns the delete options, with any resourceVersion precondition advanced
+    /// to that write.
     async fn mark_evicted(
         &self,
         row: &Arc<ResourceRow>,
@@ -201,8 +201,8 @@ impl Registry {
         Ok(created_status()?.with_warnings(warnings).with_warnings(attributes.output.into_warnings()))
     }
 
-    /// Counts the disruption of a pod against its budget. Answers a refusal that, as from
-    /// kube-apiserver, is the outcome of the request and not its error.
+    /// Charges an eviction to the pod's budget. `Some` is a failure that, as in kube-apiserver, is sent as
+    /// the response body rather than as an error.
     async fn count_disruption(
         &self,
         pod_key: &ObjectKey,
@@ -240,8 +240,8 @@ fn is_ready(pod: &Value) -> bool {
     conditions.into_iter().flatten().any(|one| text(one, "type") == "Ready" && text(one, "status") == "True")
 }
 
-/// Whether a budget lets pods go that are not ready without counting them: always where its policy
-/// says so, otherwise while its other pods are enough.
+/// Whether unready pods can be evicted without charging the budget: under `AlwaysAllow`, or while enough pods
+/// are healthy.
 fn allows_unhealthy_eviction(budget: &Value) -> bool {
     let policy = budget.pointer("/spec/unhealthyPodEvictionPolicy").and_then(Value::as_str);
     let status =
@@ -250,7 +250,7 @@ fn allows_unhealthy_eviction(budget: &Value) -> bool {
     policy == Some("AlwaysAllow") || (desired > 0 && status("currentHealthy") >= desired)
 }
 
-/// Whether evicting a pod is a disruption: not when it does not run or is going anyway.
+/// Whether an eviction counts as a disruption: not for pending, finished or terminating pods.
 fn counts_for_budgets(pod: &Value) -> bool {
     let phase = pod.pointer("/status/phase").and_then(Value::as_str).unwrap_or_default();
     !meta::is_deleting(pod) && !matches!(phase, "Pending" | "Succeeded" | "Failed")

@@ -1,4 +1,4 @@
-//! PriorityClasses: those of the system stay.
+//! PriorityClasses: system classes cannot be deleted.
 
 use coracle_api::status::Status;
 use coracle_machinery::kinds;

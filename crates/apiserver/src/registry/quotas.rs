@@ -1,9 +1,9 @@
-//! ResourceQuotas: what objects take is written in the transaction that writes the object.
+//! ResourceQuotas: usage is updated in the same transaction as the object.
 //!
-//! So `status.used` is exact however many write at once, on however many masters. A quota is
-//! counted as a whole when it is new, when its limits change, and before it refuses anybody: some
-//! objects go without a write of the registry, such as events at the end of their time. Whoever writes
-//! at the same moment may not know it yet; so a little later it is counted once more.
+//! `status.used` is therefore exact under concurrent writes on any number of masters. Usage is fully
+//! recalculated when a quota is created, when its limits change, and before it rejects a request, since some
+//! objects, such as expired events, disappear without a registry write. Concurrent writers may not see a new
+//! quota yet, so it is recalculated again shortly afterwards.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -22,16 +22,15 @@ use crate::request::MANAGER;
 use crate::resources::{InternalObject, ResourceRow, failure};
 use crate::storage::{self, Codec as _, Object, ObjectKey, Transaction, TxnOutcome};
 
-/// Locks that namespaces share.
+/// The number of locks that namespaces are hashed onto.
 const LOCK_STRIPES: usize = 64;
-/// How often a count that was overtaken begins again.
+/// Maximum attempts of a recalculation under conflicts.
 const ATTEMPTS_MAX: usize = 10;
-/// When a new quota, or one with new limits, is counted once more. Every write that began without knowing
-/// it has ended by then: none waits so long for the store.
+/// The delay before a new or changed quota is recalculated again. Writes that did not see it have finished by
+/// then, since none waits this long for the store.
 const RESYNC_DELAY: Duration = Duration::from_secs(10);
 
-/// Writes to namespaces with quotas take turns, so that those of one master never contend in the
-/// store.
+/// Serialises quota-charging writes per namespace, so that one master's writes never conflict in the store.
 pub(super) struct NamespaceLocks([Mutex<()>; LOCK_STRIPES]);
 
 impl Default for NamespaceLocks {
@@ -58,11 +57,11 @@ impl Strategy for QuotaStrategy {
     }
 }
 
-/// A turn, to be kept until the write is done; `None` where there is no quota to mind.
+/// The lock to hold until the write completes; `None` if no quota is affected.
 pub(super) type NamespaceLock<'a> = Option<MutexGuard<'a, ()>>;
 
 impl Registry {
-    /// The quotas of a namespace, as far as this master knows.
+    /// A namespace's quotas, from the watch cache.
     async fn quotas(&self, namespace: &str) -> Result<Vec<Arc<Object>>, Status> {
         if namespace.is_empty() || !self.0.charges_quotas {
             return Ok(Vec::new());
@@ -75,11 +74,10 @@ impl Registry {
         Ok(!self.quotas(namespace).await?.is_empty())
     }
 
-    /// Adds to `transaction` what the change of an object from `old` to `new` makes of the quotas of
-    /// its namespace.
+    /// Adds to `transaction` the quota status updates for changing an object from `old` to `new`.
     ///
     /// # Errors
-    /// 403 when there is not enough left.
+    /// 403 if a quota would be exceeded, or a pod omits a resource that a quota requires.
     pub(super) async fn charge_quotas(
         &self,
         row: &ResourceRow,
@@ -129,7 +127,7 @@ impl Registry {
         Ok(Some(guard))
     }
 
-    /// A quota as it is in the store, and the revision of its last change.
+    /// Reads a quota and its mod revision from the store.
     async fn stored_quota(&self, namespace: &str, name: &str) -> Result<Option<(i64, Value)>, Status> {
         let index = self.resources();
         let row = index.find_stored("", "resourcequotas").ok_or_else(failure::resource_not_found)?;
@@ -140,7 +138,7 @@ impl Registry {
         Ok(Some((kv.mod_revision, stored.value()?)))
     }
 
-    /// A quota with another status, ready to be written: key and value.
+    /// Returns the key and encoded value of a quota with a new status.
     fn encode_quota_status(
         &self,
         quota: Value,
@@ -157,7 +155,7 @@ impl Registry {
         Ok((key, value))
     }
 
-    /// The status that a quota has when everything is counted anew.
+    /// Recalculates a quota's status from all objects it tracks.
     async fn calculate_usage(&self, quota: &Value) -> Result<Value, Status> {
         let mut objects = Vec::new();
         for (group, plural) in quota::kinds(quota) {
@@ -169,8 +167,7 @@ impl Registry {
         Ok(quota::compute_status(quota, objects, crate::clock::now()))
     }
 
-    /// Counts a quota of which only the limits are known, beside the request that made it so; and once more
-    /// when everybody knows it.
+    /// Calculates a new or changed quota's usage in the background, and again once all writers see it.
     fn quota_changed(&self, quota: &Value) {
         if quota::is_status_current(quota) {
             return;
@@ -182,7 +179,7 @@ impl Registry {
                 tracing::warn!(namespace, name, %status, "a quota could not be counted; its next use tries again");
             };
             registry.sync_quota(namespace, name, false).await.unwrap_or_else(log_error);
-            // Who only waits does not keep the registry, and so the store, from ending.
+            // Sleep with a weak reference, so that the registry and the store can shut down.
             let weak = Arc::downgrade(&registry.0);
             drop(registry);
             tokio::time::sleep(RESYNC_DELAY).await;
@@ -192,7 +189,7 @@ impl Registry {
         });
     }
 
-    /// Counts the quotas that a master which stopped has left uncounted.
+    /// Calculates the usage of quotas that a stopped master left uninitialised.
     pub(super) async fn sync_new_quotas(&self) {
         match self.0.lister.list("", "resourcequotas").await {
             Ok(quotas) => {
@@ -204,7 +201,7 @@ impl Registry {
         }
     }
 
-    /// Counts a quota, if it was not; or `again`.
+    /// Recalculates and stores a quota's usage if it is outdated, or always with `force`.
     pub(super) async fn sync_quota(&self, namespace: &str, name: &str, force: bool) -> Result<(), Status> {
         let _guard = self.0.quota_locks.lock(namespace).await;
         for _ in 0..ATTEMPTS_MAX {

@@ -33,7 +33,7 @@ impl Registry {
         render::cached_object(row, &object, call.format.shape)
     }
 
-    /// Waits until the cache has the write of an object, if the admission of others reads its kind.
+    /// Waits for the watch cache to reflect a write, if admission reads this kind.
     pub(super) async fn wait_until_cached(&self, row: &ResourceRow, outcome: &TxnOutcome) {
         if let TxnOutcome::Committed(revision) = outcome
             && strategy::of(&row.stored).is_read_by_admission
@@ -51,7 +51,7 @@ impl Registry {
         render::list(row, &objects, &meta, call.format)
     }
 
-    /// What options ask for of the selected objects: everything, or a page.
+    /// Lists the selected objects: all of them, or one page.
     pub(super) async fn list_page(
         &self,
         row: &ResourceRow,
@@ -89,7 +89,7 @@ pub(super) fn namespace_of<'a>(row: &ResourceRow, call: &'a Call) -> Option<&'a 
 /// The key of the object that a call names.
 ///
 /// # Errors
-/// 404 for paths that do not fit the kind's scope, 400 for names that cannot be.
+/// 404 if the path does not fit the kind's scope, 400 for an invalid name.
 pub(super) fn object_key(row: &ResourceRow, call: &Call) -> Result<ObjectKey, Status> {
     let name = call.info.name.as_deref().filter(|name| !name.contains('/'));
     let name = name.ok_or_else(failure::resource_not_found)?;

@@ -1,8 +1,8 @@
-//! Objects that were written here a moment ago, as values.
+//! A cache of recently written objects, already parsed.
 //!
-//! A pod is bound as soon as it is there, and its node tells how it is soon after. Each of these changes begins with
-//! the object that the one before it has made, and to parse that again would be the most expensive part of it. What an
-//! object was in one revision never changes, so that nothing here can be out of date.
+//! A pod is bound right after creation, and its status is updated soon after. Each update starts from the
+//! previous result, and parsing that again would dominate its cost. Entries are keyed by revision, so they
+//! cannot be stale.
 
 use std::collections::VecDeque;
 
@@ -13,18 +13,18 @@ use crate::registry::strategy;
 use crate::resources::{InternalObject, ResourceRow};
 use crate::storage::{ObjectKey, Stored};
 
-/// Objects that are remembered: about as many as are on their way at once. A pod takes some 30 KiB, so that they are
-/// a megabyte together.
+/// Capacity: about the number of objects in flight. At some 30 KiB per pod, that is a megabyte.
 const OBJECTS_MAX: usize = 32;
-/// Larger objects are not remembered, in bytes of JSON.
+/// Objects with more JSON than this are not cached.
 const OBJECT_BYTES_MAX: usize = 16 * 1024;
 
-/// The last writes, each until it is asked for.
+/// The most recent writes; each is removed when read.
 #[derive(Default)]
 pub(super) struct RecentWrites(Mutex<VecDeque<(ObjectKey, i64, InternalObject)>>);
 
 impl RecentWrites {
-    /// Remembers an object that was `stored` in this revision. Not a custom resource, which has as many forms as versions.
+    /// Caches an object stored at `revision`. Custom resources are skipped, since their internal form differs
+    /// by version.
     pub(super) fn put(
         &self,
         row: &ResourceRow,
@@ -48,7 +48,7 @@ impl RecentWrites {
         drop(oldest);
     }
 
-    /// What [`Row::decode_for_update`] makes of the object of this revision, if it is known; it is forgotten.
+    /// Removes and returns the object at `revision`, as [`ResourceRow::decode_for_update`] would produce it.
     pub(super) fn take(&self, key: &ObjectKey, revision: i64) -> Option<InternalObject> {
         let mut all = self.0.lock();
         let at = all.iter().position(|(known, written, _)| *written == revision && known == key)?;

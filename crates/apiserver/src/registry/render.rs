@@ -1,5 +1,5 @@
-//! Answers in the form that was asked for: objects as they are, Tables, metadata only; and lists
-//! and watch events in the encoding that was asked for.
+//! Renders replies in the negotiated shape (object, Table or partial metadata), and lists and watch events in
+//! the negotiated encoding.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use crate::resources::{InternalObject, ResourceRow};
 use crate::storage::Object;
 use crate::storage::envelope::write_json;
 
-/// What a list's metadata says.
+/// A list's metadata.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ListMeta {
-    /// The revision that the list shows.
+    /// The revision that the list was read at.
     pub(super) revision: i64,
     /// Token of the next page.
     pub(super) continue_token: Option<String>,
@@ -41,15 +41,15 @@ impl ListMeta {
     }
 }
 
-/// Parses the JSON of an object of ours.
+/// Parses the JSON of a stored object.
 ///
 /// # Errors
-/// 500 when it is none.
+/// 500 if it is invalid.
 pub(super) fn parse(json: &[u8]) -> Result<Value, Status> {
     serde_json::from_slice(json).map_err(Status::internal)
 }
 
-/// An answer with one stored object.
+/// Renders one stored object.
 ///
 /// # Errors
 /// 500 when the object cannot be parsed.
@@ -57,7 +57,7 @@ pub(super) fn object(row: &ResourceRow, code: u16, body: Bytes, shape: Shape) ->
     Ok(Reply::object(code, encode_as(row, body, shape, true)?))
 }
 
-/// An answer with one object of a cache.
+/// Renders one object from the watch cache.
 ///
 /// # Errors
 /// 500 when the object cannot be parsed.
@@ -68,10 +68,10 @@ pub(super) fn cached_object(row: &ResourceRow, object: &Arc<Object>, shape: Shap
     }
 }
 
-/// An answer with the Scale of an object of `row`.
+/// Renders the Scale of an object of `row`.
 ///
 /// # Errors
-/// 500 when it cannot be written, which does not happen.
+/// 500 if serialisation fails, which should not happen.
 pub(super) fn scale(row: &ResourceRow, scale: &Value, shape: Shape) -> Result<Reply, Status> {
     let (version, include) = match shape {
         Shape::Object => return value(200, scale),
@@ -79,7 +79,7 @@ pub(super) fn scale(row: &ResourceRow, scale: &Value, shape: Shape) -> Result<Re
         Shape::Table { version, include } => (version, table_include(include)),
     };
     let mut table = if row.is_custom() {
-        // The columns of a custom resource are looked for in whatever is shown.
+        // A custom resource's printer columns are evaluated against the Scale too.
         table::render(&row.resource, std::slice::from_ref(scale), crate::clock::now(), include)
     } else {
         table::render_scale(scale, crate::clock::now(), include)
@@ -89,18 +89,18 @@ pub(super) fn scale(row: &ResourceRow, scale: &Value, shape: Shape) -> Result<Re
     value(200, &table)
 }
 
-/// An answer with a value made for it, such as a Status.
+/// Renders an arbitrary value, such as a Status.
 ///
 /// # Errors
-/// 500 when it cannot be written, which does not happen.
+/// 500 if serialisation fails, which should not happen.
 pub(super) fn value(code: u16, value: &Value) -> Result<Reply, Status> {
     Ok(Reply::object(code, serde_json::to_vec(value).map_err(Status::internal)?.into()))
 }
 
-/// An answer with an object that is not stored, but made for it.
+/// Renders a computed object that is not stored.
 ///
 /// # Errors
-/// 500 when it cannot be written, which does not happen.
+/// 500 if serialisation fails, which should not happen.
 pub(super) fn virtual_object(row: &ResourceRow, mut object: Value, shape: Shape) -> Result<Reply, Status> {
     coracle_api::meta::set_type(&mut object, &row.api_version, &row.resource.kind);
     let served = match shape {
@@ -114,7 +114,7 @@ pub(super) fn virtual_object(row: &ResourceRow, mut object: Value, shape: Shape)
 /// As [`virtual_object`], for a list.
 ///
 /// # Errors
-/// 500 when it cannot be written, which does not happen.
+/// 500 if serialisation fails, which should not happen.
 pub(super) fn virtual_list(row: &ResourceRow, objects: &[Value], shape: Shape) -> Result<Reply, Status> {
     let (kind, api_version, items) = match shape {
         Shape::Object => (&*row.resource.list_kind, row.api_version.as_str(), json!(objects)),
@@ -129,8 +129,8 @@ pub(super) fn virtual_list(row: &ResourceRow, objects: &[Value], shape: Shape) -
     value(200, &json!({"kind": kind, "apiVersion": api_version, "metadata": {}, "items": items}))
 }
 
-/// One stored object in a shape. `columns` says whether a Table explains its columns, which
-/// watches do once.
+/// Encodes one stored object in `shape`. `columns` includes a Table's column definitions, which a watch sends
+/// only once.
 ///
 /// # Errors
 /// 500 when the object cannot be parsed.
@@ -154,8 +154,8 @@ pub(super) fn encode_as(
     Ok(serde_json::to_vec(&out).map_err(Status::internal)?.into())
 }
 
-/// The Table that `kubectl get` and the console ask for, of a built-in kind. Metadata are half of most objects, so they
-/// are passed on as the text that they are: `stored` gives that of the object with an index.
+/// Renders a built-in kind's Table with partial metadata, as `kubectl get` and the console request. Metadata
+/// is half of most objects, so it is copied as raw JSON; `stored` returns an object's JSON by index.
 fn table_with_metadata<'a>(
     row: &ResourceRow,
     objects: &[Value],
@@ -194,7 +194,7 @@ fn table_with_metadata<'a>(
     Ok(serde_json::to_vec(&table).map_err(Status::internal)?.into())
 }
 
-/// As [`encode_as`], not written down yet.
+/// Like [`encode_as`], but returns a `Value`.
 ///
 /// # Errors
 /// 500 when the object cannot be parsed.
@@ -215,7 +215,7 @@ pub(super) fn shaped_value(
     })
 }
 
-/// An answer with a list of stored objects.
+/// Renders a list of stored objects.
 ///
 /// # Errors
 /// 500 when an object cannot be parsed.
@@ -232,7 +232,7 @@ pub(super) fn list(
     Ok(Reply::document(200, Encoding::Json, json_list(row, objects, meta, format.shape)?))
 }
 
-/// Writes objects one after the other, so that no more than one is held as a value.
+/// Encodes objects one at a time, so that only one is held parsed.
 fn protobuf_list(
     row: &ResourceRow,
     objects: &[Arc<Object>],
@@ -272,7 +272,7 @@ fn json_list(
             let mut out = ChunkedDocument::with_capacity(objects.len() * 256);
             write_list_header(&mut out, "PartialObjectMetadataList", version.api_version(), meta);
             if objects.is_empty() {
-                // Unlike lists of objects, it has nothing where there is none.
+                // Unlike an object list, an empty metadata list has `items: null`.
                 out.push(b"null}");
                 return Ok(out);
             }
@@ -311,7 +311,7 @@ fn objects_list(
     let mut out = ChunkedDocument::with_capacity(bytes + 256);
     let mut meta = meta.clone();
     if row.is_custom() {
-        // Lists of custom objects say so even where nothing follows.
+        // Custom resource lists always include `continue`, even if empty.
         meta.continue_token.get_or_insert_default();
     }
     write_list_header(&mut out, &row.resource.list_kind, &row.api_version, &meta);
@@ -331,7 +331,7 @@ fn objects_list(
     Ok(out)
 }
 
-/// Writes a list up to its items.
+/// Writes a list's header, up to `"items":`.
 fn write_list_header(out: &mut ChunkedDocument, kind: &str, api_version: &str, meta: &ListMeta) {
     let mut head = Vec::with_capacity(160);
     head.extend_from_slice(b"{\"kind\":");
@@ -344,8 +344,8 @@ fn write_list_header(out: &mut ChunkedDocument, kind: &str, api_version: &str, m
     out.push(&head);
 }
 
-/// A `PartialObjectMetadata` that borrows the text of a stored object. Only the metadata are looked at: a garbage
-/// collector watches every kind so.
+/// A `PartialObjectMetadata` that borrows a stored object's JSON. Only the metadata is scanned, since the
+/// garbage collector watches every kind this way.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct PartialMetadata<'a> {
@@ -357,7 +357,7 @@ struct PartialMetadata<'a> {
 impl<'a> PartialMetadata<'a> {
     fn from_json(object: &'a [u8], version: MetaVersion) -> Result<Self, Status> {
         const METADATA: &[u8] = b"\"metadata\":";
-        // Only kind and apiVersion stand before it.
+        // Only `kind` and `apiVersion` precede it.
         let at = object.windows(METADATA.len()).position(|window| window == METADATA);
         let rest = at.and_then(|at| object.get(at + METADATA.len()..)).unwrap_or(b"{}");
         let metadata = serde_json::Deserializer::from_slice(rest).into_iter::<&RawValue>().next();
@@ -395,7 +395,7 @@ fn render_table(
     }
     let rows = table.get_mut("rows").and_then(Value::as_array_mut).into_iter().flatten();
     match include {
-        // The cells are made of what is stored; the objects beside them are what clients see.
+        // Cells are computed from the internal form, but embedded objects must be in the served form.
         Include::Object if row.is_converted() => {
             for (cells, object) in rows.zip(objects) {
                 cells["object"] = row.to_served(InternalObject(object.clone()))?.0;
@@ -433,11 +433,11 @@ pub(super) fn event(kind: &str, object: &Value, encoding: Encoding) -> Result<By
     Ok(frame.into())
 }
 
-/// The object of a bookmark: nothing but the kind and the revision reached, in a Table as its one
-/// row. `columns` is as for [`encode_as`].
+/// Builds a bookmark's object: only the kind and the revision, or a Table with that as its one row. `columns`
+/// is as for [`encode_as`].
 ///
 /// # Errors
-/// 500 when there is no way to the form that clients see, which does not happen.
+/// 500 if conversion to the served form fails, which should not happen.
 pub(super) fn bookmark(
     row: &ResourceRow,
     revision: i64,

@@ -1,12 +1,12 @@
-//! [`Reply`]: what the registry answers, before the front gives it HTTP form.
+//! [`Reply`]: a registry response, before it is converted to HTTP.
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::BoxStream;
 
 use crate::request::Encoding;
 
-/// Pieces of a list are joined up to this size, in bytes: large enough that a piece costs
-/// nothing to frame, small enough that a list of gigabytes is never one allocation.
+/// The chunk size of lists: large enough to make framing negligible, small enough that a list of gigabytes is
+/// never one allocation.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The frames of a watch in the encoding that the call negotiated: each one or more events, JSON
@@ -14,14 +14,14 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// does (timeout, error event, slow reader, shutdown).
 pub type Frames = BoxStream<'static, Bytes>;
 
-/// An answer of the registry. Bodies are already in the form (object, Table or metadata only)
-/// that the call negotiated; the front transcodes those in another encoding, and compresses.
+/// A registry response, already in the negotiated shape (object, Table or partial metadata). The HTTP layer
+/// transcodes and compresses it as needed.
 pub enum Reply {
     /// An object, list, Table or Status.
     Object {
         /// The HTTP status code: 200, 201 or 202.
         code: u16,
-        /// What the body is in: JSON, or protobuf when that was negotiated.
+        /// The body's encoding: JSON, or protobuf if negotiated.
         encoding: Encoding,
         /// The document.
         body: ChunkedDocument,
@@ -38,19 +38,19 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// An answer of one JSON document without warnings.
+    /// A JSON reply without warnings.
     #[must_use]
     pub fn object(code: u16, body: Bytes) -> Self {
         Self::document(code, Encoding::Json, ChunkedDocument::from(body))
     }
 
-    /// An answer of one document without warnings.
+    /// A reply in `encoding`, without warnings.
     #[must_use]
     pub fn document(code: u16, encoding: Encoding, body: ChunkedDocument) -> Self {
         Self::Object { code, encoding, body, warnings: Vec::new() }
     }
 
-    /// The same answer with `warnings` added to those it has.
+    /// Appends warnings.
     #[must_use]
     pub fn with_warnings(mut self, more: Vec<String>) -> Self {
         match &mut self {
@@ -60,7 +60,7 @@ impl Reply {
     }
 }
 
-/// A document in a few pieces, so that long lists need no single allocation.
+/// A document held in chunks, so that long lists need no contiguous allocation.
 #[derive(Debug, Clone, Default)]
 pub struct ChunkedDocument {
     chunks: Vec<Bytes>,
@@ -68,7 +68,7 @@ pub struct ChunkedDocument {
 }
 
 impl ChunkedDocument {
-    /// Room for about `bytes`.
+    /// Creates a document with capacity for `bytes`, up to one chunk.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
         Self { chunks: Vec::new(), current: BytesMut::with_capacity(bytes.min(CHUNK_BYTES)) }
@@ -94,7 +94,7 @@ impl ChunkedDocument {
         self.chunks.iter().map(Bytes::len).sum::<usize>() + self.current.len()
     }
 
-    /// The pieces, in order.
+    /// The chunks, in order.
     #[must_use]
     pub fn into_vec(mut self) -> Vec<Bytes> {
         if !self.current.is_empty() {
@@ -103,7 +103,7 @@ impl ChunkedDocument {
         self.chunks
     }
 
-    /// The whole document in one piece; copies only when there are several.
+    /// Returns the document as one buffer, copying only if there are several chunks.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         let mut chunks = self.into_vec();

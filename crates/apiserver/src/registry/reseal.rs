@@ -1,5 +1,4 @@
-//! The keys of encryption at rest while the registry runs: those of key management services are
-//! followed, and after a change what lies in the store is written anew.
+//! Key rotation for encryption at rest: polls KMS plugins, and re-encrypts stored objects after a key change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,18 +14,17 @@ use crate::resources::StoredKind;
 use crate::storage::encryption::kms::REFRESH_INTERVAL;
 use crate::storage::{self, Codec as _, StorageError, Stored};
 
-/// Values that are read at once.
+/// Keys per range request.
 const PAGE_KEYS: usize = 500;
-/// How often a key management service is asked at start-up, and with which pauses: it may start at the
-/// same time.
+/// Attempts and delay for reaching a KMS plugin at startup, since it may be starting too.
 const STARTUP_ATTEMPTS_MAX: usize = 30;
 const STARTUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Registry {
-    /// Gets the keys that services guard, and follows their changes until `shutdown`.
+    /// Fetches the KMS keys, then refreshes them in the background until `shutdown`.
     ///
     /// # Errors
-    /// [`StartError::Keys`] when a service does not answer for a while.
+    /// [`StartError::Keys`] if a plugin is still unhealthy after all attempts.
     pub(super) async fn start_key_refresh(&self, shutdown: CancellationToken) -> Result<(), StartError> {
         if !self.0.encryption.has_kms() {
             return Ok(());
@@ -57,13 +55,13 @@ impl Registry {
         Ok(())
     }
 
-    /// Asks the services for their keys once; answers whether another key writes now.
+    /// Refreshes the KMS keys once and returns whether the write key changed.
     pub(super) async fn refresh_keys(&self, now: Timestamp) -> bool {
         self.0.encryption.refresh(&*self.0.storage.kv, now).await
     }
 
-    /// Writes every value anew that is not sealed as its kind demands now. A value that changes
-    /// meanwhile is new already.
+    /// Rewrites every value that is not under its kind's current write key. Conflicts are ignored, since a
+    /// concurrent write already uses that key.
     pub(super) async fn reencrypt_all(&self) {
         let index = self.resources();
         let kinds: BTreeMap<&str, &Arc<StoredKind>> = index

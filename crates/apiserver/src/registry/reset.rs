@@ -1,5 +1,5 @@
-//! The reset of a namespace, for tests: its objects leave the store at once, without admission, finalizers or
-//! grace periods. What every namespace has stays, so that the next test can create pods without waiting.
+//! Namespace reset, for tests: deletes its objects directly, without admission, finalizers or grace periods.
+//! The default objects stay, so that the next test can create pods without waiting.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ impl Registry {
         let kinds = rows.map(|row| (prefix(&row.stored.group, &row.stored.plural), &row.stored));
         let mut kinds: BTreeMap<_, _> = kinds.collect();
         kinds.remove(&prefix("", "services"));
-        // Pods go last, so that their controllers first learn that their owners are gone.
+        // Delete pods last, so that controllers see the owners' deletion first.
         let pods = kinds.remove_entry(&prefix("", "pods"));
         let deletions = |(prefix, kind): (String, &std::sync::Arc<crate::resources::StoredKind>)| {
             delete_all_except(
@@ -43,7 +43,7 @@ impl Registry {
         Ok(())
     }
 
-    /// One by one, since each gives back its addresses and ports.
+    /// Deletes Services one by one, to release their IPs and ports.
     async fn remove_services(&self, namespace: &str) -> Result<(), Status> {
         let index = self.resources();
         let Some(row) = index.find_stored("", "services") else { return Ok(()) };
@@ -70,7 +70,7 @@ impl Registry {
     }
 }
 
-/// The object of a kind that the cluster itself puts into a namespace.
+/// The name of a kind's default object, which a reset preserves.
 fn preserved_name(group: &str, plural: &str, namespace: &str) -> Option<&'static str> {
     match (group, plural) {
         ("", "serviceaccounts") => Some("default"),
@@ -82,7 +82,7 @@ fn preserved_name(group: &str, plural: &str, namespace: &str) -> Option<&'static
     }
 }
 
-/// Deletes the keys below a prefix that ends with a slash, but for one name.
+/// Builds deletes for all keys under `prefix`, which ends with a slash, except `name`.
 fn delete_all_except(prefix: &str, name: Option<&str>) -> Vec<Op> {
     let key = |rest: &str| Bytes::from(format!("{prefix}{rest}"));
     // The character after the slash.

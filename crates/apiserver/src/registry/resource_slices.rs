@@ -1,4 +1,4 @@
-//! ResourceSlices: when a device was tainted is written by the server.
+//! ResourceSlices: the server timestamps device taints.
 
 use coracle_api::time;
 use coracle_api::user::UserInfo;
@@ -22,7 +22,7 @@ impl Strategy for ResourceSliceStrategy {
     }
 }
 
-/// Gives taints that do not say since when they are there the time of now.
+/// Sets `timeAdded` on taints that lack it.
 fn default_time_added(slice: &mut Value, now: Timestamp) {
     let devices = slice.pointer_mut("/spec/devices").and_then(Value::as_array_mut);
     let taints = devices.into_iter().flatten().filter_map(|device| device.get_mut("taints")?.as_array_mut());

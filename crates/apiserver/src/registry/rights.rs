@@ -1,5 +1,5 @@
-//! Fields that not everybody may write who may write the object. Each is a matter of a right of its own,
-//! and is told like a fault of the field.
+//! Field-level authorization: fields that need a permission beyond writing the object. Denials are reported
+//! as field errors.
 
 mod devices;
 mod grants;
@@ -20,12 +20,12 @@ use crate::resources::ResourceRow;
 pub(super) struct WriteRequest<'a> {
     pub(super) row: &'a ResourceRow,
     pub(super) part: ObjectPart,
-    /// How it was asked for.
+    /// The request's verb.
     pub(super) verb: Verb,
     pub(super) user: &'a UserInfo,
     pub(super) namespace: &'a str,
     pub(super) new: &'a Value,
-    /// What is stored; `None` for what is made.
+    /// The stored object; `None` on create.
     pub(super) old: Option<&'a Value>,
 }
 
@@ -43,11 +43,10 @@ impl WriteRequest<'_> {
 }
 
 impl Registry {
-    /// Finds fields that the user may not write so; `faults` are those that the object has anyway.
+    /// Returns `validation_errors` together with errors for fields that the user may not set.
     ///
     /// # Errors
-    /// When the user may not write the object at all, whatever its faults, and when what the decision needs
-    /// cannot be read.
+    /// If the write would escalate privileges, which takes precedence over validation, or if a lookup fails.
     pub(super) async fn authorize_fields(
         &self,
         write: &WriteRequest<'_>,

@@ -23,15 +23,15 @@ use crate::resources::custom::{json_path, value_at};
 use crate::resources::{ResourceRow, SCALE, ScalePaths, ServedObject, failure};
 use crate::storage::VersionMatch;
 
-/// What a request wants of the Scale.
+/// A write to the Scale.
 enum ScaleWrite {
     Replace(Value),
     Patch(PatchType, Bytes),
-    /// What is applied, and whether conflicts are to be won.
+    /// The apply configuration and the `force` flag.
     Apply(ApplyConfiguration, bool),
 }
 
-/// A write of the Scale as a change of the object behind it.
+/// Applies a Scale write to the underlying object.
 struct SetScale<'a> {
     row: &'a ResourceRow,
     request: ScaleWrite,
@@ -43,7 +43,7 @@ struct SetScale<'a> {
 }
 
 impl SetScale<'_> {
-    /// Writes down who owns the replicas now.
+    /// Records the owner of the replicas field in `managedFields`.
     fn track_ownership(&self, stored: &Value, object: &mut Value) -> Result<(), Status> {
         let own = ["spec".to_owned(), "replicas".to_owned()];
         let path = paths(self.row).map_or(&own[..], |paths| &paths.spec_replicas);
@@ -163,12 +163,12 @@ impl Registry {
     }
 }
 
-/// The kind that the subresource speaks.
+/// The subresource's kind.
 fn gvk() -> Gvk {
     Gvk::new("autoscaling", "v1", "Scale")
 }
 
-/// Where a custom resource keeps what its Scale shows; `None` for built-in workloads.
+/// A custom resource's scale paths; `None` for built-in workloads.
 fn paths(row: &ResourceRow) -> Option<&ScalePaths> {
     row.custom.as_ref()?.scale.as_ref()
 }

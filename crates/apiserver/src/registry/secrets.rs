@@ -1,5 +1,4 @@
-//! What a client that writes a Secret is told of its content: a key pair that no server could use
-//! is stored, but not silently.
+//! Secrets: an unusable TLS key pair is stored, but with a warning.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +13,7 @@ use crate::registry::strategy::Strategy;
 pub(super) struct SecretStrategy;
 
 impl Strategy for SecretStrategy {
-    /// What is wrong with the key pair of a Secret of type `kubernetes.io/tls`.
+    /// Warns about an invalid key pair in a `kubernetes.io/tls` Secret.
     fn warnings(&self, secret: &Value) -> Vec<String> {
         if text(secret, "type") != "kubernetes.io/tls" {
             return Vec::new();
@@ -28,7 +27,7 @@ impl Strategy for SecretStrategy {
     }
 }
 
-/// Whether a chain of certificates and a private key, both as PEM, belong together.
+/// Checks that a PEM certificate chain and private key match.
 fn check_key_pair(chain: &[u8], key: &[u8]) -> Result<(), &'static str> {
     let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(chain).flatten().collect();
     if chain.is_empty() {

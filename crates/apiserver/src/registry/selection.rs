@@ -1,4 +1,4 @@
-//! What lists, watches and deletecollections select.
+//! Label and field selection for list, watch and deletecollection.
 
 use std::sync::Arc;
 
@@ -9,15 +9,15 @@ use crate::request::ListOptions;
 use crate::resources::ResourceRow;
 use crate::storage::{Event, EventType, KeyScope, Object, SelectionPredicate};
 
-/// Objects that are converted at once to be looked at.
+/// Objects converted per batch when filtering on the served version.
 const CONVERSION_BATCH: usize = 200;
 
-/// What a call selects of the objects of a row.
+/// A request's selectors, split by where they are evaluated.
 #[derive(Debug, Clone)]
 pub(super) struct Selection {
-    /// What storage selects, by the objects as they are stored.
+    /// Evaluated by storage, on the stored form.
     pub(super) stored: SelectionPredicate,
-    /// What is selected of that by the objects as the row serves them, where selectors must look at those.
+    /// Evaluated afterwards on the served form, if the selectors require that.
     served: Option<SelectionPredicate>,
 }
 
@@ -31,13 +31,13 @@ impl Selection {
         Self { stored: SelectionPredicate::everything(predicate.scope.clone()), served: Some(predicate) }
     }
 
-    /// Whether storage selects everything that the call does, and nothing else.
+    /// Whether storage alone evaluates the whole selection.
     pub(super) fn is_storage_only(&self) -> bool {
         self.served.is_none()
     }
 
-    /// The first `limit` that are selected of what storage has selected, and whether other objects follow them,
-    /// be they selected or not.
+    /// Filters storage's results on the served form. Returns the first `limit` matches, and whether more
+    /// objects follow, matching or not.
     ///
     /// # Errors
     /// When an object cannot be converted to the row's version.
@@ -62,7 +62,7 @@ impl Selection {
         Ok((selected, false))
     }
 
-    /// What a watch must be told of an event, if anything.
+    /// The type with which a watch sees an event; `None` if it is filtered out.
     ///
     /// # Errors
     /// When an object cannot be converted to the row's version.
@@ -81,11 +81,11 @@ impl Selection {
     }
 }
 
-/// What a call's options say. `namespace` and `name` are those of the path.
+/// Parses the selectors in `options`. `namespace` and `name` come from the request path.
 ///
 /// # Errors
-/// 400 for selectors that cannot be parsed, fields that the kind does not offer, and fields beside the
-/// name of a path that do not say the same.
+/// 400 for an invalid selector, an unsupported field, or a field selector that does not match the name in the
+/// path.
 pub(super) fn from_options(
     row: &ResourceRow,
     namespace: Option<&str>,
@@ -113,8 +113,8 @@ pub(super) fn from_options(
     Ok(Selection::new(row, SelectionPredicate { labels, fields, scope }))
 }
 
-/// Whether each field may select. Kinds without fields of their own have two; the others name theirs, among
-/// which those of the whole cluster have no namespace.
+/// Rejects unsupported field selectors. Kinds without selectable fields support name and namespace; other
+/// kinds support namespace only if namespaced.
 fn check_fields(row: &ResourceRow, fields: &FieldSelector) -> Result<(), Status> {
     if fields.is_everything() {
         return Ok(());

@@ -1,11 +1,9 @@
 //! Cluster IPs and node ports of Services.
 //!
-//! What is taken is a claim in the store: a key for each address and port, written and deleted
-//! in the transaction of its Service, and only if nobody has it. So a number has one owner,
-//! however many masters there are. What to try first is kept in bitmaps that follow the
-//! claims. A write reserves in memory first, so that concurrent writes of one master rarely
-//! contend, and a [`Reservation`] that is dropped before its write succeeded gives everything
-//! back.
+//! Each allocated IP and port has a claim key in the store, created (only if absent) and deleted in its
+//! Service's transaction. It therefore has one owner across all masters. In-memory bitmaps mirror the claims
+//! and supply candidates. A write reserves in memory first, so concurrent writes on one master rarely
+//! conflict, and a [`Reservation`] dropped without a commit is rolled back.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -30,11 +28,11 @@ use crate::storage::{Codec as _, StorageError, Transaction};
 
 mod reserve;
 
-/// Where claims are; then `address/<ip>` or `port/<port>`, and the owner's key as the value.
+/// The prefix of claim keys, followed by `address/<ip>` or `port/<port>`. The value is the owner's key.
 const CLAIMS: &str = "/coracle/claims/";
-/// How long a lost watch of the claims rests before it is opened again.
+/// The delay before reopening a failed watch of the claims.
 const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Most claims that one transaction of the start writes.
+/// Maximum claims per transaction at startup.
 const CLAIMS_PER_TXN: usize = 100;
 
 struct Allocated {
@@ -50,7 +48,7 @@ impl Allocated {
     }
 }
 
-/// Who has which address and port.
+/// The cluster IP and node port allocators.
 #[derive(Clone)]
 pub(super) struct Allocators(Arc<Shared>);
 
@@ -119,15 +117,15 @@ impl Reservation {
         }
     }
 
-    /// Looks again at what is claimed, since another master was faster.
+    /// Reloads the claims after a conflict with another master.
     ///
     /// # Errors
-    /// Of the store.
+    /// The store's error, if the read fails.
     pub(super) async fn refresh(&self, kv: &dyn Kv) -> Result<(), StorageError> {
         self.allocators.refresh(kv).await.map(drop)
     }
 
-    /// The write happened.
+    /// Keeps the new allocations and releases the freed ones, after a successful write.
     pub(super) fn commit(mut self) {
         self.taken = Allocation::default();
         let freed = std::mem::take(&mut self.freed);
@@ -142,7 +140,7 @@ impl Allocation {
         addresses.chain(self.ports.iter().map(|port| format!("{CLAIMS}port/{port}"))).map(Bytes::from)
     }
 
-    /// What the key of a claim is about.
+    /// Parses a claim key.
     fn from_claim_key(key: &[u8]) -> Self {
         let mut allocation = Self::default();
         let claim = std::str::from_utf8(key).ok().and_then(|key| key.strip_prefix(CLAIMS)?.split_once('/'));
@@ -162,13 +160,13 @@ impl Drop for Reservation {
 }
 
 impl Allocators {
-    /// Nothing is taken.
+    /// Creates allocators with everything free.
     pub(super) fn new(cidr: Ipv4Net, ports: RangeInclusive<u16>) -> Self {
         let taken = Mutex::new(Allocated::empty(cidr, &ports));
         Self(Arc::new(Shared { cidr, ports, taken }))
     }
 
-    /// Notes what is taken.
+    /// Marks IPs and ports as allocated.
     fn mark_allocated(&self, allocation: &Allocation) {
         self.mark_in(&mut self.0.taken.lock(), allocation);
     }
@@ -182,9 +180,8 @@ impl Allocators {
         }
     }
 
-    /// Notes these claims and forgets all others: while nobody watched, some may have gone. A
-    /// reservation whose write is under way is forgotten too, which costs at most a collision in
-    /// the store, where the claims are decided.
+    /// Rebuilds the bitmaps from `claims`, since deletions may have been missed. In-flight reservations are
+    /// lost too, which at worst causes a conflict in the store, the source of truth.
     fn replace(&self, claims: &BTreeSet<Bytes>) {
         let mut taken = Allocated::empty(self.0.cidr, &self.0.ports);
         for claim in claims {
@@ -193,10 +190,10 @@ impl Allocators {
         *self.0.taken.lock() = taken;
     }
 
-    /// Notes the claims that there are, and no others.
+    /// Reloads all claims from the store and returns their keys.
     ///
     /// # Errors
-    /// Of the store.
+    /// The store's error, if the read fails.
     pub(super) async fn refresh(&self, kv: &dyn Kv) -> Result<BTreeSet<Bytes>, StorageError> {
         let request = RangeRequest { keys_only: true, ..RangeRequest::new(KeyRange::prefix(CLAIMS)) };
         let claims: BTreeSet<Bytes> = kv.range(request).await?.kvs.into_iter().map(|kv| kv.key).collect();
@@ -204,7 +201,7 @@ impl Allocators {
         Ok(claims)
     }
 
-    /// Follows the claims that come and go, those of other masters too, until `shutdown`.
+    /// Keeps the bitmaps in sync with all masters' claims until `shutdown`.
     pub(super) async fn watch_claims(self, kv: Arc<dyn Kv>, shutdown: CancellationToken) {
         let watching = async {
             loop {
@@ -237,17 +234,17 @@ impl Allocators {
         Ok(())
     }
 
-    /// Frees what a Service has, once it is deleted.
+    /// Returns a reservation that releases `freed` on commit.
     fn free(&self, freed: Allocation) -> Reservation {
         Reservation { allocators: self.clone(), taken: Allocation::default(), freed }
     }
 
-    /// Frees an address that nobody has any more, once its object is deleted.
+    /// Returns a reservation that releases `address` on commit.
     pub(super) fn free_address(&self, address: Ipv4Addr) -> Reservation {
         self.free(Allocation { addresses: BTreeSet::from([address]), ports: BTreeSet::new() })
     }
 
-    /// The addresses of the range that a Service has.
+    /// A Service's cluster IPs that are within the range.
     pub(super) fn addresses_of(&self, service: &Value) -> BTreeSet<Ipv4Addr> {
         let mut addresses = self.allocation_of(service).addresses;
         addresses.retain(|address| self.address_index(*address).is_some());
@@ -272,7 +269,7 @@ impl Allocators {
 
     fn address_index(&self, address: Ipv4Addr) -> Option<usize> {
         let offset = u32::from(address).checked_sub(u32::from(self.0.cidr.network()))? as usize;
-        // The network and broadcast addresses are nobody's.
+        // The network and broadcast addresses are never allocated.
         let last = (1_usize << u32::from(32 - self.0.cidr.prefix_len()).min(24)) - 1;
         (offset > 0 && offset < last).then_some(offset)
     }
@@ -290,7 +287,7 @@ impl Allocators {
             let all = listed.filter_map(Value::as_str).chain(std::iter::once(text(spec, "clusterIP")));
             allocation.addresses = all.filter_map(|ip| ip.parse().ok()).collect();
         }
-        // A name may have node ports that nobody gave it.
+        // An `ExternalName` Service may list node ports that were never allocated.
         if matches!(kind, "LoadBalancer" | "NodePort") {
             allocation.ports = node_ports(spec);
             allocation.ports.extend(health_check_port(spec));
@@ -314,8 +311,7 @@ fn number(object: &Value, name: &str) -> Option<u16> {
 }
 
 impl Registry {
-    /// Learns what is claimed, claims what stored Services have and nobody claimed (those
-    /// that were stored before there were claims), and follows the claims from then on.
+    /// Loads the claims, backfills those of Services stored before claims existed, and starts watching them.
     pub(super) async fn load_services(&self, shutdown: CancellationToken) -> Result<(), StartError> {
         let store_error = |source| StartError::Store { what: "claims of addresses and ports", source };
         let claimed = self.0.services.refresh(&*self.0.storage.kv).await.map_err(store_error)?;

@@ -1,9 +1,9 @@
-//! What the generic registry must know of single kinds, in one table.
+//! Per-kind settings and strategies of the generic registry, in one table.
 //!
-//! What follows from an object alone is in `coracle_machinery::kinds`. A kind stands here for one of the settings
-//! of [`KindSettings`], or because its writes need more than the object: the requester, the clock, state of this
-//! server, or other keys of the store. Then it has a [`Strategy`], in a file of its own. The settings have the names
-//! that they have in `k8s.io/apiserver/pkg/registry`.
+//! Rules that depend only on the object are in `coracle_machinery::kinds`. A kind is listed here if it has
+//! non-default [`KindSettings`], or if its writes need the user, the clock, server state or other store keys.
+//! In that case it has a [`Strategy`] in its own file. Settings are named as in
+//! `k8s.io/apiserver/pkg/registry`.
 
 use std::sync::Arc;
 
@@ -27,14 +27,14 @@ use crate::request::Call;
 use crate::resources::{ResourceRow, StoredKind};
 use crate::storage::{ObjectKey, Transaction};
 
-/// What becomes of an object's dependents when a deletion does not say.
+/// The default propagation policy of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum GarbageCollection {
     /// They are deleted afterwards.
     DeleteDependents,
     /// They stay, without owner.
     OrphanDependents,
-    /// There never are any.
+    /// The kind has no dependents.
     Unsupported,
 }
 
@@ -44,45 +44,44 @@ pub(crate) struct KindSettings {
     plural: &'static str,
     /// Whether a PUT creates an object that is not there.
     pub(crate) allow_create_on_update: bool,
-    /// Whether an update need not say which resourceVersion it replaces.
+    /// Whether an update may omit the resourceVersion.
     pub(crate) allow_unconditional_update: bool,
-    /// Whether an immediate deletion answers with the object instead of a Status.
+    /// Whether an immediate deletion returns the object instead of a Status.
     pub(crate) return_deleted_object: bool,
     pub(crate) garbage_collection: GarbageCollection,
-    /// Whether objects go by themselves after a while.
+    /// Whether objects expire.
     pub(crate) has_ttl: bool,
-    /// Whether a write is seldom followed at once by another of the same object, so that its value is not worth keeping.
+    /// Whether back-to-back writes of an object are rare, so that caching its parsed value does not pay.
     pub(crate) is_seldom_rewritten: bool,
-    /// Whether the admission of other objects reads the kind. It does not wait for the newest state: who writes one of
-    /// these waits until the cache has it.
+    /// Whether admission reads this kind. It reads from the cache without waiting, so writers wait for the
+    /// cache instead.
     pub(crate) is_read_by_admission: bool,
     pub(crate) strategy: &'static dyn Strategy,
 }
 
-/// What the writes of a kind need beside the object. The defaults are those of ordinary kinds.
+/// Per-kind hooks into writes. The defaults suit ordinary kinds.
 #[async_trait]
 pub(crate) trait Strategy: Send + Sync {
     /// Completes a new object after admission.
     fn prepare_for_create(&self, _object: &mut Value, _user: &UserInfo) {}
 
-    /// Completes an object of which `part` was written.
+    /// Adjusts an object after an update of `part`.
     fn prepare_for_update(&self, _part: ObjectPart, _new: &mut Value, _old: &Value) {}
 
-    /// What a client that writes the object is to be told.
+    /// Warnings for a client that writes the object.
     fn warnings(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }
 
-    /// Whether a creation may meet another master's, which is no fault of the client.
+    /// Whether a create can conflict with another master's allocations, and should then be retried.
     fn may_conflict(&self) -> bool {
         false
     }
 
-    /// Takes from this server's stock what the change from `old` to `new` needs; without `new` the object is
-    /// deleted.
+    /// Reserves the allocations needed to go from `old` to `new`. `new` is `None` on delete.
     ///
     /// # Errors
-    /// When there is nothing left.
+    /// If allocation fails.
     async fn reserve(
         &self,
         _registry: &Registry,
@@ -93,10 +92,10 @@ pub(crate) trait Strategy: Send + Sync {
         Ok(None)
     }
 
-    /// Adds to the transaction that changes the object from `old` to `new` what must be written with it.
+    /// Adds the writes that must commit atomically with the change from `old` to `new`.
     ///
     /// # Errors
-    /// When that cannot be made.
+    /// If they cannot be built.
     fn extend_transaction(
         &self,
         _registry: &Registry,
@@ -107,10 +106,10 @@ pub(crate) trait Strategy: Send + Sync {
         Ok(())
     }
 
-    /// Follows up on a write that is done; `new` is `None` after a deletion.
+    /// Runs after a committed write; `new` is `None` after a deletion.
     async fn after_write(&self, _registry: &Registry, _key: &ObjectKey, _new: Option<&Value>) {}
 
-    /// Refuses the deletion of what a cluster cannot do without.
+    /// Rejects the deletion of a protected object.
     ///
     /// # Errors
     /// 403.
@@ -118,27 +117,28 @@ pub(crate) trait Strategy: Send + Sync {
         Ok(())
     }
 
-    /// What a deletion means, where the kind has a say in it; otherwise `None`.
+    /// Overrides how the object is deleted; `None` uses the generic logic.
     fn begin_delete(&self, _object: &mut Value, _now: Timestamp) -> Option<DeleteAction> {
         None
     }
 
-    /// How long the object has to end by itself, in seconds; `None` for kinds that are not deleted gracefully.
+    /// The deletion grace period; `None` for kinds that are not deleted gracefully.
     fn grace_period_s(&self, _object: &Value, _options: &DeleteOptions) -> Option<i64> {
         None
     }
 
-    /// Whether nothing of the kind's own holds an object that is to go.
+    /// Whether no kind-specific finalizer blocks the removal of a terminating object.
     fn is_finalized(&self, _object: &Value) -> bool {
         true
     }
 
-    /// What a client that deletes the object is to be told.
+    /// Warnings for a client that deletes the object.
     fn warnings_on_delete(&self, _options: &DeleteOptions) -> Vec<String> {
         Vec::new()
     }
 
-    /// Answers calls on what is not stored: a resource (without `subresource`) or a subresource that only acts.
+    /// Handles a resource without storage (`subresource` is `None`) or an action subresource. `None` if there
+    /// is no handler.
     fn handle_virtual<'a>(
         &self,
         _registry: &'a Registry,
@@ -150,7 +150,7 @@ pub(crate) trait Strategy: Send + Sync {
     }
 }
 
-/// That of ordinary kinds.
+/// The strategy of ordinary kinds.
 struct DefaultStrategy;
 
 impl Strategy for DefaultStrategy {}
@@ -219,7 +219,7 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 const DEVICES: &str = "resource.k8s.io";
 const STORAGE: &str = "storage.k8s.io";
 
-/// Every kind that is not ordinary.
+/// Every kind with non-default settings.
 static KINDS: &[KindSettings] = &[
     kind("", "bindings").with(&binding::BindingStrategy),
     kind("", "componentstatuses").with(&components::ComponentStatusStrategy),
@@ -274,7 +274,7 @@ static KINDS: &[KindSettings] = &[
     kind(STORAGE, "volumeattributesclasses").returned_when_deleted(),
 ];
 
-/// The settings of a kind, which keeps their place: every write asks several times.
+/// A kind's settings. The table index is cached, since each write looks it up several times.
 pub(crate) fn of(kind: &StoredKind) -> &'static KindSettings {
     settings_at(*kind.settings_index.get_or_init(|| position(&kind.group, &kind.plural)))
 }

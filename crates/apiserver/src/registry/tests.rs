@@ -1,4 +1,4 @@
-//! The registry over the store's in-memory engine: whole calls, as the front makes them.
+//! Tests of whole registry calls, as the HTTP layer makes them, over the in-memory store.
 
 use std::collections::VecDeque;
 
@@ -137,7 +137,7 @@ async fn what_was_written_is_remembered_as_it_is_read() {
     ];
     for (method, uri, body) in writes {
         send(&registry, method, uri, body).await.unwrap();
-        // The next write finds this one in the cache, and so what is remembered of it.
+        // The next write finds this one in the watch cache, and so uses the recent-writes cache.
         get(&registry, &one).await.unwrap();
     }
     let index = registry.resources();
@@ -149,7 +149,7 @@ async fn what_was_written_is_remembered_as_it_is_read() {
     assert!(registry.0.recent_writes.take(&key, object.revision).is_none());
 }
 
-/// As [`call`], for an answer in protobuf.
+/// Like [`call`], with a protobuf response.
 fn protobuf_call(method: Method, uri: &str, body: &Value) -> Call {
     let mut call = call(method, uri, &Value::Null);
     call.format.encoding = Encoding::Protobuf;
@@ -209,8 +209,7 @@ async fn namespaces_must_exist_and_not_be_going() {
     assert_eq!(missing.message, "namespaces \"none\" not found");
     let ns = send(&registry, Method::DELETE, "/api/v1/namespaces/ns", Value::Null).await.unwrap();
     assert_eq!(ns["status"]["phase"], "Terminating");
-    // The refusal reads the namespace through the cache, which the deletion has reached by
-    // the time a consistent read has been answered.
+    // Admission reads the namespace from the cache; a consistent read makes sure that it has the deletion.
     get(&registry, "/api/v1/namespaces/ns").await.unwrap();
     let refused = send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap_err();
     assert_eq!(

@@ -1,5 +1,4 @@
-//! What admission judges although the registry stores nothing of it: connections, and what is posted to
-//! subresources and reviews.
+//! Admission of requests whose object is not stored: connections, reviews and action subresources.
 
 use coracle_api::meta;
 use coracle_api::status::Status;
@@ -12,11 +11,10 @@ use crate::request::{Call, RequestInfo};
 use crate::resources::{ResourceRow, failure};
 
 impl Registry {
-    /// Has policies and webhooks judge a connection to a pod, Service or node, of which `options` says
-    /// what it is to be. They cannot change that.
+    /// Runs admission on a `CONNECT` to a pod, Service or node. Plugins cannot change `options`.
     ///
     /// # Errors
-    /// Their refusal.
+    /// The admission rejection.
     pub(crate) async fn admit_connection(
         &self,
         info: &RequestInfo,
@@ -42,11 +40,10 @@ impl Registry {
         self.0.admission.validate(&attributes, options).await
     }
 
-    /// Has admission judge what is posted to be answered, such as a review, and lets it change that.
-    /// Answers warnings.
+    /// Runs mutating and validating admission on a posted object, such as a review. Returns the warnings.
     ///
     /// # Errors
-    /// 400 for an object of another namespace, and the refusal.
+    /// 400 on a namespace mismatch, or the admission rejection.
     pub(crate) async fn admit_posted(&self, call: &Call, object: &mut Value) -> Result<Vec<String>, Status> {
         let (info, options) = (&call.info, call.write_options());
         bodies::ensure_namespace(object, info.namespace.as_deref().unwrap_or_default())?;
@@ -62,7 +59,7 @@ impl Registry {
     }
 }
 
-/// What is posted to a subresource, for admission; `options` are the call's.
+/// Builds the admission attributes of a POST to a subresource.
 pub(super) fn posted_attributes<'a>(
     row: &'a ResourceRow,
     subresource: &'a str,

@@ -1,4 +1,4 @@
-//! PUT: what a client sends takes the place of what is stored.
+//! Update (PUT): replaces the stored object.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::registry::{Registry, Reply, bodies, render, strategy};
 use crate::request::Call;
 use crate::resources::{ResourceRow, ServedObject, failure};
 
-/// The body, whatever is stored.
+/// Replaces the stored object with the request body.
 struct Replace(Value);
 
 impl ObjectUpdate for Replace {
@@ -45,7 +45,7 @@ impl Registry {
                 warnings.extend(updated.warnings);
                 Ok(render::object(row, 200, updated.body, call.format.shape)?.with_warnings(warnings))
             }
-            // What is not there is not the object that was meant.
+            // A UID in the body is a precondition, which a missing object fails.
             Err(status) if status.code == 404 && !meta::uid(&replace.0).is_empty() => {
                 Err(failure::uid_mismatch(row, "", key.name(), meta::uid(&replace.0), ""))
             }

@@ -1,9 +1,8 @@
-//! Watch: what exists, if asked for, then every change, then the end.
+//! Watch: optional initial events, then every change until the watch ends.
 //!
-//! A watch is pulled by its client. What it has not taken waits in a bounded queue; when
-//! that is full the feed forgets the watch, which then goes on from the cache's past, and
-//! ends with 410 when that is no longer there. So a slow client costs a queue, not memory
-//! without bound, and never delays anybody else.
+//! The client pulls the stream, and undelivered events wait in a bounded queue. When that overflows, the feed
+//! drops the subscription. The watch then resumes from the cache's history, or ends with 410 if that is gone.
+//! So a slow client uses bounded memory and never delays others.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -25,21 +24,21 @@ use crate::storage::{
     frame_of, protobuf_frame_of,
 };
 
-/// Shortest life of a watch that names none, in seconds; the longest is twice that, so that
-/// clients do not all come back at once.
+/// The minimum default timeout. The actual one is up to twice this, so that clients do not all reconnect at
+/// once.
 const TIMEOUT_S: u64 = 1_800;
 /// Time between bookmarks of a quiet watch, in seconds.
 const BOOKMARK_S: u64 = 60;
 /// How long before its end a watch gets a last bookmark, in seconds.
 const LAST_BOOKMARK_S: u64 = 2;
-/// After how long a bookmark that met waiting events is tried again, in milliseconds.
+/// The delay before retrying a bookmark that was held back by queued events.
 const BOOKMARK_RETRY_MS: u64 = 100;
 /// Initial events are sent in chunks of about this size, in bytes.
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Where a watch begins.
 enum WatchStart {
-    /// With what exists at the newest state, or any at hand.
+    /// With initial events for the objects at this version.
     Existing(VersionMatch),
     /// With the changes after a revision.
     After(i64),
@@ -66,7 +65,7 @@ impl Registry {
         watch.expiry =
             self.0.faults.as_ref().map(|faults| faults.register_watch(&call.info, &call.user.name));
         if let Err(status) = self.start_watch(&mut watch, start, &options).await {
-            // Once a watch is accepted, trouble with its revision is an event, not an answer.
+            // Once a watch is accepted, a revision error is sent as an event, not as an HTTP error.
             watch.fail(&status);
         }
         // Boxed, since it moves with each frame.
@@ -136,7 +135,7 @@ fn watch_start(options: &ListOptions) -> Result<WatchStart, Status> {
     })
 }
 
-/// A watch under way.
+/// The state of a running watch.
 struct Watch {
     caches: Caches,
     cache: Arc<KindCache>,
@@ -145,25 +144,24 @@ struct Watch {
     format: ObjectFormat,
     bookmarks: bool,
     initial: VecDeque<Arc<Object>>,
-    /// Whether a bookmark must say that the initial events are over.
+    /// Whether the initial-events-end bookmark is still to be sent.
     initial_end: bool,
     backlog: VecDeque<Arc<Event>>,
     subscription: Option<Subscription>,
     resume: Resume,
-    /// The revision that the client knows. The cache may be behind it: changes up to there
-    /// are not told again.
+    /// The client already has this revision. The cache may lag behind it, so events up to it are skipped.
     start_revision: i64,
-    /// The newest revision known to be complete for the client.
+    /// The revision up to which the client is current, as reported in bookmarks.
     progress: i64,
-    /// Whether a Table has explained its columns.
+    /// Whether Table column definitions have been sent.
     columns_sent: bool,
     failure: Option<Bytes>,
-    /// Tells when a test wants it to end with 410.
+    /// Fires when fault injection expires the watch with 410.
     expiry: Option<oneshot::Receiver<()>>,
     ended: bool,
     deadline: Instant,
     next_bookmark: Instant,
-    /// Goes off at the next of the two.
+    /// Fires at the deadline or the next bookmark, whichever is first.
     timer: Pin<Box<Sleep>>,
 }
 
@@ -208,7 +206,7 @@ impl Watch {
         watch
     }
 
-    /// Begins with what the cache has.
+    /// Takes the initial events from a cache snapshot.
     fn begin_with_cached(&mut self) -> Result<(), Status> {
         let reached = self.caches.progress();
         let stored = &self.selection.stored;
@@ -219,21 +217,20 @@ impl Watch {
         self.begin_with(objects)
     }
 
-    /// Begins with what is selected of `objects`, which storage has selected.
+    /// Queues initial events for `objects`, after filtering on the served form.
     fn begin_with(&mut self, objects: Vec<Arc<Object>>) -> Result<(), Status> {
         let (selected, _) = self.selection.select_page(&self.row, objects, None)?;
         self.initial = selected.into();
         Ok(())
     }
 
-    /// Goes on with the changes after `revision`.
+    /// Continues with the changes after `revision`.
     fn resume_after(&mut self, revision: i64) {
         self.resume = Resume::AfterRevision(revision);
         self.start_revision = revision;
     }
 
-    /// The next bookmark comes after the usual time, or just before the end if that is
-    /// sooner.
+    /// Schedules the next bookmark after the usual interval, or just before the deadline if that is sooner.
     fn schedule_bookmark(&mut self, now: Instant) {
         let usual = now + Duration::from_secs(BOOKMARK_S);
         let last = self.deadline.checked_sub(Duration::from_secs(LAST_BOOKMARK_S)).unwrap_or(now);
@@ -244,8 +241,7 @@ impl Watch {
         self.failure = Some(self.error_frame(status));
     }
 
-    /// The next frame, and with it those that are there already: each that goes out by itself costs
-    /// as much again.
+    /// Returns the next frame, batched with any others that are ready, to save per-write overhead.
     async fn next(&mut self) -> Option<Bytes> {
         let first = self.next_frame().await?;
         let mut chunk = BytesMut::new();
@@ -260,7 +256,7 @@ impl Watch {
         Some(if chunk.is_empty() { first } else { chunk.freeze() })
     }
 
-    /// The frame of an event that has come already, if that is what is next.
+    /// The next event's frame, if one is queued and nothing must precede it.
     fn ready_frame(&mut self) -> Option<Bytes> {
         while !self.ended && self.failure.is_none() && self.initial.is_empty() && !self.initial_end {
             let event = self.backlog.pop_front().or_else(|| self.subscription.as_mut()?.try_recv())?;
@@ -298,7 +294,7 @@ impl Watch {
         }
     }
 
-    /// The frame of an event, if it is news to the client and it asked for such.
+    /// Advances past an event and returns its frame, unless the client already has it or it is filtered out.
     fn process_event(&mut self, event: &Event) -> Option<Bytes> {
         self.resume = Resume::AfterSequence(event.sequence);
         if event.revision <= self.start_revision {
@@ -308,7 +304,7 @@ impl Watch {
         self.frame(event)
     }
 
-    /// Waits for events, the time of a bookmark or the end. A frame only for a bookmark.
+    /// Waits for an event, the next bookmark or the deadline. Returns a frame only for a bookmark.
     async fn wait(&mut self) -> Option<Bytes> {
         let Some(subscription) = &mut self.subscription else {
             self.attach();
@@ -340,8 +336,7 @@ impl Watch {
             self.ended = true;
             return None;
         }
-        // The revision is read before the queue is found empty: everything up to it was in
-        // the queue by then.
+        // Read the revision before checking the queue: all events up to it were queued by then.
         let reached = self.caches.progress();
         if let Some(event) = self.subscription.as_mut().and_then(Subscription::try_recv) {
             self.backlog.push_back(event);
@@ -373,7 +368,7 @@ impl Watch {
 
     fn initial_chunk(&mut self) -> Bytes {
         if self.format.shape == Shape::Object {
-            // Those that follow are converted together, and kept; what fails then fails again below.
+            // Convert the next objects in one batch to fill the cache. Any error recurs below.
             let ahead = self.initial.len().min(INITIAL_BATCH);
             drop(self.row.served_all(&self.initial.make_contiguous()[..ahead]));
         }
@@ -400,13 +395,12 @@ impl Watch {
         self.render_frame(EventType::Added, object.body())
     }
 
-    /// A frame that watches of the same encoding share, or the one that ends the watch. `None` when
-    /// there is no such frame.
+    /// Passes on a shared frame, if there is one, and turns an error into the final frame.
     fn frame_or_error(&mut self, frame: Result<Option<Bytes>, Status>) -> Option<Bytes> {
         frame.unwrap_or_else(|status| Some(self.terminate(&status)))
     }
 
-    /// The frame that ends the watch: it says why.
+    /// Ends the watch and returns its `ERROR` frame.
     fn terminate(&mut self, status: &Status) -> Bytes {
         self.ended = true;
         self.error_frame(status)
@@ -451,15 +445,15 @@ impl Watch {
         self.event_frame("ERROR", &serde_json::to_value(status).unwrap_or_default())
     }
 
-    /// A frame with an object made here. Such objects, bookmarks and `Status`, have every form;
-    /// custom resources are not watched as protobuf.
+    /// Encodes a bookmark or `Status` event. This cannot fail, since custom resources are not watched as
+    /// protobuf.
     fn event_frame(&self, kind: &str, object: &Value) -> Bytes {
         render::event(kind, object, self.format.encoding).unwrap_or_default()
     }
 }
 
-/// How many of the objects that a watch begins with are converted together.
+/// Initial objects converted per batch.
 const INITIAL_BATCH: usize = 200;
 
-/// Longest life of a watch, in seconds: a client may ask for no more than a year.
+/// The maximum watch timeout: one year.
 const MAX_TIMEOUT_S: u64 = 365 * 24 * 3600;

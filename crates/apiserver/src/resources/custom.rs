@@ -1,4 +1,4 @@
-//! What only custom resources have.
+//! Settings and validation specific to custom resources.
 
 use std::collections::BTreeSet;
 
@@ -8,32 +8,32 @@ use serde_json::Value;
 
 use crate::resources::SelectableFields;
 
-/// The parts of a custom resource's scale subresource, as paths of member names.
+/// The JSON paths of a custom resource's scale subresource, split into field names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ScalePaths {
-    /// Of the wanted number.
+    /// `specReplicasPath`.
     pub(crate) spec_replicas: Vec<String>,
-    /// Of the present number.
+    /// `statusReplicasPath`.
     pub(crate) status_replicas: Vec<String>,
-    /// Of the selector, as text; may be missing.
+    /// `labelSelectorPath`; empty if unset.
     pub(crate) label_selector: Vec<String>,
 }
 
-/// What only custom resources have.
+/// The CRD-specific settings of a served version.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CrdInfo {
-    /// Name of the definition.
+    /// The CRD's name.
     pub(crate) definition: String,
-    /// Where its scale subresource looks.
+    /// The paths of its scale subresource, if enabled.
     pub(crate) scale: Option<ScalePaths>,
-    /// The fields that select objects of this version.
+    /// This version's selectable fields.
     pub(crate) fields: SelectableFields,
-    /// Whether more objects may be created: not while the definition is being deleted.
+    /// Whether the CRD is being deleted, in which case creates are rejected.
     pub(crate) terminating: bool,
 }
 
 impl ScalePaths {
-    /// What is wrong with the fields of a custom resource that its Scale shows, unless they are as they were.
+    /// Validates the fields exposed through the Scale, skipping unchanged ones.
     pub(crate) fn validate(&self, object: &Value, old: Option<&Value>) -> FieldErrors {
         let changed = |path: &[String]| {
             value_at(object, path)
@@ -60,7 +60,7 @@ impl ScalePaths {
     }
 }
 
-/// The value at a path of member names; nothing at the empty path.
+/// The value at a path of field names; `None` for the empty path.
 pub(crate) fn value_at<'a>(object: &'a Value, path: &[String]) -> Option<&'a Value> {
     if path.is_empty() {
         return None;
@@ -68,7 +68,7 @@ pub(crate) fn value_at<'a>(object: &'a Value, path: &[String]) -> Option<&'a Val
     path.iter().try_fold(object, |at, step| at.get(step))
 }
 
-/// A path as definitions write it.
+/// Formats a path as in a CRD, such as `.spec.replicas`.
 pub(crate) fn json_path(path: &[String]) -> String {
     format!(".{}", path.join("."))
 }
@@ -86,7 +86,7 @@ fn type_mismatch(path: &[String], value: &Value, requested: &str) -> String {
     format!("{} accessor error: {value} is of the type {actual}, expected {requested}", json_path(path))
 }
 
-/// Warns of new finalizers that others may take for their own.
+/// Warns about new finalizers whose names are invalid or not domain-qualified.
 pub(crate) fn finalizer_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let stored: BTreeSet<&str> = old.map(meta::finalizers).unwrap_or_default().into_iter().collect();
     let requested: BTreeSet<&str> = meta::finalizers(new).into_iter().collect();

@@ -1,4 +1,4 @@
-//! Refusals that name a resource.
+//! Error statuses for resource requests.
 
 use coracle_api::status::Status;
 
@@ -10,8 +10,8 @@ pub(crate) fn resource_not_found() -> Status {
     Status::no_such_path()
 }
 
-/// 405 for a verb that a kind or a part of it does not have. Of custom kinds, and of a watch of what can be
-/// listed only, the answer says which kind it is.
+/// 405 for an unsupported verb. The message names the resource if it is custom, or for a watch of a list-only
+/// resource.
 pub(crate) fn no_such_verb(row: &ResourceRow, verb: Verb) -> Status {
     let resource = &row.resource;
     if row.is_custom() || (verb == Verb::Watch && resource.has_verb(Verb::List.as_str())) {
@@ -20,7 +20,7 @@ pub(crate) fn no_such_verb(row: &ResourceRow, verb: Verb) -> Status {
     Status::method_unknown()
 }
 
-/// 404 for a part that a kind's objects do not have.
+/// 404 for an unknown subresource.
 pub(crate) fn no_such_subresource(row: &ResourceRow, name: Option<&str>) -> Status {
     if row.is_custom() { object_not_found(row, name.unwrap_or_default()) } else { resource_not_found() }
 }
@@ -30,13 +30,13 @@ pub(crate) fn object_not_found(row: &ResourceRow, name: &str) -> Status {
     Status::not_found(&row.resource.group, &row.resource.plural, name)
 }
 
-/// 409 for a write that lost a race it may not retry.
+/// 409 for a conflicting write that is not retried.
 pub(crate) fn object_modified(row: &ResourceRow, name: &str) -> Status {
     Status::modified(&row.resource.group, &row.resource.plural, name)
 }
 
-/// 409 for an object that has the name of the one that was meant, and another uid; `part` is that of the
-/// resource that looks, such as `/scale`. An object that is not there has none.
+/// 409 for a failed UID precondition. `subresource` is a suffix such as `/scale`; `found` is empty if the
+/// object is missing.
 pub(crate) fn uid_mismatch(
     row: &ResourceRow,
     subresource: &str,
@@ -50,7 +50,7 @@ pub(crate) fn uid_mismatch(
     Status::conflict(&row.resource.group, &plural, name, message)
 }
 
-/// 409 for a Service whose addresses or ports other masters kept taking.
+/// 409 after repeated conflicts over an IP, a port or a quota.
 pub(crate) fn allocation_conflict() -> Status {
     Status::failure(
         409,
@@ -59,8 +59,8 @@ pub(crate) fn allocation_conflict() -> Status {
     )
 }
 
-/// A 500 without a reason: what kube-apiserver answers for errors that are no API errors,
-/// such as a resourceVersion that is no number.
+/// 500 without a reason, which kube-apiserver returns for non-API errors such as a non-numeric
+/// resourceVersion.
 pub(crate) fn without_reason(message: impl Into<String>) -> Status {
     Status::failure(500, "", message)
 }

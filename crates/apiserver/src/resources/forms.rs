@@ -6,9 +6,9 @@
 //! | [`InternalObject`] | the server: defaults, admission and rules |
 //! | [`Stored`](crate::storage::Stored) | the store |
 //!
-//! [`Row`](crate::resources::Row) leads from one to the next. For most resources all are the same, and nothing is
-//! converted. Built-in resources are worked on in the form that is stored, custom ones in the version that is served,
-//! since each version has a schema and defaults of its own.
+//! [`ResourceRow`](crate::resources::ResourceRow) converts between them. For most resources they are
+//! identical. The internal form of a built-in resource is its storage version; that of a custom resource is
+//! the served version, since each version has its own schema and defaults.
 
 use std::borrow::Cow;
 use std::ops::{Deref, DerefMut};
@@ -19,11 +19,11 @@ use serde_json::Value;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ServedObject(pub(crate) Value);
 
-/// An object in the form that the server works on.
+/// An object in the form used for defaulting, admission and validation.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct InternalObject(pub(crate) Value);
 
-/// An object as clients see it, which is only read: borrowed where nothing had to be converted.
+/// A read-only served object, borrowed if no conversion was needed.
 pub(crate) struct ServedView<'a>(pub(super) Cow<'a, Value>);
 
 impl Deref for ServedObject {

@@ -1,8 +1,8 @@
-//! [`ResourceIndex`]: what is served, built-in kinds and custom ones alike.
+//! [`ResourceIndex`]: all served resources, built-in and custom.
 //!
-//! The index is immutable; a change of the custom resource definitions makes a new one. A
-//! [`Row`] is a resource in one version; rows of the same objects in several versions or groups
-//! share one [`StoredKind`], which says how they lie in the store.
+//! The index is immutable; a CRD change builds a new one. A [`ResourceRow`] is a resource in one version.
+//! Rows that serve the same objects in different versions or groups share one [`StoredKind`], which describes
+//! their storage.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -27,7 +27,7 @@ use crate::storage::{Codec, Encryption, EnvelopeError, Keyring, SelectionAttribu
 /// is added that older objects must get when they are read.
 const BUILTIN_SCHEMA_VERSION: u32 = 3;
 
-/// How the objects of a kind are stored: shared by all rows that show them.
+/// How a kind's objects are stored; shared by all rows that serve them.
 pub(crate) struct StoredKind {
     path: String,
     prefix: String,
@@ -39,9 +39,10 @@ pub(crate) struct StoredKind {
     pub(crate) kind: Cow<'static, str>,
     /// The `apiVersion` that objects are stored with.
     pub(crate) api_version: String,
-    /// What the JSON of objects in this version begins with; empty for built-in kinds, which never lie in another.
+    /// The JSON prefix of objects in the storage version. Empty for built-in kinds, which are never stored in
+    /// another.
     json_prefix: Vec<u8>,
-    /// Whether objects that still lie in another version only have to be renamed.
+    /// Whether versions convert by rewriting `apiVersion` alone (strategy `None`).
     pub(crate) converts_by_rename: bool,
     schema: SchemaRef,
     schema_version: u32,
@@ -52,12 +53,12 @@ pub(crate) struct StoredKind {
     field_names: &'static [&'static str],
     keys: Option<Arc<Keyring>>,
     recent: RecentAttributes,
-    /// Where the registry's table of settings has the kind, if it does, once somebody has looked.
+    /// The kind's index in the registry's settings table, if any; set on first lookup.
     pub(crate) settings_index: OnceLock<Option<usize>>,
 }
 
 impl StoredKind {
-    /// How objects of a built-in resource are stored: in the form of that resource.
+    /// The storage of a built-in resource, in that resource's own version.
     fn builtin(row: &Resource) -> Self {
         let rules = kinds::rules(&row.group, &row.kind);
         Self {
@@ -80,7 +81,7 @@ impl StoredKind {
         }
     }
 
-    /// How custom objects are stored; `is_renamed` says that their versions differ by name only.
+    /// The storage of a custom resource. `converts_by_rename` is true if it has no conversion webhook.
     pub(crate) fn custom(
         row: &Resource,
         schema: Arc<CustomSchema>,
@@ -111,27 +112,27 @@ impl StoredKind {
         }
     }
 
-    /// The same kind, encrypted if the settings say so.
+    /// Attaches the kind's encryption keys, if any are configured.
     pub(crate) fn with_encryption(mut self, encryption: &Encryption) -> Self {
         self.keys = encryption.keyring(&self.group, &self.plural);
         self
     }
 
-    /// The id of the key that its values are sealed with from now on; 0 for none.
+    /// The ID of the current write key; 0 for none.
     pub(crate) fn key_id(&self) -> u32 {
         let writer = self.keys.as_ref().and_then(|keys| keys.write_key().ok()?);
         writer.map_or(0, |writer| writer.id())
     }
 
-    /// Whether there are keys for its values, old ones perhaps.
+    /// Whether the kind has encryption keys, even if only for reading.
     pub(crate) fn is_encryptable(&self) -> bool {
         self.keys.is_some()
     }
 
-    /// The value to put in the store at `key`.
+    /// Encodes, and if configured encrypts, the value to store at `key`.
     ///
     /// # Errors
-    /// 500 when it cannot be sealed.
+    /// 500 if encryption fails.
     pub(crate) fn seal(&self, key: &[u8], stored: &Stored) -> Result<Bytes, Status> {
         Ok(stored.encode(self.keys.as_deref(), key)?)
     }
@@ -150,14 +151,14 @@ impl StoredKind {
             && self.custom_fields == other.custom_fields
     }
 
-    /// Writes an object down for the store.
+    /// Serialises an object for storage.
     pub(crate) fn encode(&self, value: &Value) -> Stored {
         let stored = Stored::from_value(value, self.schema_version);
         self.recent.put(&stored.json, || self.attributes(value));
         stored
     }
 
-    /// Whether the JSON of a stored object is in the version that objects are stored with now.
+    /// Whether a stored object's JSON is in the current storage version.
     pub(crate) fn is_current(&self, json: &[u8]) -> bool {
         json.starts_with(&self.json_prefix)
     }
@@ -183,9 +184,9 @@ impl Codec for StoredKind {
         &self.prefix
     }
 
-    /// Reads a value of the store: the object with today's defaults, and what selectors
-    /// look at. Objects of the current schema are parsed no further than that needs. Those that were stored
-    /// before the storage version changed, and that a webhook converts, stay as they are: rows show them.
+    /// Decodes a stored value into the defaulted object and its selection attributes. Objects at the current
+    /// schema version are only partially parsed. Objects in an old storage version that need a webhook are
+    /// left for the rows to convert.
     ///
     /// # Errors
     /// [`EnvelopeError`].
@@ -218,7 +219,7 @@ impl Codec for StoredKind {
     }
 }
 
-/// What is served at one moment.
+/// A snapshot of all served resources.
 pub struct ResourceIndex {
     rows: Vec<Arc<ResourceRow>>,
     by_plural: HashMap<String, Vec<usize>>,
@@ -232,7 +233,7 @@ impl ResourceIndex {
         Self::with_builtins(&Encryption::default())
     }
 
-    /// The built-in kinds, of which some are encrypted.
+    /// Builds the index of built-in kinds with the given encryption settings.
     pub(crate) fn with_builtins(encryption: &Encryption) -> Self {
         let mut kinds: HashMap<String, Arc<StoredKind>> = HashMap::new();
         let alias = |row: &Resource| convert::builtin(&row.group, &row.version, &row.plural);
@@ -258,7 +259,7 @@ impl ResourceIndex {
         Self { rows, by_plural, generation }
     }
 
-    /// This index with the rows of one definition put in the place of those it had.
+    /// Returns a copy with one CRD's rows replaced.
     pub(crate) fn with_definition(&self, definition: &str, rows: Vec<Arc<ResourceRow>>) -> Self {
         let belongs =
             |row: &ResourceRow| row.custom.as_ref().is_some_and(|custom| custom.definition == definition);
@@ -267,19 +268,19 @@ impl ResourceIndex {
         Self::from_rows(all, self.generation + 1)
     }
 
-    /// This index with the rows of definitions that it did not have.
+    /// Returns a copy with the rows of new CRDs appended.
     pub(crate) fn with_rows(&self, rows: Vec<Arc<ResourceRow>>) -> Self {
         Self::from_rows(self.rows.iter().cloned().chain(rows).collect(), self.generation + 1)
     }
 
-    /// The rows of one definition.
+    /// The rows of one CRD.
     pub(crate) fn crd_rows<'a>(&'a self, definition: &'a str) -> impl Iterator<Item = &'a Arc<ResourceRow>> {
         self.rows
             .iter()
             .filter(move |row| row.custom.as_ref().is_some_and(|custom| custom.definition == definition))
     }
 
-    /// Rises with every change of what is served; equal generations are equal indexes.
+    /// Incremented on every change; equal generations mean equal indexes.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation
@@ -301,7 +302,7 @@ impl ResourceIndex {
             .find(|row| row.resource.group == group && row.resource.version == version)
     }
 
-    /// The row that shows a resource of `group` as it is stored.
+    /// The row of a resource's storage version.
     pub(crate) fn find_stored(&self, group: &str, plural: &str) -> Option<&Arc<ResourceRow>> {
         self.by_plural
             .get(plural)?

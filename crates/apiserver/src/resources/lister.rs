@@ -1,4 +1,4 @@
-//! [`Lister`]: reads of any kind, for decisions about other objects.
+//! [`Lister`]: read-only access to any kind, for internal lookups.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use coracle_api::status::Status;
 use crate::resources::{ResourceIndex, ResourceRow};
 use crate::storage::{KeyScope, Object, SelectionPredicate, Storage, VersionMatch};
 
-/// Reads what is stored of the kinds that are served; cheap to clone. It never writes.
+/// Read-only access to stored objects of any served kind; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Lister {
     storage: Storage,
@@ -16,21 +16,20 @@ pub(crate) struct Lister {
 }
 
 impl Lister {
-    /// Over what `index` has at the time.
+    /// Creates a lister that always uses the current value of `index`.
     pub(crate) fn new(storage: Storage, index: Arc<ArcSwap<ResourceIndex>>) -> Self {
         Self { storage, index }
     }
 
-    /// What is served: built-in kinds and established custom resources. A snapshot; ask
-    /// again for a later one.
+    /// A snapshot of the served resources: built-in kinds and established custom resources.
     pub(crate) fn resources(&self) -> Arc<ResourceIndex> {
         self.index.load_full()
     }
 
-    /// One object: from the cache, or from the newest state when the cache does not have it.
+    /// Gets an object from the watch cache, falling back to a consistent read on a miss.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// If the storage read fails.
     pub(crate) async fn lookup(
         &self,
         group: &str,
@@ -44,14 +43,14 @@ impl Lister {
         if let Some(object) = self.storage.caches.get_or_load(&row.stored).await?.get(key.tail()) {
             return Ok(Some(object));
         }
-        // Boxed, since most that is looked up is there.
+        // Boxed, since most lookups hit the cache.
         Ok(Box::pin(self.storage.get(&row.stored, &key, VersionMatch::MostRecent)).await?)
     }
 
-    /// One object as it is now.
+    /// Gets an object with a consistent read.
     ///
     /// # Errors
-    /// 404 when it is not there; when the store does not answer.
+    /// 404 if it does not exist, or the storage error.
     pub(crate) async fn get_latest(
         &self,
         group: &str,
@@ -66,19 +65,19 @@ impl Lister {
         self.storage.get(&row.stored, &key, VersionMatch::MostRecent).await?.ok_or_else(missing)
     }
 
-    /// Every object of a kind that the cache knows.
+    /// Lists all objects of a kind from the watch cache.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// If the cache cannot be loaded.
     pub(crate) async fn list(&self, group: &str, plural: &str) -> Result<Vec<Arc<Object>>, Status> {
         self.list_scope(group, plural, &KeyScope::All).await
     }
 
-    /// Every object of a kind in a namespace that the cache knows: of the kinds that admission reads,
-    /// everything that this master has written.
+    /// Lists a namespace's objects from the watch cache. For kinds that admission reads, this includes all of
+    /// this master's writes.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// If the cache cannot be loaded.
     pub(crate) async fn list_in(
         &self,
         group: &str,
@@ -88,10 +87,10 @@ impl Lister {
         self.list_scope(group, plural, &KeyScope::Namespace(namespace.to_owned())).await
     }
 
-    /// Every object of a kind in a namespace as they are now.
+    /// Lists a namespace's objects with a consistent read.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// If the storage read fails.
     pub(crate) async fn list_latest_in(
         &self,
         group: &str,
@@ -103,10 +102,10 @@ impl Lister {
         self.list_latest(row, KeyScope::Namespace(namespace.to_owned())).await
     }
 
-    /// Every object of a row in `scope` as they are now.
+    /// Lists a resource's objects in `scope` with a consistent read.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// If the storage read fails.
     pub(crate) async fn list_latest(
         &self,
         row: &ResourceRow,
@@ -117,10 +116,10 @@ impl Lister {
         Ok(page.objects)
     }
 
-    /// The objects of a kind in `scope` that the cache knows; none of a kind that is not served.
+    /// Lists the objects in `scope` from the watch cache; empty if the kind is not served.
     ///
     /// # Errors
-    /// When the store does not answer.
+    /// If the cache cannot be loaded.
     pub(crate) async fn list_scope(
         &self,
         group: &str,

@@ -1,4 +1,4 @@
-//! What is served: the index of resources, built-in and custom, and the forms that their objects have.
+//! The index of served resources, built-in and custom, and conversion between the forms of their objects.
 //!
 //! | concern | module |
 //! |---|---|
@@ -6,11 +6,11 @@
 //! | one of them | [`row`] |
 //! | schemas | [`schema`] |
 //! | the forms of an object | [`forms`] |
-//! | what conversions between versions have made | [`version`] |
-//! | what only custom resources have | [`custom`] |
-//! | reads for decisions about other objects | [`lister`] |
-//! | what selectors look at | [`selectable`], [`outline`], [`recent`] |
-//! | refusals that name a resource | [`failure`] |
+//! | cached version conversion | [`version`] |
+//! | CRD-specific settings | [`custom`] |
+//! | internal lookups | [`lister`] |
+//! | selectable fields | [`selectable`], [`outline`], [`recent`] |
+//! | error statuses | [`failure`] |
 
 pub(crate) mod custom;
 pub(crate) mod failure;

@@ -1,8 +1,7 @@
-//! The outline of an object: what selectors may look at, and nothing else of it.
+//! Partial parsing of an object: only the fields that selectors can match (its outline).
 //!
-//! The watch cache needs the labels and a few fields of every version of every object. Building the
-//! whole of each for that would be the most expensive part of a write, so what is not looked at is skipped
-//! while parsing.
+//! The watch cache needs the labels and a few fields of every object version. A full parse would dominate the
+//! cost of a write, so everything else is skipped.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -16,7 +15,7 @@ use crate::resources::SelectableFields;
 /// `names` are the selectable fields of built-in kinds, `custom` those of custom resources.
 ///
 /// # Errors
-/// When it is not the JSON of an object.
+/// If the JSON is invalid.
 pub(super) fn read(
     json: &[u8],
     names: &[&str],
@@ -26,25 +25,25 @@ pub(super) fn read(
     OutlineLevel::Root { names, custom }.deserialize(&mut source)
 }
 
-/// What is read, and so what is kept of it.
+/// The position in the object, which determines what is kept.
 #[derive(Clone, Copy)]
 enum OutlineLevel<'a> {
     Root {
         names: &'a [&'a str],
         custom: &'a SelectableFields,
     },
-    /// A member of the object, by name.
+    /// A top-level field.
     Member {
         name: &'a str,
         names: &'a [&'a str],
     },
-    /// Something below a member: kept if it is a scalar.
+    /// A second-level field, kept only if it is a scalar.
     ScalarOnly,
     Whole,
 }
 
 impl OutlineLevel<'_> {
-    /// What is kept of a member of this.
+    /// The level of the child field `key`.
     fn child<'a>(&'a self, key: &'a str) -> OutlineLevel<'a> {
         match *self {
             // Custom resources select fields at any depth.
@@ -125,7 +124,7 @@ impl<'de> Visitor<'de> for OutlineLevel<'_> {
     }
 }
 
-/// The name of a member, copied only where it has escapes.
+/// An object key, copied only if it contains escapes.
 struct Key<'de>(Cow<'de, str>);
 
 impl<'de> Deserialize<'de> for Key<'de> {

@@ -1,7 +1,7 @@
-//! What selectors look at in objects that were written here a moment ago.
+//! Caches the selection attributes of objects that this server has just written.
 //!
-//! Every write comes back from the store to feed the watch cache, as JSON. Whoever wrote the object had
-//! it in hand, so its [`SelectionAttributes`] are kept until then: only what other masters write is read again.
+//! Every write returns from the store as JSON to feed the watch cache. The writer already had the parsed
+//! object, so its [`SelectionAttributes`] are kept until then, and only other masters' writes need parsing.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 
 use crate::storage::SelectionAttributes;
 
-/// Objects of a kind that are remembered: about as many writes as are under way at once.
+/// Capacity per kind: about the number of concurrent writes.
 const OBJECTS_MAX: usize = 256;
-/// Larger objects are not remembered, in bytes.
+/// Larger objects are not cached.
 const OBJECT_BYTES_MAX: usize = 16 * 1024;
 
-/// The facts of one kind's last writes, once anybody has asked for some: kinds that nobody watches need none.
+/// The attributes of one kind's recent writes. Enabled by the first lookup, since unwatched kinds need none.
 #[derive(Default)]
 pub(super) struct RecentAttributes {
     is_enabled: AtomicBool,
@@ -24,7 +24,7 @@ pub(super) struct RecentAttributes {
 }
 
 impl RecentAttributes {
-    /// Remembers the facts of an object by its JSON.
+    /// Caches an object's attributes, keyed by its JSON.
     pub(super) fn put(&self, json: &Bytes, attributes: impl FnOnce() -> SelectionAttributes) {
         if json.len() > OBJECT_BYTES_MAX || !self.is_enabled.load(Ordering::Relaxed) {
             return;
@@ -37,7 +37,7 @@ impl RecentAttributes {
         all.push_back((json.clone(), attributes));
     }
 
-    /// The facts of the object with this JSON, which are forgotten.
+    /// Removes and returns the attributes of the object with this JSON.
     pub(super) fn take(&self, json: &Bytes) -> Option<SelectionAttributes> {
         self.is_enabled.store(true, Ordering::Relaxed);
         let mut all = self.entries.lock();

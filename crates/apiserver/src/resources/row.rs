@@ -1,4 +1,4 @@
-//! [`Row`]: a resource in one version, as it is served. [`super::forms`] tells of the forms that its objects have.
+//! [`ResourceRow`]: one served resource version. See [`super::forms`] for the forms of its objects.
 
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
@@ -25,23 +25,23 @@ use crate::storage::{Codec as _, Event, EventType, Object, ObjectKey, Stored, fr
 /// The schema of a Scale.
 pub(crate) const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
 
-/// A resource in one version, as it is served.
+/// One row of the resource index: a served resource version, with its schema, rules and storage.
 pub struct ResourceRow {
-    /// Its row of the resource table.
+    /// Its names, verbs and subresources.
     pub resource: Resource,
     pub(crate) schema: SchemaRef,
     pub(crate) rules: &'static dyn Kind,
     pub(crate) stored: Arc<StoredKind>,
     pub(crate) custom: Option<CrdInfo>,
     pub(crate) api_version: String,
-    /// Where objects are stored in another form than the row's.
+    /// Set if objects may be stored in another version.
     converter: Option<VersionConverter>,
     /// The CEL rules of a custom resource, compiled when they are first needed.
     cel_rules: OnceLock<custom::Rules>,
 }
 
 impl ResourceRow {
-    /// A built-in row; `alias` says how its objects are stored if not in its own form.
+    /// Creates a built-in row. `alias` is set if its objects are stored under another group or version.
     pub(crate) fn builtin(
         resource: &Resource,
         stored: Arc<StoredKind>,
@@ -60,7 +60,7 @@ impl ResourceRow {
         }
     }
 
-    /// A row of a custom resource; `conversion` leads to it from what is stored, where that has another form.
+    /// Creates a custom resource's row. `conversion` is set if objects may be stored in another version.
     pub(crate) fn custom(
         resource: Resource,
         schema: Arc<CustomSchema>,
@@ -86,8 +86,8 @@ impl ResourceRow {
         self.custom.is_some()
     }
 
-    /// What is equal as long as its schema is; nothing for built-in kinds, whose schemas change with the
-    /// program only.
+    /// The digest of a custom resource's schema; `None` for built-in kinds, whose schemas change only with
+    /// the binary.
     pub(crate) fn schema_digest(&self) -> Option<&[u8; 32]> {
         match &self.schema {
             SchemaRef::Custom(schema) => Some(schema.digest()),
@@ -103,8 +103,8 @@ impl ResourceRow {
     /// The key of an object.
     ///
     /// # Errors
-    /// For names that no object can have, since they would leave the kind's place in the store: 400 for those
-    /// that are no segment of a path, else 404.
+    /// For names that would escape the kind's key prefix: 400 if the name is not a valid path segment,
+    /// else 404.
     pub(crate) fn key(&self, namespace: &str, name: &str) -> Result<ObjectKey, Status> {
         let errors = names::path_segment(name);
         if !errors.is_empty() {
@@ -120,7 +120,7 @@ impl ResourceRow {
         Ok(ObjectKey::new(self.stored.prefix(), namespace, name))
     }
 
-    /// Whether the row shows objects in the version that they are stored with.
+    /// Whether this is the resource's storage version.
     pub(crate) fn is_storage_version(&self) -> bool {
         self.converter.is_none() || (self.is_custom() && self.stored.api_version == self.api_version)
     }
@@ -134,8 +134,8 @@ impl ResourceRow {
         }
     }
 
-    /// Whether selectors must look at objects as clients see them: only what is stored in the row's own version has
-    /// its fields (`has_own_fields` says that one of them is named), and webhooks may change labels.
+    /// Whether selectors must run on the served form. Selectable fields are per version (`has_own_fields`
+    /// means that the selector uses one), and conversion webhooks may change labels.
     pub(crate) fn selects_served(&self, has_own_fields: bool) -> bool {
         self.is_custom() && self.converter.is_some() && (has_own_fields || !self.stored.converts_by_rename)
     }
@@ -166,8 +166,8 @@ impl ResourceRow {
         self.resource.subresource("status").is_some()
     }
 
-    /// What a custom resource's definition has against an object, or warns of; `old` is what is stored.
-    /// Built-in kinds have rules of their own.
+    /// Validates a custom object against its CRD and appends warnings. `old` is the stored object. A no-op
+    /// for built-in kinds.
     ///
     /// # Errors
     /// 500 when there is no schema.
@@ -188,7 +188,7 @@ impl ResourceRow {
         Ok(errors)
     }
 
-    /// The schema of the form that the server works on.
+    /// The schema of the internal form.
     ///
     /// # Errors
     /// 500 when a built-in definition is missing.
@@ -209,7 +209,7 @@ impl ResourceRow {
         }
     }
 
-    /// The form that clients see.
+    /// Converts an internal object to the served form.
     ///
     /// # Errors
     /// When the object cannot be converted.
@@ -220,7 +220,7 @@ impl ResourceRow {
         }
     }
 
-    /// As [`Row::to_served`], to be read only.
+    /// Like [`ResourceRow::to_served`], but borrows where possible.
     ///
     /// # Errors
     /// When the object cannot be converted.
@@ -231,8 +231,8 @@ impl ResourceRow {
         Ok(ServedView(Cow::Owned(self.to_served(object.clone())?.0)))
     }
 
-    /// The form that clients of this row see, of an object that the server works on for `from`, another row of the
-    /// same objects.
+    /// Converts an object from the internal form of `from`, another version of the same resource, to this
+    /// row's served form.
     ///
     /// # Errors
     /// When the object cannot be converted.
@@ -260,12 +260,12 @@ impl ResourceRow {
         }
     }
 
-    /// Whether clients see another form than the server works on.
+    /// Whether the served form differs from the internal form.
     pub(crate) fn is_converted(&self) -> bool {
         self.converter.is_some() && !self.is_custom()
     }
 
-    /// The internal form of the JSON of a stored object.
+    /// Decodes a stored object's JSON to the internal form.
     ///
     /// # Errors
     /// When it does not parse or cannot be converted.
@@ -277,16 +277,17 @@ impl ResourceRow {
         }
     }
 
-    /// As [`Row::decode`], for writers: what managers own is text, see [`managed::read`].
+    /// Like [`ResourceRow::decode`], but leaves `fieldsV1` as unparsed text; see [`managed::read`].
     ///
     /// # Errors
-    /// As of [`Row::decode`].
+    /// Same as [`ResourceRow::decode`].
     pub(crate) fn decode_for_update(&self, json: &[u8]) -> Result<InternalObject, Status> {
         let mut stored = managed::parse_stored(json).map_err(Status::internal)?;
         let Some(version) = self.converter.as_ref().filter(|_| self.is_custom()) else {
             return Ok(InternalObject(stored));
         };
-        // No conversion changes the managers. As text they can be compared with those of what is written.
+        // Conversion never changes `managedFields`. Keep the text form, so that it compares with the updated
+        // object's.
         let managed_fields = stored.pointer("/metadata/managedFields").cloned().unwrap_or_default();
         managed::parse_fields_v1(&mut stored);
         let mut served = version.conversion().to_served(stored)?;
@@ -309,10 +310,10 @@ impl ResourceRow {
         }
     }
 
-    /// The JSON of a stored object as clients see it.
+    /// Converts a stored object's JSON to the served form.
     ///
     /// # Errors
-    /// As of [`Row::decode`].
+    /// Same as [`ResourceRow::decode`].
     pub(crate) fn served_json(&self, body: Bytes) -> Result<Bytes, Status> {
         let Some(version) = &self.converter else { return Ok(body) };
         let stored: Value = serde_json::from_slice(&body).map_err(Status::internal)?;
@@ -320,10 +321,10 @@ impl ResourceRow {
         Ok(serde_json::to_vec(&served).map_err(Status::internal)?.into())
     }
 
-    /// A cached object as clients see it.
+    /// Converts a cached object to the served form.
     ///
     /// # Errors
-    /// As of [`Row::decode`].
+    /// Same as [`ResourceRow::decode`].
     pub(crate) fn served(&self, object: &Arc<Object>) -> Result<Arc<Object>, Status> {
         match &self.converter {
             Some(version) => version.served(object),
@@ -331,10 +332,10 @@ impl ResourceRow {
         }
     }
 
-    /// Cached objects as clients see them, in their order.
+    /// Converts cached objects to the served form, preserving order.
     ///
     /// # Errors
-    /// As of [`Row::decode`].
+    /// Same as [`ResourceRow::decode`].
     pub(crate) fn served_all<'a>(
         &self,
         objects: &'a [Arc<Object>],
@@ -348,17 +349,17 @@ impl ResourceRow {
     /// The internal form of cached objects.
     ///
     /// # Errors
-    /// As of [`Row::decode`].
+    /// Same as [`ResourceRow::decode`].
     pub(crate) fn decode_all(&self, objects: &[Arc<Object>]) -> Result<Vec<InternalObject>, Status> {
         let internal = if self.is_custom() { self.served_all(objects)? } else { Cow::Borrowed(objects) };
         let parsed = internal.iter().map(|object| serde_json::from_slice(object.json()).map(InternalObject));
         parsed.collect::<Result<_, _>>().map_err(Status::internal)
     }
 
-    /// The frame of a watch event as clients see it. `None` for what has no form in the encoding.
+    /// Encodes a watch event in the served form; `None` if `encoding` cannot represent it.
     ///
     /// # Errors
-    /// As of [`Row::decode`].
+    /// Same as [`ResourceRow::decode`].
     pub(crate) fn watch_frame(
         &self,
         event: &Event,

@@ -1,5 +1,5 @@
-//! Where the schemas of rows are: those of built-in kinds in one table, those of custom resources as
-//! text until somebody needs them, since most kinds of a cluster that has many lie idle.
+//! Resource schemas. Built-in ones come from a table. Custom ones stay JSON text until first use, since in a
+//! cluster with many CRDs most are idle.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 pub(crate) enum SchemaRef {
     /// By the name of its definition; decoded when first needed.
     Builtin(Cow<'static, str>),
-    /// Of a custom resource.
+    /// A custom resource's schema.
     Custom(Arc<CustomSchema>),
 }
 
@@ -42,21 +42,21 @@ pub(crate) struct CustomSchema {
 }
 
 impl CustomSchema {
-    /// That of a version's `openAPIV3Schema`.
+    /// Stores a version's `openAPIV3Schema` without compiling it.
     pub(crate) fn new(schema: &Value) -> Self {
         let json = schema.to_string().into_bytes().into_boxed_slice();
         Self { digest: Sha256::digest(&json).into(), json, parsed: OnceLock::new() }
     }
 
-    /// Equal for equal schemas.
+    /// The SHA-256 of the schema's JSON.
     pub(crate) fn digest(&self) -> &[u8; 32] {
         &self.digest
     }
 
-    /// The schema, read when this is asked for the first time.
+    /// Returns the schema, parsing it on first use.
     ///
     /// # Errors
-    /// 500 when it is none: a definition with such a schema is refused, so somebody else wrote it.
+    /// 500 if it is invalid. Validation rejects such CRDs, so something else must have stored it.
     pub(crate) fn get(&self) -> Result<&Schema, Status> {
         let parsed = self.parsed.get_or_init(|| {
             let json: Value = serde_json::from_slice(&self.json).map_err(unreadable)?;

@@ -9,12 +9,12 @@ use serde_json::Value;
 use crate::resources::custom::value_at;
 use crate::storage::SelectionAttributes;
 
-/// The selectable fields of one version: the names that selectors have for them, and their paths.
+/// One version's selectable fields: each selector name with its path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SelectableFields(Vec<(String, Vec<String>)>);
 
 impl SelectableFields {
-    /// Those of a version of a definition.
+    /// Reads them from an entry of a CRD's `spec.versions`.
     pub(crate) fn of_version(version: &Value) -> Self {
         let fields = version.get("selectableFields").and_then(Value::as_array).into_iter().flatten();
         let names = fields.map(|field| text(field, "jsonPath").trim_start_matches('.').to_owned());
@@ -26,12 +26,12 @@ impl SelectableFields {
         self.0.iter().map(|(name, _)| name.as_str())
     }
 
-    /// Whether one of them is the member `name` of an object, or lies in it.
+    /// Whether any of them is at or under the top-level field `name`.
     pub(crate) fn has_field_under(&self, name: &str) -> bool {
         self.0.iter().any(|(_, path)| path.first().is_some_and(|first| first == name))
     }
 
-    /// The fields with their values as text; empty for what is not there.
+    /// The fields with their values as strings; empty for missing ones.
     pub(crate) fn values(&self, object: &Value) -> impl Iterator<Item = (Cow<'static, str>, String)> {
         self.0.iter().map(|(name, path)| {
             let value = match value_at(object, path) {
@@ -43,7 +43,7 @@ impl SelectableFields {
         })
     }
 
-    /// What selectors look at in an object of the version.
+    /// Extracts an object's labels and selectable fields.
     pub(crate) fn attributes(&self, object: &Value) -> SelectionAttributes {
         SelectionAttributes::new(meta::labels(object), self.values(object).collect())
     }

@@ -1,8 +1,7 @@
-//! [`Version`]: how a row shows objects that are stored in another form.
+//! [`VersionConverter`]: serves objects that are stored in another version.
 //!
-//! Watch caches hold the stored form only. What a row shows of it is made when it is first
-//! asked for, and kept for a while: one version of an object is converted once for all the
-//! lists and watches that show it soon after, not once for each.
+//! Watch caches hold only the stored form. The served form is converted on demand and cached, so that lists
+//! and watches close in time share one conversion of each object version.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -14,25 +13,24 @@ use parking_lot::Mutex;
 use crate::resources::SelectableFields;
 use crate::storage::{Object, Stored};
 
-/// Bytes of converted objects that one row keeps.
+/// The size of one row's cache of converted objects.
 const CACHE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Objects that are converted in one go, and their bytes as JSON: a webhook takes and answers them in
-/// one body each.
+/// Limits of one conversion batch, which a webhook receives and returns in a single body.
 const BATCH_OBJECTS_MAX: usize = 500;
 const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// A version of an object: its place and the revision that made it.
+/// An object's key suffix and mod revision.
 type Key = (Arc<str>, i64);
 
-/// The way between what a row shows and what is stored.
+/// Converts between a served version and the storage version, with a cache.
 pub(crate) struct VersionConverter {
     conversion: Box<dyn Conversion>,
     fields: SelectableFields,
     cache: Mutex<ServedObjects>,
 }
 
-/// What was converted lately, oldest first.
+/// A FIFO cache of converted objects.
 #[derive(Default)]
 struct ServedObjects {
     by_key: HashMap<Key, Arc<Object>>,
@@ -58,20 +56,20 @@ impl ServedObjects {
 }
 
 impl VersionConverter {
-    /// A version that `conversion` leads to, in which `fields` select objects.
+    /// Creates a converter. `fields` are the served version's selectable fields.
     pub(crate) fn new(conversion: Box<dyn Conversion>, fields: SelectableFields) -> Self {
         Self { conversion, fields, cache: Mutex::default() }
     }
 
-    /// The way to and from what is stored.
+    /// The underlying, uncached conversion.
     pub(crate) fn conversion(&self) -> &dyn Conversion {
         &*self.conversion
     }
 
-    /// Stored objects as the row shows them, in their order.
+    /// Converts stored objects to the served version, preserving order.
     ///
     /// # Errors
-    /// When one does not parse or there is no way to the form.
+    /// If parsing or conversion fails.
     pub(crate) fn served_all(&self, objects: &[Arc<Object>]) -> Result<Vec<Arc<Object>>, Status> {
         let cached: Vec<Option<Arc<Object>>> = {
             let cache = self.cache.lock();
@@ -109,10 +107,10 @@ impl VersionConverter {
         Ok(converted)
     }
 
-    /// A stored object as the row shows it.
+    /// Converts one stored object to the served version.
     ///
     /// # Errors
-    /// As of [`Version::served_all`].
+    /// Same as [`VersionConverter::served_all`].
     pub(crate) fn served(&self, object: &Arc<Object>) -> Result<Arc<Object>, Status> {
         let served = self.served_all(std::slice::from_ref(object))?;
         served.into_iter().next().ok_or_else(|| Status::internal("a conversion lost its object"))

@@ -1,12 +1,11 @@
-//! What every cluster has: namespaces, default roles and bindings, priority classes, the
-//! priority levels of requests, the Service and endpoints of the API itself, the Service of the name
-//! server, the range of cluster IPs, and the authority that extension servers trust.
+//! Creates the default objects: namespaces, roles and bindings, priority classes, flow control configuration,
+//! the API's Service and endpoints, the DNS Service, the ServiceCIDR, and the CAs that extension servers
+//! trust.
 //!
-//! Runs at every start, before the first request is served. An object that is there already
-//! stays as it is, except that default roles get rules that a newer version added (unless
-//! they are marked otherwise), the API's own endpoints follow its address, and flow control follows this
-//! version (unless it is marked otherwise). The writes run side by side, so that a new cluster pays for a few
-//! disk syncs, not for seventy. Afterwards the [`Reconciler`] looks after those that a cluster cannot do without.
+//! Runs at every start, before serving. Existing objects are left alone, except that the API's endpoints
+//! track its address and, unless annotated otherwise, default roles gain new rules and flow control is reset
+//! to this version's. Writes are concurrent, so a new cluster needs a few disk syncs rather than seventy.
+//! Afterwards the [`Reconciler`] maintains the essential objects.
 
 mod api_service;
 mod dns_service;
@@ -31,22 +30,22 @@ use crate::server::service::Error;
 pub use dns_service::name_server_ip;
 pub(crate) use reconciler::Reconciler;
 
-/// How often a write that lost a race against another master is tried again.
+/// Maximum attempts of a write that conflicts with another master's.
 const ATTEMPTS_MAX: usize = 5;
 
-/// An object that must be there.
+/// An object that must exist.
 struct RequiredObject {
     group: &'static str,
     plural: &'static str,
     value: Value,
-    /// Whose fields they are, in `managedFields`.
+    /// The field manager.
     manager: &'static str,
-    /// Brings an object that is there up to date; `None` when it already is.
+    /// Returns the update for an existing object; `None` if it is up to date.
     reconcile: fn(stored: &Value, wanted: &Value) -> Option<Value>,
 }
 
 impl RequiredObject {
-    /// An object that is left alone once it is there.
+    /// An object that is created if missing and never updated.
     fn create_only(group: &'static str, plural: &'static str, value: Value) -> Self {
         Self { group, plural, value, manager: MANAGER, reconcile: |_, _| None }
     }
@@ -64,7 +63,7 @@ impl RequiredObject {
     }
 }
 
-/// Writes what is missing. `masters` are those that serve, this one included.
+/// Ensures all default objects. `masters` are the live masters, including this one.
 ///
 /// # Errors
 /// [`Error::Bootstrap`] with the first object that could not be written.
@@ -88,7 +87,7 @@ pub(crate) async fn run(config: &Config, registry: &Registry, masters: &Masters)
     })
 }
 
-/// A Service of somebody else's may have the address, in whose place that of the name server is not put.
+/// Ensures the DNS Service. Failure is only logged, since another Service may own its address.
 async fn ensure_name_server(config: &Config, registry: &Registry) {
     let Some(service) = dns_service::service(config.service_cidr).filter(|_| config.has_name_server) else {
         return;

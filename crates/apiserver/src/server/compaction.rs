@@ -1,10 +1,9 @@
-//! Compaction of a store that does not compact itself: every few minutes, what is older than
-//! the last time is forgotten.
+//! Periodic compaction, for a store that does not compact itself. Each round compacts up to the previous
+//! round's revision.
 //!
-//! Several API servers of one store take turns by a key whose version counts the rounds: who
-//! raises it first compacts, the others wait for the next round. So each round's history is
-//! kept for one round more, whoever keeps it. The key lies below our own prefix, so that its
-//! change also moves the watch caches of a cluster where nothing else happens.
+//! API servers sharing a store coordinate by compare and swap on a key whose version counts the rounds: the
+//! winner compacts, and the others wait for the next round. History is thus always kept for one more round.
+//! The key is under our prefix, so writing it also advances the watch caches of an idle cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 /// The key that counts the rounds; its value is the revision compacted in the last one.
 const ROUNDS_KEY: &[u8] = b"/coracle/compact_rev_key";
 
-/// Compacts `kv` every `every` until `shutdown`.
+/// Compacts `kv` every `interval` until `shutdown`.
 pub(crate) async fn run(kv: Arc<dyn Kv>, interval: Duration, shutdown: CancellationToken) {
     let mut compactor = Compactor::default();
     loop {
@@ -35,7 +34,7 @@ pub(crate) async fn run(kv: Arc<dyn Kv>, interval: Duration, shutdown: Cancellat
     }
 }
 
-/// What one API server knows of the rounds.
+/// One API server's compaction state.
 #[derive(Debug, Default)]
 struct Compactor {
     /// Rounds that it has seen.
@@ -45,7 +44,7 @@ struct Compactor {
 }
 
 impl Compactor {
-    /// One round; answers what was compacted by this server.
+    /// Runs one round and returns the revision that this server compacted to, if any.
     async fn round(&mut self, kv: &dyn Kv) -> Result<Option<i64>, Error> {
         let key = KeyRange::Key(Bytes::from_static(ROUNDS_KEY));
         let value = self.revision.to_string();

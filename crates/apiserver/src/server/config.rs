@@ -1,4 +1,4 @@
-//! What the API server is told at start, and the limits it keeps.
+//! The API server's configuration and limits.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -26,18 +26,18 @@ pub use crate::registry::EVENT_TTL_S;
 pub use crate::server::router::{Access, AuthenticationMethod, Backend};
 pub use crate::storage::{Encryption, EncryptionError};
 
-/// A path beside the Kubernetes API that the program around this server answers.
+/// A JSON endpoint outside the Kubernetes API, handled by the embedding program.
 ///
-/// It is authenticated and authorised as every path that is no resource: roles name it under
-/// `nonResourceURLs`, with the method in lower case as the verb.
+/// It is authenticated and authorised like any non-resource path: roles list it under `nonResourceURLs`, with
+/// the lower-case method as the verb.
 pub trait Extension: Send + Sync {
-    /// The path, without a slash at its end.
+    /// The path, without a trailing slash.
     fn path(&self) -> &str;
 
-    /// Answers a request whose user may make it. `body` is JSON, null when there was none.
+    /// Handles an authorized request. `body` is null if there was none.
     ///
     /// # Errors
-    /// What the client is told.
+    /// The status to return to the client.
     fn handle(
         &self,
         method: Method,
@@ -46,26 +46,26 @@ pub trait Extension: Send + Sync {
     ) -> BoxFuture<'_, Result<(StatusCode, Value), Status>>;
 }
 
-/// A component of the program around this server that answers paths of its own, in forms of its own, such
-/// as an image registry. Bodies are streamed both ways, and there is no deadline.
+/// A handler from the embedding program with its own paths and protocol, such as an image registry. Bodies
+/// are streamed both ways, and there is no deadline.
 pub trait Mount: Send + Sync {
-    /// Whether a path is its own. None of the Kubernetes API may be.
+    /// Whether it handles `path`. Must be `false` for Kubernetes API paths.
     fn serves(&self, path: &str) -> bool;
 
-    /// Answers a request. The component decides what its user must be allowed.
+    /// Handles a request, including its authorization.
     fn handle<'a>(&'a self, access: Access<'a>, request: Request<Body>) -> BoxFuture<'a, Response<Body>>;
 
-    /// The answer to credentials that prove nothing.
+    /// The response to invalid credentials.
     fn unauthorized(&self) -> Response<Body>;
 }
 
-/// A component of the program around this server that answers browsers: the web console. It gets their requests
-/// unauthenticated. A server that has one also takes plain HTTP from loopback, from those who show a token.
+/// The embedding program's handler for browsers: the web console. Requests reach it unauthenticated. With one
+/// configured, the server also accepts token-authenticated plain HTTP on loopback.
 pub trait Frontend: Send + Sync {
-    /// Whether a request is its own.
+    /// Whether it handles this request.
     fn serves(&self, parts: &Parts) -> bool;
 
-    /// Answers it. There is no deadline.
+    /// Handles a request. There is no deadline.
     fn handle(&self, backend: Backend, request: Request<Body>) -> BoxFuture<'_, Response<Body>>;
 }
 
@@ -82,20 +82,20 @@ pub struct Config {
     pub ca_pem: String,
     /// Signs the tokens of `serviceaccounts/token`; its issuer is also the default audience.
     pub token_signer: Signer,
-    /// Believes those tokens.
+    /// Verifies those tokens.
     pub token_verifier: Verifier,
-    /// How this server gets to kubelets.
+    /// The transport to kubelets.
     pub kubelets: Kubelets,
-    /// How extension servers know this server.
+    /// This server's credentials for extension servers.
     pub front_proxy: FrontProxy,
     /// Address of the masters in the cluster's network; what `default/kubernetes` points to.
     pub master_fabric_ip: Ipv4Addr,
     /// Where nodes and other masters reach this server on its host, at the port that it listens on
     /// (kube-apiserver's `--advertise-address`).
     pub advertise_address: IpAddr,
-    /// Where cluster IPs come from; `default/kubernetes` takes the first.
+    /// The range of cluster IPs; `default/kubernetes` takes the first.
     pub service_cidr: Ipv4Net,
-    /// Whether `kube-system/kube-dns` is made: where nodes of Coracle answer for names.
+    /// Whether to create `kube-system/kube-dns`, on which Coracle nodes serve DNS.
     pub has_name_server: bool,
     /// How long an Event is kept, in seconds.
     pub event_ttl_s: i64,
@@ -103,42 +103,39 @@ pub struct Config {
     pub disabled_admission_plugins: Vec<String>,
     /// Everybody who is authenticated may do everything (`--authorization-mode=AlwaysAllow`); for tests.
     pub always_allow: bool,
-    /// Where node ports come from.
+    /// The range of node ports.
     pub node_ports: RangeInclusive<u16>,
-    /// How often the store's history is compacted, leaving the last such span. `None` where
-    /// the store does so itself.
+    /// The compaction interval, which is also how much history is kept. `None` if the store compacts itself.
     pub compact_every: Option<Duration>,
-    /// Limits on what clients may ask at a time.
+    /// Connection and request limits.
     pub limits: Limits,
-    /// Who is believed besides client certificates and the cluster's own tokens.
+    /// Authenticators in addition to client certificates and the cluster's own tokens.
     pub authentication: Authentication,
-    /// The kubeconfig of a server that answers SubjectAccessReviews, which is asked where roles do
-    /// not allow something.
+    /// The kubeconfig of the authorization webhook, consulted when no role allows a request.
     pub authorization_webhook: Option<ConfigFile>,
     /// Runs admission policies that are WebAssembly components; `None` where none can be run.
     pub policies: Option<Arc<dyn PolicyRuntime>>,
     /// Which kinds are encrypted in the store, and with what.
     pub encryption: Encryption,
-    /// What is written down about requests; `None` is nothing.
+    /// The audit settings; `None` disables auditing.
     pub audit: Option<AuditConfig>,
-    /// Each answers a path of its own.
+    /// Additional JSON endpoints.
     pub extensions: Vec<Arc<dyn Extension>>,
-    /// The time that objects are stamped with.
+    /// The clock for object timestamps.
     pub clock: coracle_clock::Clock,
-    /// What tests make go wrong; `None` where nothing can be, and no namespace can be reset.
+    /// Fault injection for tests. `None` also disables namespace reset.
     pub faults: Option<crate::faults::Faults>,
-    /// Components that answer paths of their own.
+    /// Handlers with their own paths and protocols.
     pub mounts: Vec<Arc<dyn Mount>>,
-    /// Where those paths alone are served as well, if anywhere.
+    /// An optional second listener that serves only the mounts.
     pub mount_listen: Option<SocketAddr>,
-    /// Answers browsers.
+    /// The web console.
     pub frontend: Option<Arc<dyn Frontend>>,
-    /// Appends the figures of what else runs in this process to `/metrics`, in the OpenMetrics
-    /// text format.
+    /// Appends the metrics of other components in this process to `/metrics`, in OpenMetrics text format.
     pub other_metrics: Option<OtherMetrics>,
 }
 
-/// How this server proves itself to extension servers, which then believe it on whose behalf it asks.
+/// The client certificate that makes extension servers trust this server's `X-Remote-*` headers.
 #[derive(Clone)]
 pub struct FrontProxy {
     /// The authority that signed its certificate, PEM. Published to extension servers.
@@ -148,7 +145,7 @@ pub struct FrontProxy {
 }
 
 impl FrontProxy {
-    /// The only name that extension servers are told to believe.
+    /// The only entry of `requestheader-allowed-names`.
     pub const NAME: &str = "front-proxy-client";
 }
 
@@ -162,7 +159,7 @@ impl std::fmt::Debug for Config {
     }
 }
 
-/// Limits on what clients may ask at a time. What happens beyond each is said with it.
+/// Connection and request limits. Each field says what happens when it is exceeded.
 #[derive(Debug, Clone)]
 pub struct Limits {
     /// Open connections. Beyond it no connection is accepted until one closes; clients wait
@@ -171,11 +168,11 @@ pub struct Limits {
     /// Open connections of one client, by its address (IPv6: its /64 network). Beyond it new ones are
     /// closed at once.
     pub connections_per_client: u32,
-    /// Requests of one HTTP/2 connection under way at a time. Beyond it the client waits.
+    /// Concurrent streams per HTTP/2 connection. Beyond it the client waits.
     pub streams_per_connection: u32,
-    /// Requests under way at a time, shared out among priority levels (kube-apiserver's
-    /// `--max-requests-inflight` and `--max-mutating-requests-inflight` together). Beyond a
-    /// level's part they wait in queues, and beyond those: 429.
+    /// Requests in flight, divided among priority levels (kube-apiserver's `--max-requests-inflight` plus
+    /// `--max-mutating-requests-inflight`). Beyond a level's share they are queued; if the queue is
+    /// full: 429.
     pub requests_in_flight: usize,
     /// How long a request that neither watches nor streams may take. Beyond it: 504.
     pub request_timeout: Duration,

@@ -1,9 +1,8 @@
 //! API Priority and Fairness: which requests run, which wait, and which are refused.
 //!
-//! The decision to which level and flow a request belongs is `coracle_plan::flow`; here are the
-//! levels' places ([`queue`]) and the watches that keep both in step with the `FlowSchema` and
-//! `PriorityLevelConfiguration` objects. Until those are read, nothing is limited: only the
-//! server's own start makes requests then.
+//! `coracle_plan::flow` classifies requests into priority levels and flows. This module holds each level's
+//! seats ([`queue`]) and watches the `FlowSchema` and `PriorityLevelConfiguration` objects. Nothing is
+//! limited until those are loaded, when only the server's own startup makes requests.
 
 mod queue;
 
@@ -26,18 +25,18 @@ use crate::registry::{Frames, Registry};
 pub(crate) use queue::Seat;
 use queue::{PriorityLevelQueue, QueueFull};
 
-/// What a client that was refused for load is told to wait, in seconds.
+/// The `Retry-After` of a rejected request.
 const RETRY_AFTER_S: u32 = 1;
-/// Pause before watches that ended are opened again.
+/// The delay before reopening ended watches.
 const REWATCH_DELAY: Duration = Duration::from_millis(100);
-/// The kinds that are followed.
+/// The watched resources.
 const KINDS: [&str; 2] = ["flowschemas", "prioritylevelconfigurations"];
 
-/// Admits requests; cheap to clone.
+/// Limits request concurrency; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct FlowControl {
     table: Arc<ArcSwap<Table>>,
-    /// Places of the whole server.
+    /// The server's total number of seats.
     seats: usize,
     /// How long a request may wait for one. Beyond it: 429.
     wait_max: Duration,
@@ -55,8 +54,7 @@ impl FlowControl {
         Self { table: Arc::default(), seats, wait_max }
     }
 
-    /// A place among the requests under way, at once or after others of the level; `None` where the
-    /// level knows no limit.
+    /// Acquires a seat at the request's priority level, queueing if necessary. `None` if no limit applies.
     ///
     /// # Errors
     /// 429 when the queue is full or the wait too long.
@@ -79,7 +77,7 @@ impl FlowControl {
         seat.map(Some).ok_or_else(rejected)
     }
 
-    /// Follows the objects until `shutdown`.
+    /// Spawns a task that watches the configuration objects until `shutdown`.
     pub(crate) fn start(&self, registry: &Registry, shutdown: &CancellationToken) {
         let (flow, registry, shutdown) = (self.clone(), registry.clone(), shutdown.clone());
         tokio::spawn(async move {
@@ -111,7 +109,7 @@ impl FlowControl {
         let mut events = futures::stream::select_all(both);
         while let Some((kind, frame)) = events.next().await {
             let mut next = Some((kind, frame));
-            // What is there already is taken in at once.
+            // Drain all ready frames before rebuilding the table.
             while let Some((kind, frame)) = next {
                 let Some(frame) = frame else { return };
                 if !apply_events(&mut objects[kind], &frame) {
@@ -144,7 +142,7 @@ struct Event {
     object: Value,
 }
 
-/// Applies the events of a frame; false when one of them is the watch's last.
+/// Applies a frame's events; `false` if the watch has failed.
 fn apply_events(objects: &mut HashMap<String, Value>, frame: &[u8]) -> bool {
     for event in serde_json::Deserializer::from_slice(frame).into_iter::<Event>() {
         let Ok(event) = event else { return false };

@@ -18,7 +18,7 @@ use crate::storage::Encryption;
 /// How long the store may take to answer a check before it counts as failed.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How far start-up and shutdown are; shared by the service, the router and its callers.
+/// Startup and shutdown progress, shared by the service, the router and its callers.
 #[derive(Clone)]
 pub(crate) struct Readiness(Arc<State>);
 
@@ -39,22 +39,22 @@ impl Readiness {
         }))
     }
 
-    /// The watch caches follow the store.
+    /// Records that the watch caches are running.
     pub(crate) fn registry_started(&self) {
         self.0.registry.store(true, Ordering::Release);
     }
 
-    /// What every cluster has is there.
+    /// Records that the default objects exist.
     pub(crate) fn bootstrapped(&self) {
         self.0.bootstrap.store(true, Ordering::Release);
     }
 
-    /// Roles and bindings are known: the last step of start-up.
+    /// Records that roles and bindings are loaded, the last step of startup.
     pub(crate) fn authorizer_synced(&self) {
         self.0.ready.send_replace(true);
     }
 
-    /// Cancelled once no new work is wanted; ends watches and other streams.
+    /// Cancelled when shutdown begins; ends watches and other streams.
     pub(crate) fn stopping(&self) -> CancellationToken {
         self.0.stopping.clone()
     }
@@ -67,14 +67,14 @@ impl Readiness {
     }
 }
 
-/// One thing that is checked.
+/// A health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Check {
     Ping,
-    /// Whether anything can be written down, which goes without saying.
+    /// kube-apiserver's logging check; always passes.
     Log,
     Store,
-    /// Only where there are key management services.
+    /// Present only with KMS providers.
     Kms,
     Caches,
     Roles,
@@ -98,19 +98,19 @@ impl Check {
 
 const HEALTHZ: &[Check] = &[Check::Ping, Check::Log, Check::Store, Check::Kms, Check::Caches, Check::Roles];
 const LIVEZ: &[Check] = &[Check::Ping, Check::Log];
-/// What can be asked for below `/livez` by name, and does not count for it: a master whose store is away is
-/// not helped by a restart.
+/// Checks available as `/livez/<name>`. The extra ones do not affect `/livez`, since a restart does not fix a
+/// store outage.
 const LIVEZ_BY_NAME: &[Check] = &[Check::Ping, Check::Log, Check::Store, Check::Kms, Check::Roles];
 const READYZ: &[Check] =
     &[Check::Ping, Check::Log, Check::Store, Check::Kms, Check::Caches, Check::Roles, Check::Shutdown];
 
-/// Whether a path belongs here.
+/// Whether `path` is under a health endpoint.
 pub(crate) fn is_health_path(path: &str) -> bool {
     let first = path.trim_start_matches('/').split('/').next().unwrap_or_default();
     matches!(first, "healthz" | "livez" | "readyz")
 }
 
-/// Every path that answers, for `GET /`.
+/// All health paths, for `GET /`.
 pub(crate) fn paths(encryption: &Encryption) -> Vec<String> {
     let mut paths = Vec::new();
     for (endpoint, checks) in [("/healthz", HEALTHZ), ("/livez", LIVEZ_BY_NAME), ("/readyz", READYZ)] {
@@ -121,14 +121,14 @@ pub(crate) fn paths(encryption: &Encryption) -> Vec<String> {
     paths
 }
 
-/// What is asked for the checks.
+/// The state that the checks inspect.
 pub(crate) struct Sources<'a> {
     pub(crate) readiness: &'a Readiness,
     pub(crate) encryption: &'a Encryption,
     pub(crate) kv: &'a dyn Kv,
 }
 
-/// Answers a path that [`is_health_path`] knows.
+/// Handles a path accepted by [`is_health_path`].
 pub(crate) async fn handle(path: &str, query: &Query, sources: &Sources<'_>) -> Response<Body> {
     let path = path.trim_matches('/');
     let (endpoint, only) = path.split_once('/').map_or((path, None), |(e, c)| (e, Some(c)));
@@ -141,7 +141,7 @@ pub(crate) async fn handle(path: &str, query: &Query, sources: &Sources<'_>) -> 
     };
     let mut checks = checks.iter().filter(|c| **c != Check::Kms || sources.encryption.has_kms());
     if let Some(only) = only {
-        // Readiness has two names for the store.
+        // `etcd-readiness` is an alias of `etcd`.
         let only = if path == "readyz/etcd-readiness" { "etcd" } else { only };
         let Some(check) = checks.find(|c| c.name() == only) else { return respond::page_not_found() };
         return if passes(*check, sources).await {

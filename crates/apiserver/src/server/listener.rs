@@ -48,25 +48,25 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Largest header list of an HTTP/2 request, in bytes; beyond it: 431.
 const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
-/// Bytes that one HTTP/2 stream may send ahead of our reading (kube-apiserver's figure).
+/// The HTTP/2 stream receive window, as in kube-apiserver.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
-/// Bytes that all streams of a connection may send ahead of our reading.
+/// The HTTP/2 connection receive window.
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
-/// How long an HTTP/1 connection may wait for its next request. Clients in Go and Rust keep idle ones for
-/// 90 seconds: if we closed one first, a request could be on its way, and be lost.
+/// The HTTP/1 idle timeout. It exceeds the 90 seconds of Go and Rust clients, since closing first could lose
+/// a request in flight.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(100);
-/// How often an idle HTTP/2 connection is asked whether its client still lives.
+/// The interval of HTTP/2 keep-alive pings.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
-/// How long the answer to that may take before the connection is closed.
+/// The connection is closed if a ping is not acknowledged within this time.
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
-/// How often the certificate of an uplink is checked again. A deleted Node's is closed at once besides.
+/// How often an uplink's certificate is rechecked. Deleting a Node also closes its uplink immediately.
 const UPLINK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// Uplinks of one node, those among them that it has left and that have not timed out yet. Further ones are closed.
+/// Maximum uplinks per node, including abandoned ones that have not timed out. Further ones are closed.
 const UPLINKS_PER_NODE_MAX: u32 = 8;
-/// How long a TLS handshake inside an uplink may take: its node is known, and its link may be bad.
+/// The TLS handshake timeout inside an uplink, where the node is authenticated and the link may be poor.
 const UPLINK_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Streams that a client may have reset before we have looked at them; beyond it the connection is
-/// closed (CVE-2023-44487, "rapid reset").
+/// Maximum streams reset before they were accepted; beyond it the connection is closed (CVE-2023-44487,
+/// "rapid reset").
 const RESET_STREAMS_MAX: usize = 20;
 
 /// Accepts connections until `shutdown`, then lets those that are open finish for as long
@@ -124,19 +124,19 @@ pub(crate) async fn serve(
 #[derive(Clone, Default)]
 struct Clients(Arc<Mutex<HashMap<Client, u32>>>);
 
-/// Whom a connection counts for.
+/// The key that connections are counted by.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Client {
     Address(IpAddr),
-    /// Once it is the uplink of that node: thousands of devices may be behind one address of their provider.
+    /// Uplinks count per node, since thousands of devices may share one carrier address.
     Node(String),
 }
 
-/// One connection among those of its client, until it is dropped.
+/// Counts one connection against its client until dropped.
 struct ConnectionSlot(Clients, Client);
 
 impl Clients {
-    /// A place for one more connection, unless there are `max`.
+    /// Counts a new connection; `None` if the client already has `max`.
     fn try_acquire(&self, address: IpAddr, max: u32) -> Option<ConnectionSlot> {
         let client = match address {
             IpAddr::V4(_) => address,
@@ -176,9 +176,9 @@ struct Shared {
     tasks: TaskTracker,
     router: Router,
     handshake_timeout: Duration,
-    /// Finish what is under way and take no more requests.
+    /// Starts graceful shutdown.
     shutdown: CancellationToken,
-    /// Close at once.
+    /// Closes connections immediately.
     force_close: CancellationToken,
 }
 
@@ -224,7 +224,7 @@ async fn connection(
         return;
     };
     if accepted.protocol == Protocol::Uplink {
-        // Boxed, or every connection would have the room for it.
+        // Boxed, or it would enlarge every connection's future.
         return Box::pin(serve_uplink(shared, accepted, slot)).await;
     }
     serve_http(&shared, &shared.http, accepted).await;
@@ -343,8 +343,8 @@ async fn finish_handshake(
     done.inspect_err(|error| tracing::debug!(%address, %error, "TLS handshake failed")).ok()
 }
 
-/// TLS; or plain HTTP for a browser on this machine, which would warn of the cluster's certificate. Nobody else can
-/// read what goes over loopback.
+/// Accepts TLS, or plain HTTP from a local browser, which would warn about the cluster's certificate.
+/// Loopback traffic never leaves the machine.
 async fn handshake(shared: &Shared, stream: TcpStream, address: SocketAddr) -> io::Result<Accepted> {
     let is_loopback = |address: SocketAddr| address.ip().to_canonical().is_loopback();
     if shared.router.serves_browsers() && is_loopback(address) && is_loopback(stream.local_addr()?) {
@@ -395,7 +395,7 @@ mod tests {
         assert!(enter("192.0.2.1").is_none() && enter("192.0.2.2").is_some());
         drop(first);
         assert!(enter("192.0.2.1").is_some());
-        // A client with a network of its own is one client.
+        // A whole IPv6 /64 counts as one client.
         let both = (enter("2001:db8::1").unwrap(), enter("2001:db8::2").unwrap());
         assert!(enter("2001:db8::3").is_none() && enter("2001:db8:0:1::1").is_some());
         drop(both);

@@ -1,9 +1,8 @@
-//! Which masters serve the API, and what `default/kubernetes` says of them.
+//! Tracks the live masters and publishes them as the endpoints of `default/kubernetes`.
 //!
-//! Each master keeps a record of where it serves in the store, on a lease, as kube-apiserver's
-//! lease reconciler does: a master that stops takes its record away, one that dies loses it
-//! after [`LEASE_TTL_S`]. All masters watch the records and bring the endpoints in line with
-//! them; whoever is first writes, the others find nothing left to do.
+//! As in kube-apiserver's lease reconciler, each master stores its address under a lease. It removes the
+//! record on shutdown; after a crash the record expires in [`LEASE_TTL_S`]. All masters watch the records and
+//! reconcile the endpoints; the first writes, and the rest find nothing to do.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,23 +17,22 @@ use crate::registry::Registry;
 use crate::server::bootstrap::Reconciler;
 use crate::server::config::Config;
 
-/// Where the records are; the rest of a key is the master's address in the fabric.
+/// The key prefix of the records, followed by the master's fabric address.
 const PREFIX: &str = "/coracle/masters/";
-/// How long a master that died is believed to serve, in seconds (kube-apiserver's figure).
+/// How long a crashed master stays listed, as in kube-apiserver.
 const LEASE_TTL_S: i64 = 15;
-/// How often the lease is renewed and the endpoints are looked at.
+/// How often the lease is renewed and the endpoints are reconciled.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// How long a master that stops tries to take its record away: the store may have no
-/// majority any more.
+/// The timeout for revoking the lease at shutdown, when the store may have lost quorum.
 const REVOKE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The masters: address in the fabric, and where that leads on the hosts.
+/// Each master's host address, by fabric address.
 pub(crate) type Masters = BTreeMap<Ipv4Addr, SocketAddr>;
 
-/// Where the masters that serve now are reached on their hosts.
+/// Returns the host addresses of the live masters.
 ///
 /// # Errors
-/// Of the store.
+/// The store's error, if the read fails.
 pub async fn masters(kv: &dyn Kv) -> Result<Vec<SocketAddr>, Error> {
     let found = kv.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await?;
     Ok(found.kvs.iter().filter_map(|record| Some(parse(&record.key, &record.value)?.1)).collect())
@@ -54,10 +52,10 @@ impl Master {
         Self { fabric_ip: config.master_fabric_ip, host }
     }
 
-    /// Every master that serves, this one included.
+    /// Returns all live masters, including this one.
     ///
     /// # Errors
-    /// Of the store.
+    /// The store's error, if the read fails.
     pub(crate) async fn all(&self, kv: &dyn Kv) -> Result<Masters, Error> {
         let found = kv.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await?;
         let mut masters: Masters =
@@ -66,7 +64,7 @@ impl Master {
         Ok(masters)
     }
 
-    /// Keeps the record and the cluster's own objects until `shutdown`, then takes the record away.
+    /// Renews the record and reconciles the default objects until `shutdown`, then removes the record.
     pub(crate) async fn run(
         self,
         config: &Config,
@@ -79,7 +77,7 @@ impl Master {
         let running = async {
             loop {
                 let renewed = self.renew(kv, lease).await;
-                // A full store is full at every master.
+                // Stay ready if the store is full, since every master has the same problem.
                 config.kubelets.hub.set_ready(matches!(renewed, Ok(_) | Err(Error::NoSpace)));
                 match renewed {
                     Ok(id) => lease = id,
@@ -135,7 +133,7 @@ impl Master {
     }
 }
 
-/// Waits until a record changes; for ever, where that cannot be watched.
+/// Waits until a record changes; never returns if the watch cannot be opened.
 async fn changed(kv: &dyn Kv) {
     let request = WatchRequest::new(KeyRange::prefix(PREFIX));
     match kv.watch(request).await {

@@ -1,17 +1,17 @@
-//! The server around the API: it listens, passes requests through its filters, and keeps what every cluster has.
+//! The generic server: listener, request filters and default objects.
 //!
 //! | concern | module |
 //! |---|---|
 //! | settings | [`config`] |
-//! | start and end | [`service`] |
+//! | startup and shutdown | [`service`] |
 //! | TCP accept, TLS, client certificate, connection limits | [`listener`] |
 //! | the filters of a request, in their order | [`router`] |
 //! | priority levels and fair queues | [`flow_control`] |
 //! | `/livez`, `/readyz`; `/flagz`, `/statusz` | [`health`], [`zpages`] |
-//! | objects that every cluster has | [`bootstrap`] |
+//! | default objects | [`bootstrap`] |
 //! | which masters serve | [`masters`] |
 //! | roles for the authorizer | [`rbac_informer`] |
-//! | the history of an external etcd | [`compaction`] |
+//! | compaction of an external etcd | [`compaction`] |
 
 mod bootstrap;
 mod compaction;

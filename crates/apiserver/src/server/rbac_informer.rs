@@ -16,12 +16,12 @@ use tokio_util::sync::CancellationToken;
 use crate::loopback::{self, ResourcePath};
 use crate::registry::{Frames, Registry};
 
-/// Pause before a watch that ended is opened again.
+/// The delay before reopening an ended watch.
 const REWATCH_DELAY: Duration = Duration::from_millis(100);
-/// Marks the bookmark after everything that was there when the watch began (KEP-3157).
+/// The annotation on the bookmark that ends the initial events (KEP-3157).
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
-/// The kinds that are followed.
+/// The watched resources.
 const KINDS: [RbacResource; 4] = [
     RbacResource { plural: "clusterroles", binding: false },
     RbacResource { plural: "clusterrolebindings", binding: true },
@@ -77,9 +77,9 @@ impl RbacInformer {
         Self { synced }
     }
 
-    /// Waits until everything that was there at the start is known, or the watches ended.
+    /// Waits until all initial events are indexed, or the watches have ended.
     pub(crate) async fn synced(mut self) {
-        // An error means that the followers are gone, which is the end of the server.
+        // An error means that the reflectors have exited, so the server is stopping.
         let _ = self.synced.wait_for(|complete| *complete == KINDS.len()).await;
     }
 }
@@ -89,9 +89,9 @@ struct Reflector {
     index: Arc<RwLock<Index>>,
     registry: Registry,
     synced: watch::Sender<usize>,
-    /// What the index has of this kind.
+    /// The keys of this kind in the index.
     known: HashSet<Key>,
-    /// Whether the first watch has told everything.
+    /// Whether the initial sync has finished.
     has_synced: bool,
 }
 
@@ -107,8 +107,7 @@ impl Reflector {
     }
 
     async fn consume(&mut self, mut frames: Frames) {
-        // Until the bookmark, what this watch has told; then what is missing was deleted
-        // while nobody watched.
+        // Collect keys until the bookmark; any others were deleted while not watching.
         let mut initial = Some(HashSet::new());
         while let Some(frame) = frames.next().await {
             // A frame holds one event or several.
@@ -125,7 +124,7 @@ impl Reflector {
         }
     }
 
-    /// Follows one event; false when it is the watch's last.
+    /// Applies one event; `false` if it ends the watch.
     fn apply_event(&mut self, event: &WatchEvent, initial: &mut Option<HashSet<Key>>) -> bool {
         let key: Key = (meta::namespace(&event.object).to_owned(), meta::name(&event.object).to_owned());
         match event.kind.as_str() {

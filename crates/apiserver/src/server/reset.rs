@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::Extension;
 use crate::registry::Registry;
 
-/// Answers `POST {"namespace": NAME}`.
+/// Handles `POST {"namespace": NAME}`.
 pub(super) struct NamespaceReset(pub(super) Registry);
 
 impl Extension for NamespaceReset {

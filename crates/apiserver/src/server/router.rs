@@ -1,9 +1,8 @@
-//! The way of a request through the front, and the `tower::Service` that callers see.
+//! The handler chain, and the `tower::Service` that exposes it.
 //!
-//! Order: request id → who asks → a place among those under way → may they → deadline → the handler.
-//! Around it all: a fence that turns a panic into a 500, metrics, and the headers that every
-//! answer carries. Streams (watches, logs) have no deadline and do not count as in flight;
-//! they end when the server stops.
+//! Order: audit ID → authentication → flow control → authorization → timeout → handler. Around these are
+//! panic recovery (500), metrics and the common response headers. Long-running requests (watches, logs) have
+//! no timeout and do not count as in flight; they end when the server stops.
 
 mod call;
 mod dispatch;
@@ -54,14 +53,14 @@ use crate::server::config::{Config, Mount};
 use crate::server::flow_control::{FlowControl, Seat};
 use crate::server::health::Readiness;
 
-/// Header that identifies a request in logs and towards its sender.
+/// The header that identifies a request in logs and in its response.
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 /// Longest id that a client may choose, in bytes; a longer one is replaced.
 const AUDIT_ID_BYTES_MAX: usize = 64;
-/// Annotations of audit events: whether a request was let pass, and by what.
+/// The audit annotations for the authorization decision and its reason.
 const DECISION: &str = "authorization.k8s.io/decision";
 const REASON: &str = "authorization.k8s.io/reason";
-/// The part of its time that a request may spend waiting for a place (kube-apiserver's figure).
+/// A request may queue for a seat for the request timeout divided by this, as in kube-apiserver.
 const QUEUE_WAIT_DIVISOR: u32 = 4;
 
 pub use frontend::{AuthenticationMethod, Backend};
@@ -69,19 +68,19 @@ pub use mount::Access;
 
 /// The API as a `tower::Service`; clones share everything.
 ///
-/// A request with a [`UserInfo`] extension is that user's; see [`crate::Handle::router`].
+/// A request with a [`UserInfo`] extension is authenticated as that user; see [`crate::Handle::router`].
 #[derive(Clone)]
 pub struct Router(Arc<HandlerChain>, Routes);
 
-/// Which requests are let in.
+/// The paths that a router serves.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Routes {
     All,
-    /// Those for the component that is mounted.
+    /// Only those of mounted components.
     MountsOnly,
 }
 
-/// What all requests share.
+/// The state shared by all requests.
 pub(crate) struct HandlerChain {
     started: Timestamp,
     config: Arc<Config>,
@@ -102,7 +101,7 @@ pub(crate) struct HandlerChain {
 
 impl Router {
     /// # Errors
-    /// When a setting of authentication is not what it should be.
+    /// If the authentication settings are invalid.
     pub(crate) fn new(
         config: Arc<Config>,
         registry: Registry,
@@ -144,12 +143,12 @@ impl Router {
         Box::pin(node.check(self.0.registry.lister())).await.is_err_and(|status| status.code == 401)
     }
 
-    /// The same server, answering nothing but what is mounted.
+    /// A router over the same server that serves only the mounts.
     pub(crate) fn mount_only(&self) -> Self {
         Self(self.0.clone(), Routes::MountsOnly)
     }
 
-    /// Whether browsers are answered here.
+    /// Whether this router serves the web console.
     pub(crate) fn serves_browsers(&self) -> bool {
         self.1 == Routes::All && self.0.config.frontend.is_some()
     }
@@ -185,7 +184,7 @@ impl Service<Request<Body>> for Router {
     }
 }
 
-/// Whether a request streams, and so has no deadline.
+/// Whether a request is a watch or stream, and so has no timeout.
 fn is_long_running(info: &RequestInfo) -> bool {
     info.is_resource
         && (info.verb == Verb::Watch
@@ -241,7 +240,7 @@ impl HandlerChain {
         if info.method == Method::HEAD { head::without_body(response) } else { response }
     }
 
-    /// Tells whoever may use a resource that it is deprecated.
+    /// Adds a deprecated resource's warning, except to 401 and 403 responses.
     fn warn_deprecated(&self, info: &RequestInfo, response: &mut Response<Body>) {
         if !info.is_resource || matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
         {
@@ -254,14 +253,14 @@ impl HandlerChain {
         }
     }
 
-    /// Everything that may refuse the request, then the handler.
+    /// Runs the filters, then the handler.
     async fn run_filters(
         self: &Arc<Self>,
         parts: &Parts,
         info: &RequestInfo,
         body: Body,
     ) -> Result<Response<Body>, Status> {
-        // A page has been through the frontend, and is let in by its ticket, whichever site it is.
+        // A proxied page has already passed the frontend and is admitted by its ticket, whatever its origin.
         if parts.extensions.get::<proxy::PagePrefix>().is_none() {
             if let Some(frontend) = self.config.frontend.as_ref().filter(|frontend| frontend.serves(parts)) {
                 return Ok(frontend
@@ -279,7 +278,7 @@ impl HandlerChain {
         if let Some(context) = context {
             context.log_received(parts, info, &user).await;
         }
-        // Who is refused anyway does not use a fault up.
+        // An unauthorized request does not consume a fault.
         if let Some(faults) = self.config.faults.as_ref().filter(|faults| faults.has_request_faults())
             && self.authorizer.authorize(&user, info).await.is_ok()
         {
@@ -304,10 +303,10 @@ impl HandlerChain {
         }
     }
 
-    /// How long a request may take: as long as it says, up to the server's limit. Streams may last.
+    /// The `timeout` parameter, capped at the server's limit. Not used for long-running requests.
     ///
     /// # Errors
-    /// 400 when it says something that is no duration.
+    /// 400 if it is not a valid duration.
     fn request_timeout(&self, info: &RequestInfo) -> Result<Duration, Status> {
         let max = self.config.limits.request_timeout;
         let requested = match info.query.non_empty("timeout").filter(|_| !is_long_running(info)) {
@@ -319,12 +318,12 @@ impl HandlerChain {
         Ok(if requested.is_zero() { max } else { requested.min(max) })
     }
 
-    /// The component that answers a path, if it is not this server itself.
+    /// The mount that handles `path`, if any.
     fn mount(&self, path: &str) -> Option<&dyn Mount> {
         self.config.mounts.iter().map(|mount| &**mount).find(|mount| mount.serves(path))
     }
 
-    /// Lets a request pass, by roles or because the webhook says so.
+    /// Authorizes a request and records the latency.
     ///
     /// # Errors
     /// 403, worded as kube-apiserver does.
@@ -335,7 +334,7 @@ impl HandlerChain {
         outcome
     }
 
-    /// As [`HandlerChain::authorize`], for the request itself: the outcome is written down.
+    /// Like [`HandlerChain::authorize`], and adds the decision to the audit annotations.
     async fn authorize_request(&self, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
         let outcome = self.authorize(user, info).await;
         audit::annotate(DECISION, || if outcome.is_ok() { "allow" } else { "forbid" }.to_owned());
@@ -352,7 +351,7 @@ impl HandlerChain {
         seat
     }
 
-    /// Ends a streamed body when the server stops, and counts it until then.
+    /// Ends a streaming body at shutdown, and holds the `running` guards until it is dropped.
     fn until_stopped(
         &self,
         response: Response<Body>,
@@ -365,7 +364,7 @@ impl HandlerChain {
         response.map(|body| Body::new(UntilStopped { body, stopping, _guards: running }))
     }
 
-    /// The plural if it is served; what clients make up never becomes a label.
+    /// The plural if it is served, else empty, so that client input never becomes a metric label.
     fn known_plural<'a>(&self, info: &'a RequestInfo) -> &'a str {
         let known = info.is_resource
             && self.registry.resources().find(&info.group, &info.version, &info.plural).is_some();
@@ -403,7 +402,7 @@ impl HandlerChain {
     }
 }
 
-/// A streamed body that ends when the server stops, and counts until then.
+/// A streaming body that ends at shutdown and holds its metrics and audit guards.
 struct UntilStopped {
     body: Body,
     stopping: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -414,7 +413,7 @@ impl http_body::Body for UntilStopped {
     type Data = Bytes;
     type Error = axum::Error;
 
-    /// What is there goes out first: asking whether the server stops costs more than a small frame.
+    /// Polls the body first, since checking for shutdown costs more than a small frame.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -426,9 +425,8 @@ impl http_body::Body for UntilStopped {
     }
 }
 
-/// Refuses a stream that a page of another site opens: browsers show a client certificate to whoever
-/// asks for one, and no rule of theirs keeps websockets apart. A page of this machine, as behind
-/// `kubectl proxy`, is its user's own.
+/// Rejects cross-origin upgrades: browsers attach client certificates to them, and the same-origin policy
+/// does not cover WebSockets. Localhost origins, as behind `kubectl proxy`, are trusted.
 fn check_origin(parts: &Parts) -> Result<(), Status> {
     let (true, Some(origin)) = (parts.headers.contains_key(UPGRADE), parts.headers.get(ORIGIN)) else {
         return Ok(());

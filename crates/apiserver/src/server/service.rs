@@ -1,4 +1,4 @@
-//! The component: [`Service`] runs an API server, [`Handle`] reaches it.
+//! The entry points: [`Service`] runs an API server, and [`Handle`] gives access to it.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ use crate::server::rbac_informer::RbacInformer;
 use crate::server::router::Router;
 use crate::server::{bootstrap, compaction, listener};
 
-/// Why an API server could not start or go on.
+/// Why an API server failed to start or run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The address cannot be listened on.
@@ -28,33 +28,33 @@ pub enum Error {
     Listen {
         /// The address asked for.
         address: SocketAddr,
-        /// The system's answer.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// A file that says who is authenticated is not what it should be.
+    /// An authentication configuration file is invalid.
     #[error(transparent)]
     Authentication(#[from] authentication::SettingsError),
-    /// The file that says where the authorization webhook is is not what it should be.
+    /// The authorization webhook's kubeconfig is invalid.
     #[error("the kubeconfig of the authorization webhook")]
     AuthorizationWebhook(#[source] KubeconfigError),
-    /// The audit policy cannot be followed, or the log not be written.
+    /// The audit policy is invalid, or the log cannot be opened.
     #[error(transparent)]
     Audit(#[from] audit::OpenError),
     /// The registry could not read the store.
     #[error("the registry could not start")]
     Registry(#[source] registry::StartError),
-    /// Objects that every cluster has could not be written.
+    /// A default object could not be written.
     #[error("bootstrap of {what} failed: {message}")]
     Bootstrap {
         /// The object concerned.
         what: String,
-        /// What the registry answered.
+        /// The registry's error message.
         message: String,
     },
 }
 
-/// An API server that listens but does not answer yet.
+/// An API server that is bound but not yet serving.
 pub struct Service {
     config: Arc<Config>,
     kv: Arc<dyn Kv>,
@@ -79,8 +79,7 @@ impl Service {
     /// Binds the address; connections wait until [`Service::run`].
     ///
     /// # Errors
-    /// [`Error::Listen`] when the address is taken or not ours; otherwise which file of the configuration is not
-    /// what it should be.
+    /// [`Error::Listen`] if the address is in use or not local; otherwise the invalid configuration file.
     pub fn new(mut config: Config, kv: Arc<dyn Kv>) -> Result<Self, Error> {
         let (listener, local_addr) = bind(config.listen)?;
         let (mount_listener, mount_addr) = config.mount_listen.map(bind).transpose()?.unzip();
@@ -116,14 +115,14 @@ impl Service {
         Ok(Self { config, kv, listener, mount_listener, registry, handle })
     }
 
-    /// A way to reach the server, also before it runs.
+    /// A handle to the server, available before it runs.
     #[must_use]
     pub fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    /// Serves until `shutdown`: reads the store, writes what every cluster has, then
-    /// accepts connections. In-process callers are served from the same moment on.
+    /// Loads the store, writes the default objects, then accepts connections until `shutdown`. In-process
+    /// callers are served from the same moment on.
     ///
     /// # Errors
     /// [`Error::Registry`] and [`Error::Bootstrap`] at start; afterwards none.
@@ -136,8 +135,8 @@ impl Service {
         let Self { config, kv, listener, mount_listener, registry, handle } = self;
         let address = handle.local_addr;
         let listener = TcpListener::from_std(listener).map_err(|source| Error::Listen { address, source })?;
-        // The registry outlives the listener, so that what is under way can finish; it ends
-        // with this function, also when start-up fails half-way.
+        // The registry outlives the listener, so that in-flight requests can finish. It stops when this
+        // function returns, even after a failed startup.
         let running = CancellationToken::new();
         let _stop = running.clone().drop_guard();
 
@@ -170,8 +169,7 @@ impl Service {
     }
 }
 
-/// Everything before the first request: reads the store, writes what every cluster has, and
-/// learns the roles.
+/// Startup: loads the store, writes the default objects and syncs the RBAC index.
 async fn start(
     config: &Config,
     kv: &dyn Kv,
@@ -195,7 +193,7 @@ async fn start(
     Ok(())
 }
 
-/// Reaches an API server; cheap to clone.
+/// A handle to an API server; cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
     config: Arc<Config>,
@@ -226,7 +224,7 @@ impl Handle {
         self.local_addr
     }
 
-    /// Where the mounted component alone is served, if it is.
+    /// The address of the mounts-only listener, if any.
     #[must_use]
     pub fn mount_addr(&self) -> Option<SocketAddr> {
         self.mount_addr
@@ -244,8 +242,8 @@ impl Handle {
         })
     }
 
-    /// Waits until the server answers every kind of request. Never returns if it fails to
-    /// start; wait for [`Service::run`] beside it.
+    /// Waits until the server is ready. Never returns if startup fails, so await [`Service::run`]
+    /// concurrently.
     pub async fn ready(&self) {
         self.readiness.ready().await;
     }

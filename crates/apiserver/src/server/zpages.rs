@@ -1,5 +1,5 @@
-//! `/statusz` (KEP-4827) and `/flagz` (KEP-4828): since when what runs here, and with which settings. Text
-//! for people, unless the client asks for an object of `config.k8s.io`.
+//! `/statusz` (KEP-4827) and `/flagz` (KEP-4828): version, uptime and settings. Plain text, unless the client
+//! requests a `config.k8s.io` object.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::endpoints::respond;
 use crate::request::{Encoding, ObjectFormat, Query};
 use crate::server::config::Config;
 
-/// What the server is called on its pages.
+/// The component name on the pages.
 const NAME: &str = "apiserver";
 const GROUP: &str = "config.k8s.io";
 /// The minor version of Kubernetes whose API this is.
@@ -24,10 +24,10 @@ const EMULATED: &str = "1.36";
 /// The versions of the objects; all but the first are deprecated.
 const VERSIONS: [&str; 2] = ["v1beta1", "v1alpha1"];
 const OFFERED: [&str; 3] = ["application/json", "application/yaml", "text/plain"];
-/// Paths that say nothing of the state of the server.
+/// Top-level paths that `/statusz` does not list.
 const NOT_FOR_DEBUGGING: [&str; 5] = ["api", "apis", "openapi", "openid", ".well-known"];
 
-/// A page in both of its forms.
+/// A page as both text and object.
 pub(crate) struct Page {
     kind: &'static str,
     fields: Value,
@@ -42,7 +42,7 @@ enum PageFormat {
 }
 
 impl Page {
-    /// What runs since when, and where there is more to see.
+    /// Builds `/statusz`: version, uptime and debugging paths.
     pub(crate) fn status(started: Timestamp, now: Timestamp, paths: &[String]) -> Self {
         let folders = paths.iter().filter_map(|path| path.split('/').nth(1));
         let folders = folders.filter(|folder| !folder.is_empty() && !NOT_FOR_DEBUGGING.contains(folder));
@@ -70,7 +70,7 @@ impl Page {
         Self { kind: "Statusz", fields, text }
     }
 
-    /// The settings that kube-apiserver has flags for, under their names.
+    /// Builds `/flagz`, with settings under their kube-apiserver flag names.
     pub(crate) fn flags(config: &Config) -> Self {
         let webhook = if config.authorization_webhook.is_some() { ",Webhook" } else { "" };
         let flags = BTreeMap::from([
@@ -87,10 +87,10 @@ impl Page {
         Self { kind: "Flagz", fields: json!({ "flags": flags }), text }
     }
 
-    /// The page in the form that the client prefers.
+    /// Renders the page in the client's preferred format.
     ///
     /// # Errors
-    /// 406 when it takes neither text nor an object that is named in full.
+    /// 406 unless it accepts text or names the object's group, version and kind.
     pub(crate) fn render(self, headers: &HeaderMap, query: &Query) -> Result<Response<Body>, Status> {
         let page = self.kind.to_ascii_lowercase();
         match negotiate_format(headers, self.kind).ok_or_else(|| Status::not_acceptable(&OFFERED))? {
@@ -121,7 +121,7 @@ impl Page {
     }
 }
 
-/// The first form in order of preference that there is of a page.
+/// The first supported format in `Accept` order.
 fn negotiate_format(headers: &HeaderMap, kind: &str) -> Option<PageFormat> {
     let clauses = accepted(headers);
     if clauses.is_empty() {

@@ -1,4 +1,4 @@
-//! What storage must know of a kind: nothing but its keys and how a stored value is read.
+//! Storage's interface to a kind: its key prefix and its decoder.
 
 use coracle_store::KeyValue;
 
@@ -10,10 +10,10 @@ pub(crate) trait Codec: Send + Sync + 'static {
     /// `<group>/<plural>`: the kind's name among the caches, see [`crate::storage::key::split`].
     fn path(&self) -> &str;
 
-    /// What the keys of its objects begin with.
+    /// The kind's key prefix.
     fn prefix(&self) -> &str;
 
-    /// Reads a value of the store: the object in today's form, and what selectors look at.
+    /// Decodes a stored value into the object, upgraded to the current schema, and its selection attributes.
     ///
     /// # Errors
     /// [`EnvelopeError`] when it cannot be read.

@@ -22,16 +22,16 @@ use crate::storage::EnvelopeError;
 use key::{KeyError, Method, SealingKey};
 use kms::{KmsProvider, ProviderError};
 
-/// Why an `EncryptionConfiguration` cannot be followed.
+/// An invalid `EncryptionConfiguration`.
 #[derive(Debug, thiserror::Error)]
 pub enum EncryptionError {
-    /// It is not YAML, or has other fields.
+    /// Invalid YAML or unknown fields.
     #[error(transparent)]
     Yaml(#[from] serde_saphyr::Error),
-    /// It is something else.
+    /// The document has the wrong kind or version.
     #[error("it is no apiserver.config.k8s.io/v1 EncryptionConfiguration")]
     Kind,
-    /// It has a pattern for resources.
+    /// It uses a resource wildcard, which is unsupported.
     #[error("{resource:?}: resources must be named one by one")]
     Pattern {
         /// The pattern.
@@ -40,7 +40,7 @@ pub enum EncryptionError {
     /// Some resources have no providers.
     #[error("there are no providers")]
     NoProviders,
-    /// A provider has nothing to encrypt with.
+    /// A provider has no keys.
     #[error("a provider has no keys")]
     NoKeys,
     /// A secret is not in base64.
@@ -48,18 +48,18 @@ pub enum EncryptionError {
     Secret {
         /// The name of the key.
         name: String,
-        /// What is wrong.
+        /// The decode error.
         source: base64::DecodeError,
     },
-    /// A secret is no key for its provider.
+    /// A secret is not a valid key for its provider.
     #[error("key {name:?} {source}")]
     Key {
         /// The name of the key.
         name: String,
-        /// What is wrong.
+        /// The reason.
         source: KeyError,
     },
-    /// A key management service is not described as it should be.
+    /// A KMS provider's settings are invalid.
     #[error(transparent)]
     Kms(#[from] ProviderError),
 }
@@ -77,7 +77,7 @@ impl std::fmt::Debug for Encryption {
     }
 }
 
-/// The keys of some kinds: the first one writes, all of them read.
+/// The keys of a set of kinds: the first encrypts, and all decrypt.
 pub(crate) struct Keyring(Vec<Keys>);
 
 /// The keys of one provider.
@@ -88,7 +88,7 @@ enum Keys {
     Kms(Arc<KmsProvider>),
 }
 
-/// The key that new values are sealed with.
+/// The key that encrypts new values.
 pub(crate) struct WriteKey {
     id: u32,
     key: Arc<SealingKey>,
@@ -130,7 +130,7 @@ impl Encryption {
     /// Reads a configuration from YAML or JSON.
     ///
     /// # Errors
-    /// What is wrong with it, or not offered here.
+    /// If it is invalid or uses an unsupported feature.
     pub fn parse(text: &str) -> Result<Self, EncryptionError> {
         let config: Configuration = serde_saphyr::from_str(text)?;
         let is_known = matches!(config.api_version.as_str(), "apiserver.config.k8s.io/v1");
@@ -146,25 +146,25 @@ impl Encryption {
                 if kind.contains('*') {
                     return Err(EncryptionError::Pattern { resource: kind });
                 }
-                // The first mention of a kind counts.
+                // The first entry for a resource wins.
                 kinds.entry(kind).or_insert_with(|| keyring.clone());
             }
         }
         Ok(Self { kinds, services })
     }
 
-    /// Whether key management services have a say.
+    /// Whether any KMS provider is configured.
     pub(crate) fn has_kms(&self) -> bool {
         !self.services.is_empty()
     }
 
-    /// What is wrong with a key management service, if anything.
+    /// The error of the first unhealthy KMS provider, if any.
     pub(crate) fn health_error(&self) -> Option<String> {
         self.services.iter().find_map(|service| service.health_error())
     }
 
-    /// Asks the key management services for their keys; answers whether another key writes now. Where
-    /// one of them is in [`Encryption::health_error`], the keys that were known stay.
+    /// Refreshes all KMS providers and returns whether a write key changed. One that fails keeps its keys and
+    /// shows in [`Encryption::health_error`].
     pub(crate) async fn refresh(&self, kv: &dyn Kv, now: Timestamp) -> bool {
         let refreshes = self.services.iter().map(|service| service.refresh(kv, now));
         futures::future::join_all(refreshes).await.contains(&true)
@@ -227,7 +227,7 @@ impl Keyring {
         Ok(Some(WriteKey { id, key }))
     }
 
-    /// Decrypts what a [`Writer`] made; `None` when its key is not here, or anything was changed.
+    /// Decrypts a value from a [`WriteKey`]; `None` if key `id` is unknown or authentication fails.
     pub(crate) fn open(&self, id: u32, sealed: &[u8], header: &[u8], storage_key: &[u8]) -> Option<Bytes> {
         let key = self.0.iter().find_map(|keys| match keys {
             Keys::Identity => None,
@@ -239,7 +239,7 @@ impl Keyring {
 }
 
 impl Key {
-    /// The key for a method, with its id.
+    /// Builds the cipher for `method` and returns it with its key ID.
     fn into_sealing_key(self, method: Method) -> Result<(u32, Arc<SealingKey>), EncryptionError> {
         let Self { name, secret } = self;
         let secret = match STANDARD.decode(secret) {
@@ -254,12 +254,12 @@ impl Key {
 }
 
 impl WriteKey {
-    /// By what readers find the key; never 0.
+    /// The key ID stored in the envelope; never 0.
     pub(crate) fn id(&self) -> u32 {
         self.id
     }
 
-    /// Encrypts `content`; `header` and `place` are bound to it. `None` when it is too long.
+    /// Encrypts `plaintext`, authenticating `header` and `storage_key`. `None` if it is too long.
     pub(crate) fn seal(&self, plaintext: &[u8], header: &[u8], storage_key: &[u8]) -> Option<Bytes> {
         self.key.seal(plaintext, &[header, storage_key].concat()).map(Bytes::from)
     }

@@ -1,4 +1,4 @@
-//! The form in which an object lies in the store.
+//! The storage format of an object.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -8,9 +8,8 @@
 //! | 9–12 | offset in the JSON of the first byte inside `metadata`, big endian |
 //! | 13– | JSON, without `metadata.resourceVersion`; encrypted as a whole by [`super::encryption`] |
 //!
-//! The JSON begins `{"kind":…,"apiVersion":…,"metadata":{`, so that readers put the
-//! resourceVersion (the store's revision, unknown at writing) in its place, and another
-//! apiVersion in front, without parsing.
+//! The JSON begins `{"kind":…,"apiVersion":…,"metadata":{`, so that readers can splice in the resourceVersion
+//! (the store's revision, unknown at write time) or another apiVersion without parsing.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::Value;
@@ -32,10 +31,10 @@ pub enum EnvelopeError {
     /// Written by a later version.
     #[error("the stored value has format {0}, which this version does not know")]
     Format(u8),
-    /// Encrypted with a key that is not here, or not as it was written.
+    /// The encryption key is unknown, or authentication failed.
     #[error("the stored value cannot be decrypted: its key {0} is not loaded, or it was changed")]
     Key(u32),
-    /// A key management service has given no key so far.
+    /// The KMS provider has not supplied a key yet.
     #[error("there is no key to encrypt with yet")]
     NoKey,
     /// The JSON does not parse.
@@ -48,24 +47,24 @@ pub enum EnvelopeError {
 pub(crate) struct Stored {
     /// Schema version of the kind at writing.
     pub(crate) schema_version: u32,
-    /// Where in `json` the inside of `metadata` begins.
+    /// The offset in `json` just after the opening brace of `metadata`.
     pub(crate) splice_at: usize,
     /// The object.
     pub(crate) json: Bytes,
 }
 
 impl Stored {
-    /// Writes an object down in the canonical order; a resourceVersion is left out.
+    /// Serialises an object in canonical order, without its resourceVersion.
     pub(crate) fn from_value(value: &Value, schema_version: u32) -> Self {
         let mut out = Vec::with_capacity(1024);
         let splice_at = write_object(value, &mut out);
         Self { schema_version, splice_at, json: Bytes::from(out) }
     }
 
-    /// The value to put in the store at `place`, sealed if there are keys for it.
+    /// Encodes the value to store at `storage_key`, encrypted if there is a write key.
     ///
     /// # Errors
-    /// [`EnvelopeError::Key`] when the value is too long to be sealed, [`EnvelopeError::NoKey`].
+    /// [`EnvelopeError::Key`] if the value is too long to encrypt, or [`EnvelopeError::NoKey`].
     pub(crate) fn encode(&self, keys: Option<&Keyring>, storage_key: &[u8]) -> Result<Bytes, EnvelopeError> {
         let writer = keys.map_or(Ok(None), Keyring::write_key)?;
         let mut out = BytesMut::with_capacity(HEADER_BYTES + self.json.len());
@@ -83,12 +82,12 @@ impl Stored {
         Ok(out.freeze())
     }
 
-    /// The id of the key that a value of the store is sealed with; 0 for none.
+    /// The ID of the key that a stored value is encrypted with; 0 for none.
     pub(crate) fn key_id(value: &[u8]) -> u32 {
         value.get(5..9).and_then(|id| id.try_into().ok()).map_or(0, u32::from_be_bytes)
     }
 
-    /// Reads a value of the store at `place`; shares its memory unless it was sealed.
+    /// Decodes the value stored at `storage_key`, without copying unless it is encrypted.
     ///
     /// # Errors
     /// [`EnvelopeError`] when it was not written by [`Stored::encode`] of this version.
@@ -125,8 +124,8 @@ impl Stored {
         serde_json::from_slice(&self.json).map_err(|e| EnvelopeError::Json(e.to_string()))
     }
 
-    /// Appends the object with its resourceVersion to `out`; answers where in `out` the
-    /// digits of the version begin and how many there are.
+    /// Appends the object with its resourceVersion to `out`. Returns the offset in `out` and the length of
+    /// the version's digits.
     pub(crate) fn write_with_version(&self, revision: i64, out: &mut Vec<u8>) -> (usize, usize) {
         let (head, tail) = self.json.split_at(self.splice_at);
         out.extend_from_slice(head);
@@ -150,8 +149,8 @@ impl Stored {
     }
 }
 
-/// Writes `value` in canonical order without resourceVersion; answers where the inside of
-/// `metadata` begins.
+/// Writes `value` in canonical order without resourceVersion. Returns the offset just after the opening brace
+/// of `metadata`.
 fn write_object(value: &Value, out: &mut Vec<u8>) -> usize {
     let text = |key: &str| value.get(key).and_then(Value::as_str).unwrap_or_default();
     write_type(text("apiVersion"), text("kind"), out);
@@ -177,7 +176,7 @@ fn write_object(value: &Value, out: &mut Vec<u8>) -> usize {
     splice_at
 }
 
-/// Writes what the JSON of all stored objects of a type begins with.
+/// Writes the `kind` and `apiVersion` prefix of a stored object.
 pub(crate) fn write_type(api_version: &str, kind: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"{\"kind\":");
     write_json(kind, out);
@@ -185,7 +184,7 @@ pub(crate) fn write_type(api_version: &str, kind: &str, out: &mut Vec<u8>) {
     write_json(api_version, out);
 }
 
-/// Appends a list of managers. What they own is JSON already, see [`coracle_machinery::managed::read`].
+/// Appends `managedFields`. Each `fieldsV1` is already JSON text; see [`coracle_machinery::managed::read`].
 fn write_managed_fields(managed_fields: &Value, out: &mut Vec<u8>) {
     let Some(entries) = managed_fields.as_array() else { return write_value(managed_fields, out) };
     out.push(b'[');
@@ -219,8 +218,8 @@ fn write_key(key: &str, out: &mut Vec<u8>) {
     out.push(b':');
 }
 
-/// Appends a value, byte for byte as serde_json does. That hands over every brace, comma and quote by itself,
-/// which takes most of the time that a write spends on JSON.
+/// Appends a value, byte for byte like serde_json. That makes a separate write for every brace, comma and
+/// quote, which dominates serialisation time.
 fn write_value(value: &Value, out: &mut Vec<u8>) {
     match value {
         Value::Object(members) => {
@@ -255,8 +254,8 @@ fn write_text(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// Whether a text stands in JSON as it is. Eight bytes are looked at at once, since few texts are much longer; the
-/// last eight may overlap those before.
+/// Whether a string needs no JSON escaping. Checks eight bytes at a time, since few strings are much longer;
+/// the last chunk may overlap the previous one.
 fn is_plain(text: &[u8]) -> bool {
     match text.last_chunk::<8>() {
         Some(last) => are_plain(last) && text.as_chunks::<8>().0.iter().all(are_plain),
@@ -267,7 +266,7 @@ fn is_plain(text: &[u8]) -> bool {
 /// Whether there are no control characters, quotes or backslashes among eight bytes.
 fn are_plain(bytes: &[u8; 8]) -> bool {
     const EACH: u64 = u64::from_ne_bytes([1; 8]);
-    // To subtract the limit sets the highest bit of a byte below it; where there is none, it sets no such bit.
+    // SWAR: subtracting the limit sets a previously clear high bit only if some byte is below it.
     let has_below = |bytes: u64, limit: u64| bytes.wrapping_sub(EACH * limit) & !bytes & (EACH << 7) != 0;
     let bytes = u64::from_ne_bytes(*bytes);
     let has = |byte: u8| has_below(bytes ^ (EACH * u64::from(byte)), 1);

@@ -1,33 +1,33 @@
-//! Why storage gives no answer, and what clients are told then.
+//! Storage errors and their API statuses.
 
 use coracle_api::status::Status;
 
 use crate::storage::envelope::EnvelopeError;
 
-/// When a client is to try again after a failure that passes, in seconds.
+/// The `Retry-After` of a transient failure.
 const RETRY_AFTER_S: u32 = 1;
 
 /// Why a read or a write failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StorageError {
-    /// The store did not answer, or refused.
+    /// A store request failed.
     #[error(transparent)]
     Store(#[from] coracle_store::Error),
     /// A stored value cannot be read, or a new one cannot be encrypted.
     #[error(transparent)]
     Envelope(#[from] EnvelopeError),
-    /// A read asks for a state that does not exist yet.
+    /// A read requested a future revision.
     #[error("Too large resource version: {requested}, current: {current}")]
     TooLargeResourceVersion {
         /// The resourceVersion that the client names.
         requested: i64,
-        /// The newest one.
+        /// The store's current revision.
         current: i64,
     },
 }
 
-/// As from kube-apiserver: what may or may not have happened is a 500 with the store's words, what a client may
-/// simply try again a 503 or 504.
+/// Unavailability maps to 503 and timeouts to 504. Store errors without a status of their own are a 500 with
+/// the store's message, as in kube-apiserver.
 impl From<StorageError> for Status {
     fn from(error: StorageError) -> Self {
         use coracle_store::Error;

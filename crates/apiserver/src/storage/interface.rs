@@ -1,4 +1,4 @@
-//! [`Storage`]: reads of one kind in the state that is asked for, from the watch cache wherever it can show that
+//! [`Storage`]: get and list at a requested resourceVersion, from the watch cache if it has that
 //! state, else from the store.
 
 use std::sync::Arc;
@@ -20,15 +20,15 @@ const FRESH_WAIT: Duration = Duration::from_millis(500);
 /// How long a read waits for a revision that the client has seen and this server has not.
 /// Beyond it: 504 with a hint to try again, as from kube-apiserver.
 const FUTURE_WAIT: Duration = Duration::from_secs(3);
-/// Keys read at once when a past state is read from the store.
+/// Keys per range request when listing from the store.
 const RANGE_PAGE_KEYS: usize = 1_000;
 
-/// Which state a read is to show, as `resourceVersion` and `resourceVersionMatch` say.
+/// The revision to read at, from `resourceVersion` and `resourceVersionMatch`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum VersionMatch {
-    /// Whatever is at hand.
+    /// Any revision; served from the cache.
     Any,
-    /// Everything that anybody may have seen.
+    /// The latest revision (a consistent read).
     MostRecent,
     /// This revision or a later one.
     NotOlderThan(i64),
@@ -36,20 +36,20 @@ pub(crate) enum VersionMatch {
     Exact(i64),
 }
 
-/// Where a state that is new enough can be read.
+/// Where a read must be served from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReadSource {
-    /// In the cache.
+    /// The cache is fresh enough.
     Cache,
-    /// Only in the store: the cache cannot be known to be as new.
+    /// The store, since the cache is not known to be fresh enough.
     Store,
 }
 
-/// A part of a list.
+/// One page of a list.
 pub(crate) struct Page {
     pub(crate) objects: Vec<Arc<Object>>,
     pub(crate) revision: i64,
-    /// Whether objects follow, be they selected or not.
+    /// Whether more objects follow, matching or not.
     pub(crate) more: bool,
     /// How many follow; known only without selectors.
     pub(crate) remaining: Option<usize>,
@@ -60,17 +60,17 @@ pub(crate) struct Page {
 pub(crate) struct Storage {
     /// For transactions.
     pub(crate) kv: Arc<dyn Kv>,
-    /// The newest state of what is read.
+    /// The watch caches.
     pub(crate) caches: Caches,
 }
 
 impl Storage {
-    /// Over `kv`, with at most `history_bytes_max` bytes of past events for each kind.
+    /// Creates storage over `kv`, keeping at most `history_bytes_max` of past events per kind.
     pub(crate) fn new(kv: Arc<dyn Kv>, history_bytes_max: usize) -> Self {
         Self { caches: Caches::new(kv.clone(), history_bytes_max), kv }
     }
 
-    /// One object in the state asked for.
+    /// Gets one object at the requested version.
     ///
     /// # Errors
     /// [`StorageError`].
@@ -88,7 +88,7 @@ impl Storage {
         Ok(found.and_then(|kv| cache.decode(&kv)).map(Arc::new))
     }
 
-    /// The selected objects from the tail `start` on, at most `limit`.
+    /// Lists at most `limit` matching objects, starting at the key suffix `start`.
     ///
     /// # Errors
     /// [`StorageError`].
@@ -108,7 +108,7 @@ impl Storage {
         };
         match (at, source) {
             (VersionMatch::Exact(version), source) => {
-                // Nothing of the kind changed since: today's state is that state.
+                // The kind has not changed since, so the cache holds exactly that state.
                 if source == ReadSource::Cache && cache.changed_at() <= version {
                     let page = list_from_cache(&cache, predicate, start, limit, version);
                     if page.revision == version {
@@ -124,7 +124,7 @@ impl Storage {
         }
     }
 
-    /// Waits until the cache of a kind can show a state, and says where that state is.
+    /// Waits for the cache to satisfy `at`, and returns where to read from.
     ///
     /// # Errors
     /// [`StorageError::TooLargeResourceVersion`] when even the store has not reached it.
@@ -147,11 +147,10 @@ impl Storage {
         }
     }
 
-    /// Waits until the cache has reached a revision that the client names, and says where the
-    /// state since then is.
+    /// Waits for the cache to reach a client's resourceVersion, and returns where to read from.
     ///
     /// # Errors
-    /// As [`Self::source`].
+    /// Same as [`Self::choose_source`].
     pub(crate) async fn wait_until_fresh(
         &self,
         cache: &KindCache,
@@ -167,12 +166,12 @@ impl Storage {
         Err(StorageError::TooLargeResourceVersion { requested: version, current })
     }
 
-    /// Waits a little until the caches have a write of this server, so that whoever reads them next sees it.
+    /// Waits briefly for the caches to reach `revision`, so that the next cached read sees that write.
     pub(crate) async fn wait_for_cache(&self, revision: i64) {
         self.caches.wait_for_revision(revision, FRESH_WAIT).await;
     }
 
-    /// A page of the state at `revision` (0: the newest), read from the store.
+    /// Lists one page from the store at `revision` (0 for the latest).
     ///
     /// # Errors
     /// [`StorageError`].
@@ -210,7 +209,7 @@ impl Storage {
             let total = page.objects.len() + usize::try_from(response.count).unwrap_or_default();
             let next = response.kvs.last().map(|kv| key::after(&kv.key));
             for object in response.kvs.iter().filter_map(|kv| cache.decode(kv)) {
-                // Whatever is left, selected or not, makes another page.
+                // Any remaining object, matching or not, means another page.
                 if page.objects.len() == limit {
                     page.more = true;
                     page.remaining = predicate.is_everything().then(|| total.saturating_sub(limit));
@@ -252,7 +251,7 @@ fn list_from_cache(
     Page { objects, revision, more, remaining: None }
 }
 
-/// The keys of a place from a tail on; `None` when none can be there.
+/// The store's key range for `scope`, from `start` on; `None` if it is empty.
 fn store_range(prefix: &str, scope: &KeyScope, start: Option<&str>) -> Option<(Bytes, Bytes)> {
     let first = match scope {
         KeyScope::All => prefix.to_owned(),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 /// Everything the API server stores lies below this prefix.
 pub(crate) const ROOT: &str = "/coracle/registry/";
 
-/// The identity of one object: whose kind it is, and its place among its kind.
+/// The storage key of one object.
 ///
 /// `tail` is `<namespace>/<name>`, or `<name>` for cluster-scoped kinds: the part of the key
 /// by which the caches order and find objects.

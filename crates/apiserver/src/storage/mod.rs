@@ -1,16 +1,16 @@
-//! Storage: objects as bytes with a few parsed facts, in the store and in the watch cache.
+//! Storage: serialised objects with their selection attributes, in the store and in the watch cache.
 //!
 //! | concern | module |
 //! |---|---|
-//! | where an object lies in the store | [`key`] |
-//! | its form there | [`envelope`] |
+//! | storage keys | [`key`] |
+//! | the storage format | [`envelope`] |
 //! | encryption at rest | [`encryption`] |
 //! | compare and swap | [`transaction`] |
-//! | the newest state of what is read, and watches | [`cache`] |
+//! | the watch cache | [`cache`] |
 //! | get and list, from the cache or the store | [`interface`], [`predicate`] |
-//! | what is to be known of a kind for all that | [`codec`] |
+//! | the per-kind decoder | [`codec`] |
 //!
-//! Nothing here knows a kind, or HTTP.
+//! Nothing here depends on a specific kind or on HTTP.
 
 mod cache;
 mod codec;

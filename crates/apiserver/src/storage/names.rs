@@ -1,10 +1,10 @@
-//! Names that the server makes up (`generateName`).
+//! Name generation (`generateName`).
 
 /// Characters of generated names: no vowels and no look-alikes, so that no words appear.
 const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// Random characters of a generated name.
 const SUFFIX_CHARS: usize = 5;
-/// Longest beginning of a generated name that is kept: with the suffix it is a DNS label.
+/// The prefix is truncated to this, so that the name fits a DNS label.
 const PREFIX_CHARS_MAX: usize = 63 - SUFFIX_CHARS;
 
 /// Random characters for a name.
@@ -12,7 +12,7 @@ pub(crate) fn random_suffix() -> String {
     (0..SUFFIX_CHARS).map(|_| char::from(ALPHABET[rand::random_range(0..ALPHABET.len())])).collect()
 }
 
-/// A name that begins as `generateName` says.
+/// Generates a name from a `generateName` prefix.
 pub(crate) fn generated_name(prefix: &str) -> String {
     let kept: String = prefix.chars().take(PREFIX_CHARS_MAX).collect();
     format!("{kept}{}", random_suffix())

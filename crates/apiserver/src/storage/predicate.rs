@@ -1,10 +1,10 @@
-//! Which objects of a kind a list, watch or deletecollection means.
+//! Selects the objects of a list, watch or deletecollection.
 
 use coracle_api::selector::{FieldSelector, LabelSelector};
 
 use crate::storage::cache::{INDEXED_FIELD, KeyScope, Object, WatcherScope};
 
-/// A part of a kind's keys, and the two selectors: `SelectionPredicate` of `k8s.io/apiserver/pkg/storage`.
+/// A key scope with label and field selectors: `SelectionPredicate` of `k8s.io/apiserver/pkg/storage`.
 #[derive(Debug, Clone)]
 pub(crate) struct SelectionPredicate {
     pub(crate) labels: LabelSelector,
@@ -18,12 +18,12 @@ impl SelectionPredicate {
         Self { labels: LabelSelector::everything(), fields: FieldSelector::default(), scope }
     }
 
-    /// Whether it selects every object of its place.
+    /// Whether it selects every object in its scope.
     pub(crate) fn is_everything(&self) -> bool {
         self.labels.is_everything() && self.fields.is_everything()
     }
 
-    /// Whether the selectors match an object of its place.
+    /// Whether the selectors match an object. Does not check the scope.
     pub(crate) fn matches(&self, object: &Object) -> bool {
         (self.labels.is_everything() || self.labels.matches_with(|key| object.attributes.label(key)))
             && (self.fields.is_everything()
@@ -34,13 +34,13 @@ impl SelectionPredicate {
                 }))
     }
 
-    /// Whether the selectors match an object that is not stored, and has a name and nothing else to select by.
+    /// Whether the selectors match a virtual object that has only a name.
     pub(crate) fn matches_name(&self, name: &str) -> bool {
         self.labels.matches_with(|_| None)
             && self.fields.matches_with(|field| (field == "metadata.name").then_some(name))
     }
 
-    /// Which changes a watch must be given.
+    /// The narrowest watcher scope that covers this predicate.
     pub(crate) fn watcher_scope(&self) -> WatcherScope {
         match (&self.scope, self.fields.exact(INDEXED_FIELD)) {
             (KeyScope::Object(tail), _) => WatcherScope::Object(tail.as_str().into()),
@@ -50,7 +50,7 @@ impl SelectionPredicate {
         }
     }
 
-    /// Whether an object lies in the place.
+    /// Whether an object is in the scope.
     pub(crate) fn contains(&self, object: &Object) -> bool {
         match &self.scope {
             KeyScope::All => true,

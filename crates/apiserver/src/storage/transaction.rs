@@ -1,4 +1,4 @@
-//! Compare and swap on single objects: how all of them are written.
+//! Compare and swap on single objects, which all object writes use.
 
 use bytes::Bytes;
 use coracle_store::{
@@ -8,13 +8,13 @@ use coracle_store::{
 
 use crate::storage::error::StorageError;
 
-/// How a conditional write ended.
+/// The result of a conditional write.
 #[derive(Debug)]
 pub(crate) enum TxnOutcome {
-    /// It happened, in this revision.
+    /// Committed at this revision.
     Committed(i64),
-    /// Another value is stored than was expected: this one, or none. If it is the expected one, another condition
-    /// of the [`Transaction`] did not hold.
+    /// A comparison failed; this is the key's current value, if any. If that has the expected revision,
+    /// another condition of the [`Transaction`] failed.
     Conflict(Option<KeyValue>),
 }
 
@@ -28,7 +28,7 @@ impl TxnOutcome {
     }
 }
 
-/// What is compared and written together with an object: other keys that follow from it.
+/// Comparisons and writes on other keys that commit atomically with an object.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Transaction {
     pub(crate) compare: Vec<Compare>,
@@ -36,32 +36,32 @@ pub(crate) struct Transaction {
 }
 
 impl Transaction {
-    /// The key must be absent, and gets the value.
+    /// Adds a put that requires the key to be absent.
     pub(crate) fn claim(&mut self, key: Bytes, value: Bytes) {
         self.replace(key, 0, value);
     }
 
-    /// The key must not have changed since `revision`, and gets the value.
+    /// Adds a put that requires the key's mod revision to be `revision`.
     pub(crate) fn replace(&mut self, key: Bytes, revision: i64, value: Bytes) {
         self.compare.push(unchanged_since(key.clone(), revision));
         self.write(key, value);
     }
 
-    /// The key gets the value, whatever it has.
+    /// Adds an unconditional put.
     pub(crate) fn write(&mut self, key: Bytes, value: Bytes) {
         self.success.push(Op::Put(PutRequest::new(key, value)));
     }
 
-    /// The key is deleted.
+    /// Adds an unconditional delete.
     pub(crate) fn release(&mut self, key: Bytes) {
         self.success.push(Op::Delete(DeleteRequest { range: KeyRange::Key(key), prev_kv: false }));
     }
 
-    /// Writes the object's `value` if its last change was `expected` (0: if it is absent), on a lease unless
-    /// that is 0.
+    /// Commits with a put of `value` if the key's mod revision is `expected` (0 for absent). A `lease` of 0
+    /// means none.
     ///
     /// # Errors
-    /// Of the store.
+    /// The store's error, if the transaction fails.
     pub(crate) async fn put(
         self,
         kv: &dyn Kv,
@@ -74,10 +74,10 @@ impl Transaction {
         self.commit(kv, key, expected, Op::Put(put)).await
     }
 
-    /// Deletes the object if its last change was `expected`.
+    /// Commits with a delete of the key if its mod revision is `expected`.
     ///
     /// # Errors
-    /// Of the store.
+    /// The store's error, if the transaction fails.
     pub(crate) async fn delete(
         self,
         kv: &dyn Kv,
@@ -123,17 +123,17 @@ fn unchanged_since(key: Bytes, revision: i64) -> Compare {
 /// Reads one key, linearizably.
 ///
 /// # Errors
-/// Of the store.
+/// The store's error, if the read fails.
 pub(crate) async fn get(kv: &dyn Kv, key: Bytes) -> Result<Option<KeyValue>, StorageError> {
     let mut request = RangeRequest::new(KeyRange::Key(key));
     request.limit = 1;
     Ok(kv.range(request).await?.kvs.pop())
 }
 
-/// Writes `value` if the key's last change was `expected` (0: if the key is absent).
+/// Writes `value` if the key's mod revision is `expected` (0 for absent).
 ///
 /// # Errors
-/// Of the store.
+/// The store's error, if the transaction fails.
 pub(crate) async fn put(
     kv: &dyn Kv,
     key: Bytes,

@@ -1,9 +1,8 @@
-//! Carrying out a plan's actions against the API, and waiting to see them.
+//! Executes a plan's actions against the API, and waits for the informers to observe them.
 //!
-//! After its writes a controller must not decide again on a view that lacks them, or it would
-//! create twice. The [`Executor`] remembers what each write answered (the resourceVersion, or the
-//! uid that was deleted), and [`Executor::observed`] waits until the informers of those kinds
-//! have taken it in.
+//! A controller must not plan again from a cache that lacks its own writes, or it would create duplicates.
+//! The [`Executor`] records an expectation for each write (the new resourceVersion, or the deleted UID), and
+//! [`Executor::observed`] waits until the informers satisfy them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,31 +21,31 @@ use super::metrics::Metrics;
 use crate::events::{Recorder, Type};
 use crate::informer::{Informer, Object};
 
-/// How long to wait for the informers to show what was written. Beyond it the watch is taken to
-/// be broken, and the controller goes on with what it sees (client-go's expectations expire too).
+/// How long to wait for expectations. After that the watch is assumed broken and the controller continues
+/// with its cache (upstream's expectations expire too).
 const EXPECTATIONS_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often the wait looks again although no event has arrived (a relist brings none).
+/// Poll interval while waiting, since a relist may produce no event.
 const EXPECTATIONS_POLL: Duration = Duration::from_secs(1);
-/// How many writes of a batch are in flight at most.
+/// Maximum concurrent writes in a batch.
 const BATCH_WIDTH_MAX: usize = 64;
 
-/// Why a plan's execution ended early.
+/// The failed write that ended a plan's execution.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {verb} {kind} {name}")]
 pub struct Failure {
-    /// What was tried.
+    /// The API verb.
     pub verb: &'static str,
-    /// On which kind.
+    /// The object's kind.
     pub kind: String,
-    /// On which object.
+    /// The object's name.
     pub name: String,
-    /// What the API answered.
+    /// The API error.
     #[source]
     pub source: Box<kube::Error>,
 }
 
 impl Failure {
-    /// Whether the plan was made from a stale view, of an object that has changed or is gone: trying again soon
+    /// Whether the plan came from a stale cache (the object changed or was deleted), so that a prompt retry
     /// will do.
     #[must_use]
     pub fn is_conflict(&self) -> bool {
@@ -58,31 +57,31 @@ impl Failure {
         }
     }
 
-    /// The message that the API answered with, or the transport's.
+    /// The API server's or the transport's error message.
     #[must_use]
     pub fn message(&self) -> String {
         crate::api_message(&self.source)
     }
 }
 
-/// What came of a plan.
+/// The result of executing a plan.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// How many writes worked.
+    /// The number of successful writes.
     pub written: usize,
-    /// What ended it, if not its end.
+    /// The failure that ended execution early, if any.
     pub failure: Option<Failure>,
     expectations: Vec<Expectation>,
 }
 
-/// Something the informers have yet to show.
+/// A write that the informers have yet to observe.
 #[derive(Debug)]
 enum Expectation {
     Revision { kind: Kind, revision: u64 },
     Deleted { kind: Kind, namespace: String, name: String, uid: String },
 }
 
-/// The part of an answer that matters here; the rest is not even parsed.
+/// The fields needed from a write's response; the rest is skipped.
 #[derive(Deserialize)]
 struct WriteResponse {
     #[serde(default)]
@@ -100,7 +99,7 @@ struct ResponseMeta {
     resource_version: String,
 }
 
-/// An informer as a witness of writes.
+/// A type-erased informer, for checking expectations.
 trait Observer: Send + Sync {
     fn revision(&self) -> tokio::sync::watch::Receiver<u64>;
     /// Whether the object with this uid is stored and not being deleted.
@@ -130,25 +129,25 @@ pub struct Executor {
 }
 
 impl Executor {
-    /// Gives its events the times of this clock.
+    /// Sets the clock for event timestamps.
     pub(super) fn set_clock(&mut self, clock: coracle_clock::Clock) {
         self.recorder = self.recorder.clone().with_clock(clock);
     }
 
-    /// An executor without witnesses: [`Self::observed`] returns at once.
+    /// An executor that tracks no informers: [`Self::observed`] returns at once.
     #[must_use]
     pub fn new(client: kube::Client, recorder: Recorder) -> Self {
         Executor { client, recorder, metrics: Arc::default(), observers: HashMap::new() }
     }
 
-    /// Lets the informer witness writes of its kind. It must hold every object that is written.
+    /// Uses `informer` to observe writes of its kind. It must cover every object that is written.
     pub fn track<K: Object>(&mut self, informer: &Informer<K>) {
         let resource = informer.resource();
         let kind = (resource.group.clone(), resource.kind.clone());
         self.observers.insert(kind, Arc::new(informer.clone()));
     }
 
-    /// The counters that writes are counted in.
+    /// The metrics in which writes are counted.
     #[must_use]
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
@@ -175,7 +174,7 @@ impl Executor {
         outcome
     }
 
-    /// One write, then two at once, then four …: a refusal is met by few.
+    /// Slow start: one write, then two concurrently, then four …, so that a rejection costs few requests.
     async fn slow_start_batch(&self, mut writes: Vec<Write>, outcome: &mut Outcome) {
         let mut width = 1;
         while !writes.is_empty() && outcome.failure.is_none() {
@@ -239,7 +238,7 @@ impl Executor {
         self.recorder.event(&events.regarding, kind, reason, &format!("{text}{rest}"));
     }
 
-    /// Waits until the witnesses show every write of `outcome`, or too long.
+    /// Waits until the tracked informers have observed every write of `outcome`, or until a timeout.
     pub async fn observed(&self, outcome: &Outcome) {
         let deadline = Instant::now() + EXPECTATIONS_TIMEOUT;
         for expectation in &outcome.expectations {
@@ -263,7 +262,7 @@ impl Outcome {
                 self.written += 1;
                 self.expectations.extend(expectation);
             }
-            // Of several failures in a batch the first is told.
+            // Only the first failure of a batch is reported.
             Err(failure) => {
                 self.failure.get_or_insert(failure);
             }
@@ -306,8 +305,8 @@ fn expectation_for(write: &Write, response: &WriteResponse) -> Option<Expectatio
     }
 }
 
-/// Whether an error means that there is nothing left to do: the object to be deleted is gone (or
-/// another has its name), or the namespace to create in is on its way out.
+/// Whether an error leaves nothing to do: the object to delete is gone or replaced, or the namespace to
+/// create in is terminating.
 fn is_ignorable(write: &Write, error: &kube::Error) -> bool {
     let kube::Error::Api(status) = error else { return false };
     match write {

@@ -1,4 +1,4 @@
-//! What a controller's driver counts.
+//! Per-controller metrics.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// One key was worked on for `took`.
+    /// Records one reconcile that lasted `took`.
     pub(super) fn reconciled(&self, took: Duration, failed: bool, conflicted: bool) {
         self.reconciles.fetch_add(1, Ordering::Relaxed);
         self.failures.fetch_add(u64::from(failed), Ordering::Relaxed);
@@ -26,23 +26,23 @@ impl Metrics {
         self.busy_us.fetch_add(took_us, Ordering::Relaxed);
     }
 
-    /// Work on a key ended in a panic.
+    /// Records a reconcile that panicked.
     pub(super) fn panicked(&self) {
         self.panics.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// One object was written.
+    /// Records one successful write.
     pub(super) fn wrote(&self) {
         self.writes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How many keys were worked on.
+    /// The number of reconciles.
     #[must_use]
     pub fn reconciles(&self) -> u64 {
         self.reconciles.load(Ordering::Relaxed)
     }
 
-    /// How often work on a key ended in a panic.
+    /// The number of reconciles that panicked.
     #[must_use]
     pub fn panics(&self) -> u64 {
         self.panics.load(Ordering::Relaxed)
@@ -55,7 +55,7 @@ impl Metrics {
     }
 }
 
-/// A counter's name, what it counts, and where it is.
+/// A counter's name, help text and accessor.
 type Row = (&'static str, &'static str, fn(&Metrics) -> &AtomicU64);
 
 const ROWS: [Row; 6] = [

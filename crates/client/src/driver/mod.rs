@@ -1,9 +1,9 @@
-//! The loop that every controller runs in.
+//! The reconcile loop shared by all controllers.
 //!
-//! Informers' changes are mapped to keys; a de-duplicating [`Queue`] hands keys to a few workers;
-//! a worker takes a snapshot, asks the controller's pure `plan` what to do, carries it out, waits
-//! until the informers show what was written, and only then lets go of the key. Failures come
-//! back with growing pauses. Nothing polls: an idle controller costs nothing.
+//! Event handlers map informer changes to keys, and a de-duplicating [`Queue`] hands the keys to a few
+//! workers. A worker takes a snapshot, calls the controller's pure `plan`, executes it, and waits until the
+//! informers have observed the writes before it marks the key done. Failures are retried with exponential
+//! back-off. Nothing polls: an idle controller costs nothing.
 
 mod execute;
 mod metrics;
@@ -35,7 +35,7 @@ pub use queue::{BACKOFF_MAX, BACKOFF_MIN, Queue};
 use crate::events::Recorder;
 use crate::informer::{Change, Informer, Object};
 
-/// Workers of a controller that asks for no other number.
+/// Default number of workers per controller.
 const WORKERS_DEFAULT: usize = 8;
 
 /// Why a snapshot could not be taken.
@@ -44,9 +44,9 @@ pub enum SnapshotError {
     /// A live read failed.
     #[error("cannot read {what}")]
     Read {
-        /// What was to be read.
+        /// A description of the object being read.
         what: String,
-        /// What the API answered.
+        /// The API error.
         #[source]
         source: Box<kube::Error>,
     },
@@ -59,37 +59,36 @@ impl SnapshotError {
     }
 }
 
-/// A controller: what it looks at, and what it decides. Watching, queueing and applying are the
-/// [`Driver`]'s.
+/// A controller's snapshot and planning logic. The [`Driver`] does the watching, queueing and applying.
 pub trait Controller: Send + Sync + 'static {
-    /// What it works on, one at a time.
+    /// The work queue key; no key is reconciled concurrently with itself.
     type Key: Clone + Eq + Hash + fmt::Display + Send + Sync + 'static;
-    /// Everything a decision depends on, but the time.
+    /// All inputs of a plan, except the time.
     type Snapshot: Send + Sync + 'static;
 
     /// Its name in logs and metrics, such as `deployment-controller`.
     fn name(&self) -> &'static str;
 
-    /// Who its events come from, where kube-controller-manager calls it otherwise than by its name.
+    /// The source component of its events; override it where kube-controller-manager's differs from the name.
     fn event_source(&self) -> &'static str {
         self.name()
     }
 
-    /// The longest pause after failures in a row.
+    /// Maximum back-off after consecutive failures.
     fn backoff_max(&self) -> Duration {
         BACKOFF_MAX
     }
 
-    /// The facts about `key`; `None` if there is nothing to decide.
+    /// Gathers the inputs for `key`; `None` if there is nothing to reconcile.
     fn snapshot(
         &self,
         key: &Self::Key,
     ) -> impl Future<Output = Result<Option<Self::Snapshot>, SnapshotError>> + Send;
 
-    /// The decision. Pure.
+    /// Computes the actions for a snapshot, without I/O.
     fn plan(&self, snapshot: &Self::Snapshot, now: Timestamp) -> Plan;
 
-    /// Hears what came of a plan, before the key is let go.
+    /// Called with a plan's outcome, before the key is marked done.
     fn on_outcome(&self, _key: &Self::Key, _outcome: &Outcome) {}
 }
 
@@ -120,14 +119,14 @@ impl<C: Controller> Driver<C> {
         }
     }
 
-    /// Works on up to this many keys at once.
+    /// Sets how many keys are reconciled concurrently.
     #[must_use]
     pub fn workers(mut self, workers: usize) -> Self {
         self.workers = workers.max(1);
         self
     }
 
-    /// Plans by this clock, and plans again what waits when it jumps.
+    /// Plans with this clock, and requeues all delayed keys when it jumps.
     #[must_use]
     pub fn clock(mut self, clock: Clock) -> Self {
         let (mut jumps, queue) = (clock.jumps(), self.queue.clone());
@@ -141,8 +140,8 @@ impl<C: Controller> Driver<C> {
         Self { clock, ..self }
     }
 
-    /// Follows an informer: `map` adds the keys that a change concerns. The informer also
-    /// witnesses the controller's own writes of its kind.
+    /// Adds an event handler: `map` enqueues the keys that a change affects. The informer is also used to
+    /// observe the controller's own writes of its kind.
     #[must_use]
     pub fn watch<K: Object>(
         mut self,
@@ -161,8 +160,8 @@ impl<C: Controller> Driver<C> {
         self
     }
 
-    /// Waits for an informer before the first decision, and lets it witness writes, without
-    /// following its changes.
+    /// Waits for an informer to sync before the first reconcile and uses it to observe writes, without adding
+    /// an event handler.
     #[must_use]
     pub fn reads<K: Object>(mut self, informer: &Informer<K>) -> Self {
         self.executor.track(informer);
@@ -189,18 +188,18 @@ impl<C: Controller> Driver<C> {
         self.controller.name()
     }
 
-    /// Follows the informers without working on any key, so that tests see in the queue what a change makes. It ends
-    /// with the given tasks.
+    /// For tests: runs the event handlers without workers, so the queue shows what a change enqueues.
+    /// Dropping the returned tasks stops them.
     pub async fn run_handlers(self) -> (Queue<C::Key>, JoinSet<()>) {
         join_all(self.synced).await;
         (self.queue, self.sources.into_iter().collect())
     }
 
-    /// Runs until shutdown; keys that are being worked on are finished first.
+    /// Runs until shutdown; reconciles in progress finish first.
     ///
     /// # Panics
-    /// When a follower of an informer panicked: without it changes would go unnoticed. A panic
-    /// over one key is a failure of that key alone.
+    /// If an event handler panicked, since changes would then go unnoticed. A panic in a reconcile fails only
+    /// that key.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
         let Driver { controller, executor, queue, workers, clock, synced, sources } = self;
         let worker = || -> BoxFuture<'static, ()> {
@@ -222,7 +221,7 @@ impl<C: Controller> Driver<C> {
     }
 }
 
-/// What runs for a controller, whatever its type is: so this is compiled once.
+/// A controller's type-erased tasks, so that this code is compiled only once.
 struct DriverTasks {
     name: &'static str,
     synced: Vec<BoxFuture<'static, ()>>,
@@ -280,7 +279,7 @@ impl<C: Controller> Worker<C> {
     async fn run(self) {
         while let Some(key) = self.queue.next().await {
             let attempt = Attempt::new(self.controller.name(), &key, &self.executor);
-            // One object that a controller cannot bear must not stop it for all others.
+            // A panic on one object must not stop the controller for all others.
             let reconciled = AssertUnwindSafe(self.reconcile(&key, &attempt)).catch_unwind().await;
             let result = reconciled.unwrap_or_else(|panic| attempt.panicked(&*panic));
             match result.is_done {
@@ -303,7 +302,7 @@ impl<C: Controller> Worker<C> {
         };
         let now = self.clock.now();
         if self.clock.offset() != offset {
-            // The snapshot is from before a jump.
+            // The snapshot predates a clock jump.
             return ReconcileResult { is_done: true, requeue_after: Some(Duration::ZERO) };
         }
         let plan = self.controller.plan(&snapshot, now);
@@ -319,14 +318,14 @@ impl<C: Controller> Worker<C> {
     }
 }
 
-/// What becomes of a key that was worked on.
+/// Whether and when to requeue a key.
 struct ReconcileResult {
-    /// Otherwise it comes again after its back-off.
+    /// If `false`, the key is requeued with back-off.
     is_done: bool,
     requeue_after: Option<Duration>,
 }
 
-/// One reconciliation of a key, as far as it does not depend on the controller's type.
+/// The type-independent part of one reconcile.
 struct Attempt<'a> {
     controller: &'static str,
     key: &'a (dyn fmt::Display + Sync),
@@ -364,7 +363,7 @@ impl<'a> Attempt<'a> {
         self.executor.apply(plan.actions).await
     }
 
-    /// Waits until the informers show what was written; whether all of it was.
+    /// Waits until the informers have observed the writes. Returns whether the whole plan succeeded.
     async fn finish(&self, outcome: Outcome, shutdown: &CancellationToken) -> bool {
         tokio::select! {
             () = shutdown.cancelled() => {}

@@ -1,7 +1,7 @@
-//! The work queue of a controller: keys, each at most once, with delays and back-off.
+//! A de-duplicating work queue with delays and back-off, like client-go's `workqueue`.
 //!
-//! A key that is added while it is being worked on is worked on again afterwards, and never by
-//! two workers at once. The queue is bounded by the number of distinct keys.
+//! A key added while it is being processed is processed again afterwards, and never by two workers at once.
+//! The queue is bounded by the number of distinct keys.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::Hash;
@@ -12,18 +12,18 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The pause after a key's first failure; it doubles with each failure in a row (as client-go's
-/// default rate limiter).
+/// Back-off after a key's first failure; doubles with each consecutive one (as client-go's default rate
+/// limiter).
 pub const BACKOFF_MIN: Duration = Duration::from_millis(5);
-/// The longest pause after failures, for controllers that have no shorter one.
+/// Maximum back-off, unless a controller sets a shorter one.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(1000);
 
-/// When a delayed key is due, and a number that keeps equal times apart.
+/// A delayed key's deadline, with a sequence number to break ties.
 type Due = (Instant, u64);
 
 struct State<K> {
     ready: VecDeque<K>,
-    /// Keys that wait in `ready`, or must be worked on again when they are done.
+    /// Keys that are in `ready`, or must be requeued when they are done.
     dirty: HashSet<K>,
     processing: HashSet<K>,
     delayed: BTreeMap<Due, K>,
@@ -72,13 +72,13 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         Queue { shared: Arc::new(Shared { state: Mutex::new(state), wake: Notify::new() }) }
     }
 
-    /// Adds a key to be worked on now.
+    /// Enqueues a key.
     pub fn add(&self, key: K) {
         self.shared.state.lock().add(key);
         self.shared.wake.notify_one();
     }
 
-    /// Adds a key to be worked on after `delay`; of several delays of a key the shortest counts.
+    /// Enqueues a key after `delay`. If it is already delayed, the earlier deadline wins.
     pub fn add_after(&self, key: K, delay: Duration) {
         if delay.is_zero() {
             self.add(key);
@@ -100,7 +100,8 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         self.shared.wake.notify_one();
     }
 
-    /// Adds a key after its back-off: [`BACKOFF_MIN`], doubled with each failure in a row up to `longest`.
+    /// Enqueues a key after its back-off: [`BACKOFF_MIN`], doubled per consecutive failure up to
+    /// `backoff_max`.
     pub fn add_rate_limited(&self, key: K, backoff_max: Duration) {
         let delay = {
             let mut state = self.shared.state.lock();
@@ -112,7 +113,8 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         self.add_after(key, delay);
     }
 
-    /// Adds every key that is delayed, or is being worked on and may be about to be: the clock has jumped.
+    /// After a clock jump, enqueues all delayed keys, and those being processed, which may be about to be
+    /// delayed.
     pub fn flush_delayed(&self) {
         let mut state = self.shared.state.lock();
         let keys: Vec<K> = state.delayed.values().chain(&state.processing).cloned().collect();
@@ -121,13 +123,13 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         self.shared.wake.notify_one();
     }
 
-    /// Forgets a key's failures.
+    /// Resets a key's back-off.
     pub fn forget(&self, key: &K) {
         self.shared.state.lock().failures.remove(key);
     }
 
-    /// Waits for a key and marks it as being worked on; [`Self::done`] must follow. `None` once
-    /// the queue is closed.
+    /// Waits for a key and marks it as being processed; [`Self::done`] must follow. `None` once the queue is
+    /// closed.
     pub async fn next(&self) -> Option<K> {
         loop {
             let woken = self.shared.wake.notified();
@@ -157,7 +159,7 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         }
     }
 
-    /// Ends the work on a key; if it was added meanwhile it is ready again.
+    /// Marks a key as processed, and requeues it if it was added meanwhile.
     pub fn done(&self, key: &K) {
         let mut state = self.shared.state.lock();
         state.processing.remove(key);
@@ -171,14 +173,14 @@ impl<K: Clone + Eq + Hash> Queue<K> {
         }
     }
 
-    /// Ends the queue: [`Self::next`] returns `None` from now on.
+    /// Closes the queue: [`Self::next`] returns `None` from now on.
     pub fn close(&self) {
         self.shared.state.lock().closed = true;
         self.shared.wake.notify_waiters();
         self.shared.wake.notify_one();
     }
 
-    /// Keys that are ready to be worked on.
+    /// The number of keys ready to be processed.
     #[must_use]
     pub fn depth(&self) -> usize {
         self.shared.state.lock().ready.len()

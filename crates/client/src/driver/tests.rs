@@ -1,5 +1,5 @@
-//! The loop against an API that holds objects: a controller that makes one copy of each
-//! ConfigMap must make one, whatever happens around it.
+//! Tests the driver against a fake API: a controller that copies each ConfigMap must create exactly one copy,
+//! whatever else happens.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Events that wait for an API server, ordered by time, in memory and in a file of JSON lines.
 //!
-//! The file is appended to, and removed when all is written. After a restart some of its events may be written again;
-//! the API server knows them by their names.
+//! The file is append-only, and deleted once all events are written. After a restart some may be sent again;
+//! the API server de-duplicates them by name.
 
 use std::collections::VecDeque;
 use std::fs::{self, OpenOptions};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::PendingEvent;
 
-/// Notes that are kept; beyond it the oldest is dropped. The file has twice as many at most, some 3 MB.
+/// Maximum spooled events; the oldest is dropped. The file holds at most twice as many, about 3 MB.
 const EVENTS_MAX: usize = 1000;
 
 pub(super) struct Spool {
@@ -22,7 +22,7 @@ pub(super) struct Spool {
 }
 
 impl Spool {
-    /// With what an earlier run has left. A line that a loss of power has cut is skipped.
+    /// Loads the events left by an earlier run, skipping lines truncated by a power loss.
     pub(super) fn open(path: PathBuf) -> Self {
         let bytes = fs::read(&path).unwrap_or_default();
         let mut spool = Self { path, events: VecDeque::new(), lines: 0 };
@@ -44,13 +44,13 @@ impl Spool {
     pub(super) fn remove_oldest(&mut self) {
         self.events.pop_front();
         if self.events.is_empty() {
-            // If it stays, its events are offered once more.
+            // If this fails, the events are merely sent again.
             let _ = fs::remove_file(&self.path);
             self.lines = 0;
         }
     }
 
-    /// Adds a note; whether another had to go for it.
+    /// Adds an event. Returns whether the oldest was dropped to make room.
     pub(super) fn push(&mut self, note: PendingEvent) -> bool {
         let mut saved = append(&self.path, [&note]);
         self.lines += 1;
@@ -72,7 +72,7 @@ impl Spool {
 
     fn rewrite(&mut self) -> io::Result<()> {
         let temp_path = self.path.with_extension("new");
-        // It is there only after a crash.
+        // It exists only after a crash.
         let _ = fs::remove_file(&temp_path);
         append(&temp_path, &self.events)?;
         self.lines = self.events.len();
@@ -80,7 +80,7 @@ impl Spool {
     }
 }
 
-/// Times with all their digits, of which the names of Events are made.
+/// Serialises timestamps with full precision, since Event names derive from them.
 pub(super) mod nanoseconds {
     use jiff::Timestamp;
     use serde::de::Error as _;
@@ -98,7 +98,7 @@ pub(super) mod nanoseconds {
 fn append<'a>(path: &Path, events: impl IntoIterator<Item = &'a PendingEvent>) -> io::Result<()> {
     let mut lines = Vec::new();
     for note in events {
-        // In front, so that a line which was cut does not spoil the next.
+        // The newline goes first, so that a truncated line cannot corrupt the next.
         lines.push(b'\n');
         serde_json::to_writer(&mut lines, note)?;
     }

@@ -1,11 +1,11 @@
 //! Shared informers: one watched store per kind (and selector) and process.
 //!
-//! [`Informers`] hands out [`Informer`]s and starts each on first use. An informer owns a store of
-//! `Arc`ed objects without their managedFields, fed by one watch that begins with a streamed list
-//! and is resumed after errors with a growing pause. Readers ([`Informer::get`],
-//! [`Informer::list_in`], [`Informer::by_index`]) never wait; followers use a [`Subscription`].
+//! [`Informers`] hands out [`Informer`]s and starts each on first use. An informer owns a store of `Arc`ed
+//! objects without their managedFields, fed by one watch that begins with a streaming list and resumes with
+//! back-off after errors. Readers ([`Informer::get`], [`Informer::list_in`], [`Informer::by_index`]) never
+//! wait; changes are delivered through a [`Subscription`].
 //!
-//! It must never write to the API, and never make a follower's slowness another's problem.
+//! An informer must never write to the API, and a slow subscriber must never delay another.
 
 mod raw;
 mod store;
@@ -32,9 +32,9 @@ use raw::RawObject;
 use store::{Filter, Store, decode, typed};
 pub use subscription::{Change, Subscription};
 
-/// The pause after the first failure of a watch; it doubles with each failure in a row.
+/// Back-off after a watch's first failure; doubles with each consecutive one.
 const WATCH_RETRY_MIN: Duration = Duration::from_millis(50);
-/// The longest pause between two tries of a failing watch (client-go's is the same).
+/// Maximum back-off of a failing watch, as in client-go.
 const WATCH_RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// What an informer can hold: any object that kube knows how to watch.
@@ -103,7 +103,7 @@ pub struct Informers {
 }
 
 impl Informers {
-    /// No informer runs yet; those that are started end with `shutdown`.
+    /// Creates an empty factory. The informers that it starts stop on `shutdown`.
     #[must_use]
     pub fn new(client: kube::Client, shutdown: CancellationToken) -> Self {
         let shared = Shared { client, shutdown, started: Mutex::default() };
@@ -120,8 +120,8 @@ impl Informers {
         self.get_filtered(None, None)
     }
 
-    /// The informer of those `K` that match the label and field selectors. One is shared by all
-    /// who ask with the same two texts.
+    /// The informer of the `K`s that match the label and field selectors. Callers with identical selector
+    /// strings share it.
     #[must_use]
     pub fn get_filtered<K: Object>(&self, labels: Option<&str>, fields: Option<&str>) -> Informer<K>
     where
@@ -134,7 +134,7 @@ impl Informers {
         })
     }
 
-    /// The informer of every `K` in one namespace, for who may read no others.
+    /// The informer of every `K` in one namespace, for callers not authorized to read others.
     #[must_use]
     pub fn get_in<K: Object>(&self, namespace: &str) -> Informer<K>
     where
@@ -143,8 +143,8 @@ impl Informers {
         self.select(Selection { namespace: Some(namespace.to_owned()), ..Selection::default() })
     }
 
-    /// From now on [`Informers::get`] of `K` gives only those that match the field selector: for a process whose
-    /// components need no others, and could not afford them.
+    /// Restricts later [`Informers::get`] calls for `K` to a field selector, for a process that neither needs
+    /// nor can afford the other objects.
     pub fn restrict<K: Object>(&self, fields: &str)
     where
         K::DynamicType: Default,
@@ -175,7 +175,7 @@ pub struct Informer<K: Object> {
     store: Arc<Store>,
     resource: Arc<ApiResource>,
     filter: Filter<K>,
-    /// The index and its bucket, outside of which nothing is shown.
+    /// The index and the bucket to which this view is restricted.
     partition: Option<(&'static str, Arc<str>)>,
 }
 
@@ -210,8 +210,8 @@ impl<K: Object> Informer<K> {
         Informer { store, resource, filter: Arc::new(|_: &K| true), partition: None }
     }
 
-    /// The same informer for somebody who is to see some of its objects only: those that `is_shown`
-    /// accepts. One that changes so that it is accepted is added for them, and the other way round deleted.
+    /// A view of this informer with only the objects that match `predicate`. An object that starts matching
+    /// appears as added, one that stops matching as deleted.
     #[must_use]
     pub fn filtered(self, predicate: impl Fn(&K) -> bool + Send + Sync + 'static) -> Self {
         let before = self.filter;
@@ -219,8 +219,8 @@ impl<K: Object> Informer<K> {
         Informer { filter, ..self }
     }
 
-    /// As [`Self::only`], for the objects whose `key` is `value`. Listing and following them costs nothing for
-    /// the others, so thousands may each have their part of one informer. It adds an index of that name.
+    /// Like [`Self::filtered`], for the objects whose `key` is `value`. It adds the index `index`, so listing
+    /// and subscribing never touch other objects, and thousands of views can share one informer.
     #[must_use]
     pub fn partition(self, index: &'static str, key: fn(&K) -> Option<&str>, value: &str) -> Self {
         self.add_index(index, move |object| key(object).map(str::to_owned).into_iter().collect());
@@ -300,7 +300,7 @@ impl<K: Object> Informer<K> {
         self.all_typed(self.store.by_index(index, key))
     }
 
-    /// Follows the store: first an [`Change::Added`] for everything in it, then each change.
+    /// Subscribes to changes, starting with a [`Change::Added`] for every cached object.
     #[must_use]
     pub fn subscribe(&self) -> Subscription<K> {
         let pending = match &self.partition {
@@ -310,9 +310,9 @@ impl<K: Object> Informer<K> {
         Subscription::new(pending, Arc::clone(&self.filter))
     }
 
-    /// The greatest resourceVersion the store has taken in, as a number; servers that speak
-    /// Kubernetes 1.35 or later promise that versions compare so. Waiting for it to reach the
-    /// version of a write is waiting to read that write.
+    /// The highest resourceVersion that the store has observed, as a number; Kubernetes 1.35 and later
+    /// guarantee that versions compare numerically. Waiting for it to reach a write's version gives
+    /// read-your-writes.
     #[must_use]
     pub fn revision(&self) -> tokio::sync::watch::Receiver<u64> {
         self.store.revision()
@@ -365,8 +365,8 @@ async fn run_reflector(
         };
         match event {
             Some(Ok(event)) => {
-                // A list that has begun proves nothing: if it breaks off each time, every try costs
-                // the server the whole of it again.
+                // A partial list does not reset the back-off: if it keeps failing, each retry costs the
+                // server a full list.
                 if !matches!(event, watcher::Event::Init | watcher::Event::InitApply(_)) {
                     backoff = WATCH_RETRY_MIN;
                 }

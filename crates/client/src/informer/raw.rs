@@ -1,7 +1,7 @@
-//! Objects as they came, read only as far as watching them needs.
+//! Raw watch objects, parsed only as far as watching requires.
 //!
-//! Watching, storing and following know no type of object, so they are compiled once and not once for
-//! each kind in each crate; what differs is a function that decodes.
+//! The reflector, store and subscriptions are type-erased, so they are compiled once rather than per kind and
+//! crate; only the decode function differs.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -14,23 +14,22 @@ use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-/// Bytes of JSON that there is room for from the start: enough for most pods.
+/// Initial capacity of the JSON buffer: enough for most pods.
 const OBJECT_BYTES: usize = 4096;
 
-/// An object of any kind: the part of its metadata that `T` calls for, and what is kept of the rest.
+/// An object of any kind: partial metadata, plus a payload `T`.
 #[derive(Clone, Debug)]
 pub struct WatchedObject<T> {
-    /// Name, namespace, uid and resourceVersion, and what `T` calls for.
+    /// Name, namespace, UID and resourceVersion; more depending on `T`.
     pub metadata: ObjectMeta,
-    /// The rest.
+    /// The payload.
     pub(super) rest: T,
 }
 
-/// With all its JSON but its managedFields, which only the API server needs.
+/// An object with its full JSON except managedFields, which only the API server needs.
 pub(super) type RawObject = WatchedObject<String>;
 
-/// With its owners, its finalizers and the time of its deletion, and nothing of what makes most of an
-/// object.
+/// An object reduced to its identity, owner references, finalizers and deletion timestamp.
 pub type OwnershipMetadata = WatchedObject<()>;
 
 #[derive(Deserialize)]
@@ -51,8 +50,8 @@ struct OwnershipFields {
 }
 
 impl<'de> Deserialize<'de> for RawObject {
-    /// Works for `serde_json` alone, and in a watch event only behind its `type`, where every API server
-    /// puts the object.
+    /// Works only with `serde_json`, and in a watch event only if the object follows `type`, as it does from
+    /// every API server.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut object =
             WatchedObject { metadata: ObjectMeta::default(), rest: String::with_capacity(OBJECT_BYTES) };
@@ -78,8 +77,8 @@ impl<'de> Deserialize<'de> for OwnershipMetadata {
     }
 }
 
-/// Copies the fields of an object, or of its metadata, as they come, and notes which object it is: all
-/// in the one pass that a watch event takes anyway.
+/// Copies the fields of an object or its metadata verbatim and extracts its identity, in the single pass that
+/// parses the watch event.
 struct CopyVisitor<'o> {
     object: &'o mut RawObject,
     in_metadata: bool,
@@ -129,7 +128,7 @@ impl<'de> Visitor<'de> for CopyVisitor<'_> {
     }
 }
 
-/// Takes note of a field if it says which object it is of.
+/// Stores a metadata field if it is one of those that identify the object.
 fn set_identity_field(metadata: &mut ObjectMeta, name: &str, value: &str) -> Result<(), serde_json::Error> {
     let field = match name {
         "name" => &mut metadata.name,

@@ -1,9 +1,9 @@
-//! What an informer holds: objects by namespace and name, its indexes and its followers.
+//! An informer's cache: objects by namespace and name, indexes and subscribers.
 //!
-//! It knows no type of object: see [`ErasedObject`].
+//! It is type-erased: see [`ErasedObject`].
 //!
-//! One lock guards all of it, so a reader that has seen a change in one index sees it in all, and
-//! a new follower misses nothing. No lock is held across an await.
+//! One lock guards everything, so a reader that has seen a change in one index sees it in all, and a new
+//! subscriber misses nothing. No lock is held across an await.
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -40,16 +40,16 @@ impl<K: Object> AnyObject for K {
     }
 }
 
-/// Which objects an informer lets see.
+/// Selects the objects that an informer view exposes.
 pub(super) type Filter<K> = Arc<dyn Fn(&K) -> bool + Send + Sync>;
 
-/// The object as what it is, if it is shown. That it is no `K` does not happen in an informer of `K`.
+/// Downcasts an object and applies `filter`. The downcast never fails in an informer of `K`.
 pub(super) fn typed<K: Object>(erased: ErasedObject, filter: &Filter<K>) -> Option<Arc<K>> {
     let any: Arc<dyn Any + Send + Sync> = erased;
     any.downcast::<K>().ok().filter(|object| filter(object))
 }
 
-/// Reads an object.
+/// Decodes an object from JSON.
 pub(super) type Decode = fn(&str) -> Result<ErasedObject, serde_json::Error>;
 
 /// The [`Decode`] of `K`. Never inlined, or fully optimised crates would not use the ones in [`SHARED`].
@@ -58,8 +58,8 @@ pub(super) fn decode<K: Object>(json: &str) -> Result<ErasedObject, serde_json::
     Ok(Arc::new(serde_json::from_str::<K>(json)?))
 }
 
-/// An object with a time for each of its conditions. The API takes some without, such as those of a Service; k8s-openapi
-/// does not.
+/// Fills in missing `lastTransitionTime`s. The API accepts some conditions without one, such as a Service's;
+/// k8s-openapi does not.
 fn with_transition_times(json: &str) -> Result<String, serde_json::Error> {
     let mut object: Value = serde_json::from_str(json)?;
     let conditions = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
@@ -72,8 +72,8 @@ fn with_transition_times(json: &str) -> Result<String, serde_json::Error> {
     Ok(object.to_string())
 }
 
-/// What several components read. The compiler lets the crates that depend on this one use the
-/// generic functions it has made, so that only one of them takes the time to make these.
+/// Instantiates the decoders that several components use. Dependent crates reuse these instances instead of
+/// each compiling their own.
 #[used]
 static SHARED: [Decode; 15] = [
     decode::<ConfigMap>,
@@ -93,14 +93,14 @@ static SHARED: [Decode; 15] = [
     decode::<StorageClass>,
 ];
 
-/// Names the buckets that an object belongs to.
+/// An index function: returns the buckets that an object belongs to.
 pub(super) type IndexKeys = Box<dyn Fn(&dyn Any) -> Vec<String> + Send + Sync>;
 
 struct Index {
     name: &'static str,
     keys: IndexKeys,
     buckets: HashMap<String, BTreeMap<ObjectKey, ErasedObject>>,
-    /// Those who follow one bucket only, and cost nothing when another one changes.
+    /// Per-bucket subscribers, which cost nothing when other buckets change.
     subscribers: HashMap<String, Vec<Weak<DeltaQueue>>>,
 }
 
@@ -141,7 +141,7 @@ struct State {
     objects: BTreeMap<String, BTreeMap<String, ErasedObject>>,
     indexes: Vec<Index>,
     subscribers: Vec<Weak<DeltaQueue>>,
-    /// The keys named by the list in progress; what it does not name is deleted at its end.
+    /// Keys seen in the current list; all others are deleted when it ends.
     listed: HashSet<ObjectKey>,
     closed: bool,
 }
@@ -155,7 +155,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// An empty store of what `decode` reads.
+    /// An empty store that decodes objects with `decode`.
     pub(super) fn new(decode: Decode) -> Self {
         let state = State {
             objects: BTreeMap::new(),
@@ -172,7 +172,7 @@ impl Store {
         }
     }
 
-    /// Applies one event of the watch. An object that cannot be read is left as it was known.
+    /// Applies one watch event. If an object fails to decode, its cached version is kept.
     pub(super) fn handle_event(&self, event: Event<RawObject>) -> Result<(), serde_json::Error> {
         match event {
             Event::Init => self.state.write().listed.clear(),
@@ -204,7 +204,7 @@ impl Store {
         Ok(())
     }
 
-    /// Whether this very version is stored.
+    /// Whether this exact version is already cached.
     fn has_version(&self, key: &ObjectKey, meta: &ObjectMeta) -> bool {
         self.get(&key.namespace, &key.name).is_some_and(|stored| {
             let stored = stored.metadata();
@@ -232,7 +232,7 @@ impl Store {
         });
     }
 
-    /// Ends every subscription and lets those who wait for the first list go on.
+    /// Closes every subscription and releases tasks waiting for the initial sync.
     pub(super) fn close(&self) {
         let mut state = self.state.write();
         state.closed = true;
@@ -246,7 +246,7 @@ impl Store {
     }
 
     pub(super) async fn synced(&self) {
-        // The sender lives as long as `self`, so this ends only with the value.
+        // The sender lives as long as `self`, so this cannot fail.
         let _ = self.synced.subscribe().wait_for(|synced| *synced).await;
     }
 
@@ -371,7 +371,7 @@ impl State {
     }
 }
 
-/// Hands a change to followers, and forgets those that are gone.
+/// Delivers a change to subscribers and prunes those that were dropped.
 fn notify_subscribers(
     subscribers: &mut Vec<Weak<DeltaQueue>>,
     key: &Arc<ObjectKey>,

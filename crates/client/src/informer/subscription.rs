@@ -1,6 +1,6 @@
-//! A follower's view of an informer: the changes it has not taken yet, one per object.
+//! A subscriber's queue of undelivered changes, coalesced per object.
 //!
-//! A slow follower costs at most one entry per object, and sees the latest state when it comes.
+//! A slow subscriber costs at most one entry per object, and always receives the latest state.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -12,19 +12,19 @@ use tokio::sync::Notify;
 use super::store::{ErasedObject, Filter, typed};
 use super::{Object, ObjectKey};
 
-/// How an object changed since the follower last heard of it.
+/// How an object changed since it was last delivered to this subscriber.
 #[derive(Debug)]
 pub enum Change<K> {
-    /// It was not there.
+    /// The object is new.
     Added(Arc<K>),
-    /// It was there, with the same uid.
+    /// The object changed and has the same UID.
     Updated {
-        /// What the follower was last told.
+        /// The last delivered state.
         old: Arc<K>,
-        /// What it is now.
+        /// The current state.
         new: Arc<K>,
     },
-    /// It is gone; this is what the follower was last told of it.
+    /// The object was deleted; holds its last delivered state.
     Deleted(Arc<K>),
 }
 
@@ -49,9 +49,9 @@ impl<K> Change<K> {
 }
 
 struct Delta {
-    /// What the follower was last told.
+    /// The last delivered state.
     old: Option<ErasedObject>,
-    /// What is stored now.
+    /// The current state.
     new: Option<ErasedObject>,
 }
 
@@ -92,14 +92,15 @@ impl DeltaQueue {
         self.wake.notify_one();
     }
 
-    /// The next change, as what was and what is, of which one is there; or whether the informer has ended.
+    /// Pops the next `(old, new)` pair, of which at least one is set. If the queue is empty, the error says
+    /// whether it is closed.
     fn pop(&self) -> Result<(Option<ErasedObject>, Option<ErasedObject>), bool> {
         let mut state = self.state.lock();
         while let Some(key) = state.order.pop_front() {
             let Some(delta) = state.deltas.remove(&key) else { continue };
             match (delta.old, delta.new) {
                 (None, None) => {}
-                // Another object of the same name: the old one is gone first.
+                // Recreated under the same name: deliver the deletion first.
                 (Some(old), Some(new)) if old.metadata().uid != new.metadata().uid => {
                     state.order.push_front(key.clone());
                     state.deltas.insert(key, Delta { old: None, new: Some(new) });
@@ -123,7 +124,8 @@ impl<K: Object> Subscription<K> {
         Subscription { pending, filter }
     }
 
-    /// The next change, or whether the informer has ended.
+    /// Pops the next change that passes the filter. If there is none, the error says whether the informer has
+    /// stopped.
     fn pop(&self) -> Result<Change<K>, bool> {
         loop {
             let (old, new) = self.pending.pop()?;
@@ -148,7 +150,7 @@ impl<K: Object> Subscription<K> {
         }
     }
 
-    /// The next change if there is one already.
+    /// The next change, without waiting.
     pub fn try_next(&mut self) -> Option<Change<K>> {
         self.pop().ok()
     }

@@ -1,4 +1,4 @@
-//! Informers against an API that holds objects.
+//! Tests informers against a fake API.
 
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! Candidates for one lease, by a clock that only runs when everybody waits.
+//! Tests candidates for one lease, with tokio's paused clock.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use coracle_fake_api::FakeApi;
 
 use super::*;
 
-/// What happened, in order.
+/// An ordered log of what happened.
 #[derive(Clone, Default)]
 struct EventLog(Arc<Mutex<Vec<String>>>);
 
@@ -26,7 +26,7 @@ impl EventLog {
     }
 }
 
-/// Starts a candidate that stands until told to stop.
+/// Starts a candidate that campaigns until the returned token is cancelled.
 fn spawn_candidate(api: &FakeApi, identity: &'static str, log: &EventLog) -> CancellationToken {
     let client = api.client(identity);
     let (stop, log) = (CancellationToken::new(), log.clone());

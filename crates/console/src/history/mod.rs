@@ -1,7 +1,7 @@
-//! The last hour of what nodes, pods, namespaces and routes use, and the stream that shows it.
+//! The last hour of metrics for nodes, pods, namespaces and routes, and the endpoint that streams them.
 //!
-//! Each master keeps its own, in memory. Sampling starts with the first stream and ends, with everything forgotten,
-//! an hour after the last: devices on thin links are not asked for ever because somebody once looked.
+//! Each master keeps its own history in memory. Sampling starts with the first stream. An hour after the last
+//! one it stops and drops the data, so that devices on slow links are not polled forever.
 
 mod prometheus;
 mod ring;
@@ -33,21 +33,21 @@ use ring::Ring;
 use sampler::Sampler;
 use view::View;
 
-/// How long a stream lasts. The next one is authorized anew.
+/// Maximum lifetime of a stream; reconnecting authorizes the user again.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// How long sampling goes on without a stream.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Streams at a time; beyond it: 429.
+/// Maximum number of concurrent streams; further ones get 429.
 const STREAMS_MAX: usize = 1024;
-/// Bytes of a message from a client, which has nothing to say.
+/// Maximum size of a WebSocket message from a client; none is expected.
 const MESSAGE_BYTES_MAX: usize = 1024;
-/// The line that follows the past.
+/// The line that marks the end of the stored samples.
 const SYNCED: &str = "{\"synced\":true}\n";
 
 /// The history of one master.
 pub(crate) struct History {
     prometheus: Option<prometheus::Client>,
-    /// There while a task samples into it. Each stream is a receiver.
+    /// `Some` while the sampling task runs. Each stream holds a receiver.
     ring: Mutex<Option<watch::Sender<Ring>>>,
 }
 
@@ -60,7 +60,7 @@ impl History {
         self.prometheus.is_some()
     }
 
-    /// Streams what the request asks for and the user may see.
+    /// Streams the requested series that the user may see.
     pub(crate) async fn serve(
         self: &Arc<Self>,
         api: Arc<dyn ApiServer>,
@@ -121,7 +121,7 @@ impl History {
             }
             let period = ring.borrow().period().max(sampler.period());
             tokio::time::sleep_until(started_at + period).await;
-            // Under the lock, so that nobody subscribes to a ring that is given up.
+            // Check under the lock, so that nobody subscribes to an abandoned ring.
             let mut current = self.ring.lock();
             if ring.receiver_count() > 0 {
                 last_watched = Instant::now();
@@ -133,7 +133,7 @@ impl History {
     }
 }
 
-/// The samples after `since`, one at a time as the client reads: a slow one holds no copy of the ring.
+/// Streams the samples after `since` lazily, so that a slow client holds no copy of the ring.
 fn stream_samples(ring: watch::Receiver<Ring>, view: View, since: i64) -> BoxStream<'static, String> {
     let next = |(mut ring, mut view, since, is_synced): (watch::Receiver<Ring>, View, i64, bool)| async move {
         loop {

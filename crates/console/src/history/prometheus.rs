@@ -1,4 +1,4 @@
-//! More than the last hour, from a Prometheus that scrapes the nodes.
+//! History beyond the last hour, from a Prometheus that scrapes the nodes.
 //!
 //! The queries are made here and restricted to what the user may see; no PromQL comes from a client.
 
@@ -16,23 +16,23 @@ use super::view::View;
 use crate::outbound::Outbound;
 use crate::wire::now_s;
 
-/// Samples that a range is divided into.
+/// Number of samples per range.
 const SAMPLES: i64 = 240;
-/// The longest range, in seconds; beyond it: 400.
+/// Maximum range in seconds; longer ones get 400.
 const RANGE_S_MAX: i64 = 366 * 86_400;
-/// The shortest time that a rate is taken over, in seconds: two scrapes at Prometheus' default interval and a bit.
+/// Minimum `rate` window in seconds: a little over two scrapes at Prometheus' default interval.
 const WINDOW_S_MIN: i64 = 150;
-/// Ranges that are asked for at a time; more wait.
+/// Maximum number of concurrent range requests; further ones wait.
 const RANGES_MAX: usize = 2;
 
-/// Where a Prometheus, or a server with its query API, is.
+/// Connection settings for Prometheus or a server with a compatible query API.
 #[derive(Clone)]
 pub struct Prometheus {
-    /// What stands before `/api/v1/query_range`.
+    /// The base URL, to which `/api/v1/query_range` is appended.
     pub url: String,
-    /// Its authorities, PEM; empty for those of this machine.
+    /// Its CAs as PEM; empty to use the system's.
     pub ca_pem: String,
-    /// A bearer token, if it wants one.
+    /// An optional bearer token.
     pub token: Option<String>,
 }
 
@@ -118,7 +118,7 @@ fn queries(kind: SeriesKind, view: &View, window_s: i64) -> Vec<String> {
         SeriesKind::Pod => ("pod", "namespace,pod", "pod"),
         SeriesKind::Route => ("ingress", "namespace,ingress,kind,service", ""),
     };
-    // Both were checked to be names, which need no escaping.
+    // Both were validated as names, so they need no escaping.
     let mut matchers = view.name.as_ref().map_or(format!("{name}!=\"\""), |it| format!("{name}=\"{it}\""));
     if let Some(namespace) = view.namespace.as_ref().filter(|_| kind != SeriesKind::Node) {
         matchers += &format!(",namespace=\"{namespace}\"");

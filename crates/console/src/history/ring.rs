@@ -1,4 +1,4 @@
-//! The samples that are kept: an hour of them, in a bounded amount of memory.
+//! A memory-bounded ring buffer that holds an hour of samples.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use super::series::{Sample, Series};
 
-/// Memory of samples and names; beyond it the oldest samples go.
+/// Memory limit for samples and series labels; beyond it the oldest samples are evicted.
 const BYTES_MAX: usize = 4_000_000;
-/// Seconds that are kept.
+/// Retention in seconds.
 const SPAN_S: i64 = 3600;
-/// The shortest time between two samples, and the longest.
+/// Bounds of the sampling interval.
 const PERIOD_MIN: Duration = Duration::from_secs(5);
 pub(super) const PERIOD_MAX: Duration = Duration::from_secs(300);
 
@@ -18,7 +18,7 @@ pub(super) const PERIOD_MAX: Duration = Duration::from_secs(300);
 #[derive(Debug, Default)]
 pub(super) struct Ring {
     samples: VecDeque<Arc<Sample>>,
-    /// Each series once, with the time of its last point.
+    /// Interned series, each with the time of its last point.
     series: HashMap<u64, (Arc<Series>, i64)>,
     sample_bytes: usize,
     series_bytes: usize,
@@ -26,7 +26,7 @@ pub(super) struct Ring {
 
 impl Ring {
     pub(super) fn push(&mut self, mut sample: Sample) {
-        // Streams go by time: it must grow, whatever the clock does.
+        // Streams use the time as a cursor, so it must increase even if the clock does not.
         sample.time = sample.time.max(self.samples.back().map_or(0, |last| last.time + 1));
         for series in &mut sample.series {
             let (interned, last) = self.series.entry(series.fingerprint).or_insert_with(|| {
@@ -40,7 +40,7 @@ impl Ring {
         self.sample_bytes += sample.bytes();
         let start = sample.time - SPAN_S;
         self.samples.push_back(Arc::new(sample));
-        // The newest stays even if it is too large by itself: streams have yet to send it.
+        // Always keep the newest sample, even if oversized: streams have yet to send it.
         while self.samples.len() > 1 && (self.bytes() > BYTES_MAX || self.samples[0].time < start) {
             self.drop_oldest();
         }
@@ -51,7 +51,7 @@ impl Ring {
         self.samples.get(self.samples.partition_point(|sample| sample.time <= time)).cloned()
     }
 
-    /// How far apart samples like the last must be for an hour of them to fit.
+    /// The sampling interval at which an hour of samples of the latest size fits in memory.
     pub(super) fn period(&self) -> Duration {
         let budget = BYTES_MAX.saturating_sub(self.series_bytes).max(1);
         let sample = self.samples.back().map_or(0, |sample| sample.bytes());
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
     use crate::history::series::SeriesKind;
 
-    /// Samples for two hours, with `churn` new pods in each; answers the seconds that are left of them.
+    /// Pushes two hours of samples with `churn` new pods each. Returns the seconds retained.
     fn span_s(ring: &mut Ring, pods: usize, churn: usize) -> i64 {
         let (mut time, mut first) = (1, 0);
         while time < 2 * SPAN_S {

@@ -1,4 +1,4 @@
-//! Requests, errors and latency of routes, from the histograms that each node's gateway counts.
+//! Request rate, error rate and latency per route, from each node's gateway histograms.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -9,21 +9,22 @@ pub(super) const BUCKETS: &str = "nginx_ingress_controller_request_duration_seco
 /// The percentiles of a point.
 pub(super) const QUANTILES: [f64; 3] = [0.5, 0.95, 0.99];
 
-/// Requests of one route: so far, or in a second.
+/// One route's request counts: either totals or per-second rates.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Histogram {
-    /// Cumulative, by the bits of the upper bound in seconds, which order as positive numbers do.
+    /// Cumulative counts, keyed by the `f64` bits of the upper bound in seconds, which sort correctly for
+    /// positive numbers.
     buckets: BTreeMap<u64, f64>,
     errors: f64,
 }
 
-/// The routes in a node's `/metrics`.
+/// Parses the route histograms from a node's `/metrics`.
 pub(super) fn parse(text: &str) -> HashMap<Series, Histogram> {
     let mut routes = HashMap::<Series, Histogram>::new();
     for line in text.lines() {
         let rest = line.strip_prefix(BUCKETS).and_then(|rest| rest.strip_prefix('{')?.rsplit_once("} "));
         let Some((labels, count)) = rest else { continue };
-        // The values are names of objects and numbers: none has a comma or a quote.
+        // Label values are object names or numbers, so they contain no commas or quotes.
         let labels: Vec<_> = labels.split(',').filter_map(|label| label.split_once('=')).collect();
         let label = |name: &str| {
             labels.iter().find(|(key, _)| *key == name).map_or("", |(_, value)| value.trim_matches('"'))
@@ -42,7 +43,7 @@ pub(super) fn parse(text: &str) -> HashMap<Series, Histogram> {
 }
 
 impl Histogram {
-    /// Adds the rate between two counts that are `seconds` apart. Counts that fell have started anew.
+    /// Adds the rate between two scrapes `seconds` apart. A decrease is treated as a counter reset.
     pub(super) fn add_rate(&mut self, before: Option<&Self>, now: &Self, seconds: f64) {
         let before = before.filter(|before| before.total() <= now.total());
         for (bound, count) in &now.buckets {
@@ -52,7 +53,7 @@ impl Histogram {
         self.errors += (now.errors - before.map_or(0.0, |before| before.errors)).max(0.0) / seconds;
     }
 
-    /// The values of a point.
+    /// Returns requests, errors, p50, p95 and p99.
     pub(super) fn values(&self) -> [f64; 5] {
         let [p50, p95, p99] = QUANTILES.map(|quantile| self.quantile(quantile));
         [self.total(), self.errors, p50, p95, p99]
@@ -81,7 +82,7 @@ impl Histogram {
 mod tests {
     use super::*;
 
-    /// A route with so many fast and slow requests, and slow errors.
+    /// Builds a route histogram with the given numbers of fast requests, slow requests and slow errors.
     fn counted(fast: u32, slow: u32, errors: u32) -> Histogram {
         let rows =
             [(200, "1", fast), (200, "2", fast + slow), (200, "+Inf", fast + slow), (503, "+Inf", errors)];

@@ -1,4 +1,4 @@
-//! Takes one sample: asks each node for its Summary and for its gateway's counters.
+//! Takes one sample by scraping each node's Summary API and gateway metrics.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,20 +14,20 @@ use super::series::{Sample, Series, SeriesKind};
 use crate::api::{self, ApiServer};
 use crate::wire::{self, now_s};
 
-/// Nodes that are asked at a time.
+/// Number of nodes scraped concurrently.
 const SCRAPES_MAX: usize = 32;
-/// How long one may take; the sample is without it then.
+/// Timeout per node; a slower node is omitted from the sample.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time between samples for each node, so that asking costs the same in a cluster of any size.
+/// Sampling interval per node, which keeps the scrape load independent of cluster size.
 const PERIOD_PER_NODE: Duration = Duration::from_millis(500);
-/// Pods, and routes, that one node may report; more are left out.
+/// Maximum number of pods, and of routes, per node; the rest are dropped.
 const SERIES_PER_NODE_MAX: usize = 20_000;
 
-/// What is remembered between samples.
+/// State kept between samples.
 #[derive(Default)]
 pub(super) struct Sampler {
     nodes: u32,
-    /// What each node's gateway had counted, and when.
+    /// Each node's previous gateway counters and their scrape time.
     counters: HashMap<String, (Instant, HashMap<Series, Histogram>)>,
 }
 
@@ -48,7 +48,7 @@ struct Reference {
     name: String,
 }
 
-/// What is read of the kubelet's Summary API.
+/// The fields used from the kubelet's Summary API.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Summary {
@@ -78,7 +78,7 @@ impl Stats {
 }
 
 impl Sampler {
-    /// The least time until the next sample.
+    /// The minimum sampling interval for the current number of nodes.
     pub(super) fn period(&self) -> Duration {
         (PERIOD_PER_NODE * self.nodes).min(PERIOD_MAX)
     }

@@ -1,11 +1,11 @@
-//! What numbers are about, and the numbers of one moment.
+//! Time series identities and samples.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use serde::Serialize;
 
-/// Sorts of series.
+/// The kind of object that a series measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum SeriesKind {
@@ -16,21 +16,21 @@ pub(super) enum SeriesKind {
 }
 
 impl SeriesKind {
-    /// Values of a point: cores and bytes; for a route requests, errors and three percentiles.
+    /// Number of values per point: cores and bytes, or for a route requests, errors and three percentiles.
     fn width(self) -> usize {
         if self == Self::Route { 5 } else { 2 }
     }
 }
 
-/// One thing that is measured.
+/// The labels that identify a time series.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Series {
-    /// A hash of the rest, by which it is looked up.
+    /// A hash of the other fields, used as the lookup key.
     #[serde(skip)]
     pub(super) fingerprint: u64,
     pub(super) kind: SeriesKind,
-    /// Empty for a node; a namespace has its own.
+    /// Empty for a node; for a namespace, its own name.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub(super) namespace: Box<str>,
     pub(super) name: Box<str>,
@@ -45,7 +45,7 @@ impl Series {
         Self::from_labels(kind, [namespace, name, "", ""])
     }
 
-    /// Of the gateway's labels.
+    /// Builds a route series from the gateway's metric labels.
     pub(super) fn route<'a>(label: impl Fn(&str) -> &'a str) -> Self {
         Self::from_labels(SeriesKind::Route, ["namespace", "ingress", "kind", "service"].map(label))
     }
@@ -57,20 +57,20 @@ impl Series {
         Self { fingerprint: hasher.finish(), kind, namespace, name, route_kind, service }
     }
 
-    /// What it takes of memory, with its counts and its place in a table.
+    /// Approximate memory use, including reference counts and its hash table entry.
     pub(super) fn bytes(&self) -> usize {
         let labels = [&self.namespace, &self.name, &self.route_kind, &self.service];
         size_of::<Self>() + 48 + labels.iter().map(|label| label.len().next_multiple_of(8)).sum::<usize>()
     }
 }
 
-/// The points of one moment.
+/// The points of all series at one time.
 #[derive(Debug, Default)]
 pub(super) struct Sample {
     /// Unix seconds.
     pub(super) time: i64,
     pub(super) series: Vec<Arc<Series>>,
-    /// Those of each series, one after the other; NaN where there is none.
+    /// The values of all series, concatenated; NaN if missing.
     pub(super) values: Vec<f32>,
 }
 
@@ -92,7 +92,7 @@ impl Sample {
             .scan(&self.values[..], |rest, series| Some((&**series, rest.split_off(..series.kind.width())?)))
     }
 
-    /// What it takes of memory, without its series.
+    /// Approximate memory use, excluding the shared series.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + 32 + size_of_val(&self.series[..]) + size_of_val(&self.values[..])
     }

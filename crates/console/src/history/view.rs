@@ -1,4 +1,4 @@
-//! What one stream shows of the samples, and the lines that it writes.
+//! Filters samples for one stream and encodes them as JSON lines.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -20,12 +20,13 @@ pub(super) struct View {
     pub(super) kinds: Vec<SeriesKind>,
     pub(super) namespace: Option<String>,
     pub(super) name: Option<String>,
-    /// The ids that it was given, by fingerprint.
+    /// The series IDs already sent to the client, by fingerprint.
     ids: HashMap<u64, usize>,
 }
 
 impl View {
-    /// Of a request, without the kinds that the user could not list in `metrics.k8s.io`; 403 if none is left.
+    /// Builds a request's view, omitting kinds that the user may not list in `metrics.k8s.io`; 403 if none is
+    /// left.
     pub(super) async fn authorized(
         api: &dyn ApiServer,
         user: &UserInfo,
@@ -67,7 +68,7 @@ impl View {
         format!("{}\n", json!({"kinds": self.kinds}))
     }
 
-    /// The line of a sample. Written by hand, since an hour has a quarter of a million points.
+    /// Encodes a sample as one line. Formatted by hand, since an hour has a quarter of a million points.
     pub(super) fn line(&mut self, sample: &Sample) -> String {
         let (mut introduced, mut points) = (Vec::new(), String::new());
         for (series, values) in sample.points() {

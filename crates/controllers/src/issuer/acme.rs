@@ -1,5 +1,5 @@
-//! Certificates by ACME. The account's key and the [`Ledger`] of its orders are in one Secret, which is written before
-//! each order at the version that was read: a leader that has been deposed orders nothing.
+//! The ACME issuer. One Secret holds the account key and the [`Ledger`] of orders. It is updated with a
+//! resourceVersion precondition before each order, so a deposed leader cannot order.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,14 +21,14 @@ use kube::api::{DeleteParams, ListParams, PostParams};
 
 use super::Delay;
 
-/// Where the account's Secret is: not in [`NAMESPACE`], which every node may read.
+/// Namespace of the account's Secret: not [`NAMESPACE`], which every node may read.
 const ACCOUNT_NAMESPACE: &str = "kube-system";
 const ACCOUNT_KEY: &str = "tls.key";
 const LEDGER: &str = "orders.json";
-/// How long gateways are given to show that they have a challenge. Then the authority is asked all the same: it may
-/// reach a node that a master does not.
+/// How long to wait for gateways to serve a challenge. Validation is then requested anyway: the CA may reach
+/// a node that a master cannot.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often they are asked meanwhile.
+/// Poll interval during that wait.
 const PROPAGATION_POLL: Duration = Duration::from_millis(100);
 
 /// The ACME server that certificates are ordered from.
@@ -36,11 +36,11 @@ const PROPAGATION_POLL: Duration = Duration::from_millis(100);
 pub struct AcmeConfig {
     /// The URL of its directory.
     pub directory: String,
-    /// Whom it may write to.
+    /// The account's contact address.
     pub email: Option<String>,
-    /// Authorities that it and the webhook are trusted by beside the machine's, PEM.
+    /// Extra CA certificates (PEM) trusted for the server and the webhook, besides the system's.
     pub ca_pem: String,
-    /// The URL of who sets TXT records, which wildcards need.
+    /// URL of the webhook that sets TXT records, which wildcards need.
     pub dns_webhook: Option<String>,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct AcmeIssuer {
     pub(super) executor: Executor,
 }
 
-/// What ends an order.
+/// A failed order.
 #[derive(Debug, thiserror::Error)]
 enum OrderError {
     #[error(transparent)]
@@ -90,11 +90,11 @@ impl AcmeIssuer {
         if let Err(error) = self.save(&mut account, &ledger).await {
             tracing::warn!(%error, "the end of an ACME order was not recorded");
         }
-        // The ledger says how long to wait when it is asked next.
+        // The ledger imposes the real back-off on the next attempt.
         outcome.map_err(|error| Delay::failed(chain(&error)))
     }
 
-    /// The account's Secret, which is made at the first order.
+    /// Loads the account's Secret, creating it for the first order.
     async fn load_account(&self) -> Result<Secret, String> {
         let name = account_name(&self.config.directory);
         let accounts = Api::<Secret>::namespaced(self.client.clone(), ACCOUNT_NAMESPACE);
@@ -116,7 +116,8 @@ impl AcmeIssuer {
         Ok(())
     }
 
-    /// After a failure the other type of challenge is tried: only one of ports 80 and 443 may be reachable.
+    /// Runs one order. Failures alternate the challenge type, as only one of ports 80 and 443 may be
+    /// reachable.
     async fn order(&self, key_pem: &str, request: &Request, failures: u32) -> Result<Issued, OrderError> {
         let AcmeConfig { directory, email, ca_pem, .. } = &self.config;
         let (transport, hosts) = (Transport::new(ca_pem)?, request.hosts.iter().cloned().collect::<Vec<_>>());
@@ -183,7 +184,7 @@ impl AcmeIssuer {
                 Some(Some(port)) => {
                     challenge.is_served_at(transport, SocketAddr::new(node.address, *port)).await
                 }
-                // It cannot be asked. It has tried to open the port, so it probably knows.
+                // It cannot be checked, but it tried to open the port, so it has probably seen the challenge.
                 Some(None) => true,
                 None => false,
             };
@@ -212,7 +213,7 @@ impl AcmeIssuer {
         }
     }
 
-    /// Deletes all challenges, those of an order that a restart has cut short among them.
+    /// Deletes all challenges, including those of an order interrupted by a restart.
     async fn delete_challenges(&self) -> Result<(), kube::Error> {
         let selected = ListParams::default().fields(&format!("type={}", challenges::SECRET_TYPE));
         let secrets = Api::<Secret>::namespaced(self.client.clone(), NAMESPACE);

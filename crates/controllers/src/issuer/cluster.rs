@@ -1,4 +1,4 @@
-//! Certificates of the cluster's own authority. They only serve: nobody can authenticate with one.
+//! Issues certificates from the cluster CA. They are server-only, so no client can authenticate with one.
 
 use coracle_acme::certificate::{SigningRequest, inspect};
 use coracle_plan::controllers::certificates::SigningParams;
@@ -6,8 +6,8 @@ use coracle_plan::gateway::issuance::{CLUSTER_LIFETIME_S, CertificateInfo, Issue
 
 use crate::certificates::Signer;
 
-/// Reads a certificate for a clock that is ahead. One that was issued meanwhile begins by the machine's clock and
-/// ends by the cluster's: were its age counted from there, it could be due for renewal at once, again and again.
+/// Inspects a certificate while the cluster clock is ahead, deriving its start from its end. The real start
+/// follows the system clock, so counting age from it could cause an endless renewal loop.
 pub(super) fn inspect_ahead(chain: &[u8]) -> Option<CertificateInfo> {
     let (hosts, _, end) = inspect(chain)?;
     Some((hosts, end.checked_sub(jiff::SignedDuration::from_secs(CLUSTER_LIFETIME_S)).ok()?, end))
@@ -19,7 +19,7 @@ pub(super) struct ClusterIssuer {
 }
 
 impl ClusterIssuer {
-    /// For a request whose names have been checked.
+    /// Issues a certificate. The request's host names must already be validated.
     pub(super) fn issue(&self, request: &Request) -> Result<Issued, String> {
         let hosts: Vec<_> = request.hosts.iter().cloned().collect();
         let signing_request = SigningRequest::new(&hosts).map_err(|error| coracle_client::chain(&error))?;

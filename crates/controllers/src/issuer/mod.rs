@@ -1,5 +1,5 @@
-//! Certificates for Ingresses and Gateways that ask for them. Each issuer has a loop of its own, which gets one
-//! certificate at a time: an order takes seconds, and each must know of all before it to keep within the limits.
+//! Issues certificates for Ingresses and Gateways that request them. Each issuer has its own loop and issues
+//! one at a time: an order takes seconds, and must account for all earlier ones to stay within rate limits.
 
 mod acme;
 mod cluster;
@@ -25,12 +25,12 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use crate::certificates::Signer;
 pub use acme::AcmeConfig;
 
-/// The pause after the API has failed a read or a write.
+/// Delay after a failed API read or write.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
-/// The longest sleep: timers stand still while a machine is suspended, and certificates age.
+/// Maximum sleep: timers stop while the machine is suspended, but certificates keep ageing.
 const SLEEP_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// Who issues, where it is configured.
+/// The issuer; holds `None` if it is not configured.
 enum Backend {
     Cluster(Option<cluster::ClusterIssuer>),
     Acme(Option<Box<acme::AcmeIssuer>>),
@@ -43,7 +43,7 @@ struct Delay {
     until: Timestamp,
 }
 
-/// Runs both issuers; it never ends.
+/// Runs both issuers; never returns.
 pub(crate) async fn run(
     client: kube::Client,
     informers: Informers,
@@ -73,7 +73,7 @@ pub(crate) async fn run(
         Box::new(acme::AcmeIssuer { config, client: client.clone(), informers: informers.clone(), executor })
     });
     let cluster = signer.map(|signer| cluster::ClusterIssuer { signer, ca_pem });
-    // An authority outside the cluster has the machine's time.
+    // An external CA follows real time, not the cluster clock.
     tokio::join!(start(Backend::Cluster(cluster), clock), start(Backend::Acme(acme), Clock::default()));
 }
 
@@ -84,7 +84,7 @@ struct IssuerLoop {
     informers: Informers,
     executor: Executor,
     recorder: Recorder,
-    /// Certificates whose Secrets could not be written. Ordering them again would use up the limits.
+    /// Certificates whose Secrets could not be written. Ordering them again would use up the rate limits.
     unsaved: HashMap<ObjectKey, (Request, Issued)>,
     /// The latest warning for each Secret, which is not repeated.
     warned: HashMap<ObjectKey, String>,
@@ -124,7 +124,8 @@ impl IssuerLoop {
         }
     }
 
-    /// Those for this issuer; the cluster's also gets those that name none that exists. Forgets all others.
+    /// The requests for this issuer; the cluster issuer also gets those with an unknown issuer. Drops the
+    /// state of all others.
     fn requests(&mut self) -> Vec<Request> {
         let informers = &self.informers;
         let objects = Objects {
@@ -142,7 +143,7 @@ impl IssuerLoop {
         requests
     }
 
-    /// Answers when to look at the request again.
+    /// Reconciles one request and returns when to requeue it.
     async fn reconcile(&mut self, request: Request, secrets: &Informer<Secret>) -> Option<Timestamp> {
         let key = ObjectKey::new(&request.namespace, &request.secret);
         let secret = secrets.get_key(&key);
@@ -219,13 +220,14 @@ impl Backend {
 }
 
 impl Delay {
-    /// For a failure within the cluster, which costs no order.
+    /// A failure that is retried after the standard delay.
     fn failed(message: String) -> Self {
         Self { reason: "IssuingFailed", message, until: Timestamp::now() + RETRY_DELAY }
     }
 }
 
-/// Each round reads all Ingresses, so those without TLS, and new statuses, begin none.
+/// Whether a change can affect requests. Each pass reads all Ingresses, so status updates and those without
+/// TLS are ignored.
 fn affects_requests(change: &Change<Ingress>) -> bool {
     let has_tls = |ingress: &Arc<Ingress>| ingress.spec.as_ref().is_some_and(|spec| spec.tls.is_some());
     let is_same = |old: &Ingress, new: &Ingress| {
@@ -235,7 +237,7 @@ fn affects_requests(change: &Change<Ingress>) -> bool {
         && !matches!(change, Change::Updated { old, new } if is_same(old, new))
 }
 
-/// A Secret that is in the way may be of any type.
+/// Any deletion counts, since a conflicting Secret may be of any type.
 fn is_relevant(change: &Change<Secret>) -> bool {
     matches!(change, Change::Deleted(_)) || change.object().type_.as_deref() == Some("kubernetes.io/tls")
 }

@@ -1,5 +1,5 @@
-//! Custom resources as workloads: one informer for each namespaced kind whose definition has a scale subresource.
-//! Of definitions only what says so is decoded, not their schemas.
+//! Custom resources as workloads: one informer per namespaced CRD with a scale subresource. Only the CRD
+//! fields needed for that are decoded, not the schemas.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::workloads::{Key, Workloads};
 use crate::discovery::kind_of;
 
-/// How long Services keep their activations for a kind that cannot be listed, as when its conversion webhook is away.
+/// How long Services keep their activations while a kind cannot be listed, as when its conversion webhook is
+/// down.
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A CustomResourceDefinition.
@@ -79,7 +80,7 @@ impl k8s_openapi::Metadata for Definition {
 }
 
 impl Definition {
-    /// The served version with a scale subresource, the stored one if that has it.
+    /// A served version with a scale subresource, preferring the storage version.
     fn scalable(&self) -> Option<(ApiResource, ScalePaths)> {
         let DefinitionSpec { group, scope, names, versions } = &self.spec;
         let served = versions.iter().filter(|version| version.served && scope == "Namespaced");
@@ -91,7 +92,7 @@ impl Definition {
     }
 }
 
-/// The informers of custom kinds. They end with this.
+/// The informers of custom kinds, stopped on drop.
 pub(super) struct CustomKinds {
     client: kube::Client,
     definitions: Informer<Definition>,
@@ -120,7 +121,7 @@ impl CustomKinds {
         Self { client, definitions, workloads, state: Arc::default() }
     }
 
-    /// Whether some kind has not been listed yet. If so, the Service is queued again when one has.
+    /// Returns whether some kind has not synced yet; if so, the Service is requeued when one does.
     pub(super) fn defer(&self, service: &ObjectKey) -> bool {
         let mut state = self.state.lock();
         let is_listed = |definition: &Definition| {
@@ -133,7 +134,7 @@ impl CustomKinds {
         must_wait
     }
 
-    /// Starts, replaces or ends the informer of a kind.
+    /// Starts, replaces or stops the informer of a CRD's kind.
     pub(super) fn on_definition(&self, change: &Change<Definition>, queue: &Queue<Key>) {
         let scalable = change.object().scalable().filter(|_| !matches!(change, Change::Deleted(_)));
         if scalable == change.old().and_then(|old| old.scalable()) {

@@ -1,5 +1,5 @@
-//! The workloads that ask to be scaled to zero, of all kinds, found by name or by the Services that select their pods.
-//! They stay in their informers; only those that ask are indexed.
+//! Looks up workloads of any kind that opt in to scale-to-zero, by name or by the Services that select their
+//! pods. The objects stay in their informers; only those that opt in are indexed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +17,7 @@ use crate::selectors;
 /// The index of workloads by each label of their pods.
 const BY_POD_LABEL: &str = "scale-to-zero";
 
-/// What the controller works on.
+/// The controller's work queue key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Key {
     Workload(Target),
@@ -51,7 +51,7 @@ trait Source: Send + Sync {
     fn with_pod_label(&self, bucket: &str) -> Vec<Workload>;
 }
 
-/// An informer, and what makes a workload of its objects.
+/// An informer with a function that converts its objects to workloads.
 impl<K: Object, F: Fn(&K) -> Option<Workload> + Send + Sync> Source for (Informer<K>, F) {
     fn get(&self, namespace: Option<&str>, name: &str) -> Option<Workload> {
         self.1(&*self.0.get(namespace, name)?)
@@ -63,7 +63,7 @@ impl<K: Object, F: Fn(&K) -> Option<Workload> + Send + Sync> Source for (Informe
 }
 
 impl Workloads {
-    /// Of no kind yet. The Services must be indexed by selector.
+    /// Starts with no kinds. `services` must be indexed by selector.
     pub(super) fn new(services: Informer<Service>) -> Self {
         Self { services, kinds: Arc::default() }
     }
@@ -72,7 +72,7 @@ impl Workloads {
         &self.services
     }
 
-    /// Adds a kind, and returns what queues the keys that a change of one of its objects concerns.
+    /// Registers a kind and returns the event handler that enqueues the keys affected by its changes.
     pub(super) fn add_kind<K: Object, F: Fn(&K) -> Option<Workload> + Clone + Send + Sync + 'static>(
         &self,
         kind: Kind,
@@ -110,7 +110,7 @@ impl Workloads {
         self.kinds.read().get(&target.kind)?.get(target.namespace.as_deref(), &target.name)
     }
 
-    /// Those of a kind with this name, in whatever group.
+    /// The workloads with this kind and name, in any API group.
     pub(super) fn named(&self, kind: &str, namespace: Option<&str>, name: &str) -> Vec<Workload> {
         let kinds = self.kinds.read();
         kinds
@@ -120,7 +120,7 @@ impl Workloads {
             .collect()
     }
 
-    /// Those whose pods a Service selects, by kind and name.
+    /// The workloads whose pods a Service selects, ordered by kind and name.
     pub(super) fn selected_by(&self, service: &Service) -> Vec<Workload> {
         let Some(bucket) = selectors::selector_bucket(service) else { return Vec::new() };
         let kinds = self.kinds.read();

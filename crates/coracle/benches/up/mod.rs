@@ -1,5 +1,4 @@
-//! What the benchmarks of the whole program share: starting it, reading its memory and CPU
-//! time, and medians.
+//! Helpers for whole-binary benchmarks: starting it, reading its memory and CPU time, and medians.
 #![allow(dead_code, reason = "not every benchmark needs all of it")]
 
 use std::collections::BTreeMap;
@@ -13,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// Figures of one run, by name.
 pub type Figures = Vec<(String, f64)>;
 
-/// Does `CORACLE_BENCH_RUNS` runs (five), prints each figure and then the medians.
+/// Runs the benchmark `CORACLE_BENCH_RUNS` times (default 5) and prints each figure and the medians.
 pub fn medians(one_run: impl Fn() -> Figures) {
     let runs = std::env::var("CORACLE_BENCH_RUNS").ok().and_then(|r| r.parse().ok()).unwrap_or(5);
     let mut table: BTreeMap<String, Vec<f64>> = BTreeMap::new();
@@ -30,7 +29,7 @@ pub fn medians(one_run: impl Fn() -> Figures) {
     }
 }
 
-/// The number in an environment variable.
+/// Parses an environment variable as a number, or returns `default` if it is unset.
 pub fn number(variable: &str, default: usize) -> usize {
     std::env::var(variable).map_or(default, |number| number.parse().unwrap())
 }
@@ -42,18 +41,18 @@ pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// `CORACLE_BENCH_PROGRAM` names another build of the program than cargo's own.
+/// The binary under test. `CORACLE_BENCH_PROGRAM` overrides the one Cargo built.
 pub fn program() -> Command {
     Command::new(
         std::env::var_os("CORACLE_BENCH_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_coracle").into()),
     )
 }
 
-/// The program, started anew; it ends with this.
+/// A running `coracle up` process, killed on drop.
 pub struct Up(Child);
 
 impl Up {
-    /// Milliseconds until it was ready, and itself.
+    /// Starts a cluster. Returns the time to ready in milliseconds and the process.
     pub fn start(data: &Path, arguments: &[&str]) -> (f64, Self) {
         let started_at = Instant::now();
         let mut child = program()
@@ -67,12 +66,12 @@ impl Up {
         let ready = lines.find(|l| l.as_ref().unwrap().starts_with("ready in ")).is_some();
         let ms = started_at.elapsed().as_secs_f64() * 1e3;
         assert!(ready, "the cluster did not start");
-        // The program goes on writing a few lines: read them, so that its pipe stays open.
+        // Keep draining the process's output so that its pipe stays open.
         std::thread::spawn(move || lines.for_each(drop));
         (ms, Self(child))
     }
 
-    /// The same for an ephemeral cluster, with its kubeconfig.
+    /// Like `start`, for an ephemeral cluster. Also returns the kubeconfig path.
     pub fn ephemeral(arguments: &[&str]) -> (f64, Self, PathBuf) {
         let started_at = Instant::now();
         let mut command = program();
@@ -85,7 +84,7 @@ impl Up {
         (ms, Self(child), ready["kubeconfig"].as_str().unwrap().into())
     }
 
-    /// Memory in use, of which what it shares with other processes counts in part.
+    /// Proportional set size: shared pages are divided among the processes that map them.
     pub fn pss_mb(&self) -> f64 {
         let rollup = self.proc_file("smaps_rollup");
         let line = rollup.lines().find_map(|l| l.strip_prefix("Pss:")).unwrap();
@@ -96,7 +95,7 @@ impl Up {
         std::fs::read_to_string(format!("/proc/{}/{name}", self.0.id())).unwrap()
     }
 
-    /// Memory in use.
+    /// Resident set size.
     pub fn rss_mb(&self) -> f64 {
         let status = self.proc_file("status");
         let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).unwrap();
@@ -108,7 +107,7 @@ impl Up {
         cpu_s(self.0.id())
     }
 
-    /// Stops it as a user would.
+    /// Sends SIGTERM and waits for a clean exit.
     pub fn stop(mut self) {
         kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
         assert!(self.0.wait().unwrap().success());

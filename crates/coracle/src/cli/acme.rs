@@ -1,4 +1,4 @@
-//! The flags for certificates by ACME, for every command that runs the controllers.
+//! ACME flags, shared by every command that runs the controllers.
 
 use std::path::PathBuf;
 
@@ -26,10 +26,10 @@ pub struct AcmeArgs {
 }
 
 impl AcmeArgs {
-    /// What the controllers are told; `None` without a directory.
+    /// Builds the ACME configuration; `None` without `--acme-directory`.
     ///
     /// # Errors
-    /// When the file of authorities cannot be read.
+    /// If the CA file cannot be read.
     pub(crate) fn config(&self) -> Result<Option<AcmeConfig>> {
         let Some(directory) = self.acme_directory.clone() else { return Ok(None) };
         let read = |path: &PathBuf| {

@@ -1,4 +1,4 @@
-//! `coracle fault`, `clock`, `reset` and `snapshot`: what tests do to an ephemeral cluster.
+//! `coracle fault`, `clock`, `reset` and `snapshot`: test controls for an ephemeral cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;

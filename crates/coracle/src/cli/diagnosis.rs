@@ -47,7 +47,7 @@ pub struct ClusterArgs {
 }
 
 impl ClusterArgs {
-    /// The path of its kubeconfig, which need not exist.
+    /// Returns the kubeconfig path. The file need not exist.
     #[must_use]
     pub fn kubeconfig_path(&self) -> PathBuf {
         crate::kubeconfig::path(self.kubeconfig.as_deref(), &self.dir.data_dir)

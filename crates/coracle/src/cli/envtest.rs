@@ -1,4 +1,4 @@
-//! `coracle envtest`: Coracle in the place of the servers that controller-runtime's tests start.
+//! `coracle envtest`: stands in for the servers that controller-runtime's envtest starts.
 
 use std::path::PathBuf;
 
@@ -34,7 +34,7 @@ pub enum EnvtestCommand {
     },
 }
 
-/// Three numbers, with `v` before them.
+/// Normalises a version to `vMAJOR.MINOR.PATCH`.
 fn version(text: &str) -> Result<String, &'static str> {
     let numbers: Result<Vec<u16>, _> = text.trim_start_matches('v').split('.').map(str::parse).collect();
     match numbers.as_deref() {

@@ -1,4 +1,4 @@
-//! What the administrator of a machine decides about its gateway, and `coracle gateway`.
+//! Gateway flags and `coracle gateway`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -66,7 +66,7 @@ pub struct GatewayArgs {
 }
 
 impl GatewayArgs {
-    /// As the gateway takes it.
+    /// Converts the flags to gateway settings.
     #[must_use]
     pub fn settings(&self) -> Settings {
         Settings {

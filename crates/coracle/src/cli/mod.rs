@@ -1,5 +1,5 @@
-//! The command line. Its words are stable: scripts rely on them. What a command takes is in the file of its name or
-//! kind; what it does is in [`crate::commands`].
+//! The command line. Command and flag names are stable, since scripts rely on them. The submodules define the
+//! arguments; the implementations are in [`crate::commands`].
 
 mod acme;
 mod certs;
@@ -155,7 +155,7 @@ pub(crate) fn default_data_dir() -> PathBuf {
         .map_or_else(|| PathBuf::from("coracle-data"), |base| base.join("coracle"))
 }
 
-/// Also takes an empty one, which in `KUBECONFIG` stands for none.
+/// A path parser that also accepts the empty string, which in `KUBECONFIG` means unset.
 fn path_or_empty() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(PathBuf::from)
 }

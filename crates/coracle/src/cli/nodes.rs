@@ -1,5 +1,4 @@
-//! `coracle agent`, `coracle kubelet` and `coracle kubeconfig`, and what the administrator of a machine decides about
-//! its node, which `coracle up` takes as well.
+//! `coracle agent`, `coracle kubelet` and `coracle kubeconfig`, and the node flags shared with `coracle up`.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -153,7 +152,7 @@ pub struct NodeArgs {
 }
 
 impl NodeArgs {
-    /// As the kubelet takes it; `defaults` has the thresholds that were not given.
+    /// Converts the flags to kubelet settings. `defaults` supplies the thresholds that were not set.
     #[must_use]
     pub fn settings(&self, defaults: &Settings) -> Settings {
         Settings {
@@ -211,13 +210,13 @@ impl ImageGcArgs {
     }
 }
 
-/// Reads a time as Kubernetes' settings have it: `30s`, `1m30s`.
+/// Parses a duration such as `30s` or `1m30s`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let parsed = text.parse::<jiff::SignedDuration>().map_err(|e| e.to_string())?;
     Duration::try_from(parsed).map_err(|_| format!("{text:?} is less than nothing"))
 }
 
-/// Reads an amount of memory or disk as Kubernetes' settings have it: `10Mi`. Less than a byte is none.
+/// Parses a quantity such as `10Mi` into bytes. The result must be positive.
 fn bytes(text: &str) -> Result<u64, String> {
     let parsed = text.parse::<Quantity>().map_err(|_| format!("{text:?} is no quantity such as 10Mi"))?;
     let bytes = u64::try_from(parsed.units()).ok().filter(|bytes| *bytes > 0);

@@ -1,4 +1,4 @@
-//! Other components that run alone: `coracle controller-manager`, `scheduler`, `proxy` and `runtime`.
+//! Standalone components: `coracle controller-manager`, `scheduler`, `proxy` and `runtime`.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;

@@ -83,7 +83,7 @@ pub enum Output {
     Json,
 }
 
-/// Catches a URL; the API server validates the rest.
+/// Rejects URLs; the API server validates the rest.
 fn host(text: &str) -> Result<String, &'static str> {
     if text.is_empty() || text.contains([':', '/']) {
         return Err("expected a name such as app.localhost, without scheme, port or path");

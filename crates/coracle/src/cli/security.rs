@@ -1,4 +1,4 @@
-//! What the flags of kube-apiserver say about security, for every command that runs an API server.
+//! kube-apiserver's security flags, shared by every command that runs an API server.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,4 @@
-//! `coracle server` and `coracle apiserver`, and what `coracle up` takes as well: where the cluster's objects and
-//! images live.
+//! `coracle server` and `coracle apiserver`, and the datastore and registry flags shared with `coracle up`.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -107,5 +106,5 @@ impl Default for RegistryArgs {
     }
 }
 
-/// What the cluster's images may take on a master's disk unless told otherwise: 10 GiB.
+/// Default disk quota of the registry on each master: 10 GiB.
 const REGISTRY_QUOTA_BYTES: u64 = 10 << 30;

@@ -1,4 +1,4 @@
-//! `coracle store`: the store alone, its snapshots and its members.
+//! `coracle store`: the standalone store, its snapshots and its members.
 
 use std::path::PathBuf;
 

@@ -77,9 +77,9 @@ pub struct Up {
 /// `--node-ip`.
 #[derive(Debug, Clone, Copy)]
 pub enum NodeIp {
-    /// One of loopback that no other cluster has.
+    /// A loopback address that no other cluster uses.
     Auto,
-    /// This one.
+    /// An explicit address.
     Fixed(Ipv4Addr),
 }
 

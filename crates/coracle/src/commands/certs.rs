@@ -1,5 +1,5 @@
-//! `coracle certs`: when certificates end, and new ones for nodes. Those that masters show are made
-//! at their start, and renewed while they run.
+//! `coracle certs`: lists expiry dates and rotates node certificates. Masters issue their own at startup and
+//! renew them while running.
 
 use std::path::{Path, PathBuf};
 
@@ -35,7 +35,7 @@ pub(super) async fn run(arguments: CertsArgs) -> Result<()> {
     }
 }
 
-/// Every folder of keys in a data directory: the master's, and those of nodes.
+/// Returns the `pki` directories of the master and of all nodes in a data directory.
 fn pki_dirs(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = vec![dir.join("pki")];
     for entry in std::fs::read_dir(dir).with_context(|| dir.display().to_string())? {
@@ -56,14 +56,14 @@ fn list(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A certificate's file, and when it is valid.
+/// A certificate's path and validity period.
 pub(super) struct Certificate {
     pub(super) path: PathBuf,
     pub(super) not_before: Timestamp,
     pub(super) not_after: Timestamp,
 }
 
-/// All of a data directory.
+/// Reads all certificates in a data directory.
 pub(super) fn certificates(dir: &Path) -> Result<Vec<Certificate>> {
     let mut found = Vec::new();
     for folder in pki_dirs(dir)? {

@@ -59,7 +59,8 @@ async fn fault(controls: &Controls, command: FaultCommand) -> Result<()> {
     controls.inject(fault).await.map(drop)
 }
 
-/// A resource as requests name it, from any of kubectl's names: `deploy`, `Deployment`, `deployments.apps/status`.
+/// Resolves any kubectl-style name (`deploy`, `Deployment`, `deployments.apps/status`) to the plural used in
+/// request paths.
 fn plural(name: &str) -> String {
     let (resource, subresource) = name.split_at(name.find('/').unwrap_or(name.len()));
     let resource = resource.split('.').next().unwrap_or_default().to_ascii_lowercase();

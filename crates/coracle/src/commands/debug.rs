@@ -1,5 +1,6 @@
-//! `coracle debug dump`: what a failed job should keep of its cluster. It uses only the API, with the user's rights.
-//! What cannot be read is noted in `errors.txt` and costs nothing else: a cluster is dumped when it is broken.
+//! `coracle debug dump`: saves a cluster's state, for example after a failed CI job. It uses only the API,
+//! with the user's permissions. Read failures go to `errors.txt` and do not abort the dump, since the cluster
+//! is likely to be broken.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -16,14 +17,14 @@ use serde_json::Value;
 use crate::cli::DebugCommand;
 use crate::datadir::create_private_dir;
 
-/// Objects in one answer.
+/// Page size of list requests.
 const PAGE_SIZE: u32 = 500;
-/// Of each log the last lines are kept, and of those no more than these bytes.
+/// Limits on the tail saved from each log.
 const LOG_LINES_MAX: usize = 10_000;
 const LOG_BYTES_MAX: usize = 8 << 20;
-/// For one request; a node or an extension server may hang.
+/// Per-request timeout, since a node or an aggregated API server may hang.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Paths of the server that are kept as they are, and their files.
+/// Endpoints that are saved verbatim, and their file names.
 const RAW_ENDPOINTS: [(&str, &str); 3] =
     [("/version", "version.json"), ("/readyz?verbose", "readyz.txt"), ("/metrics", "metrics.txt")];
 
@@ -60,9 +61,9 @@ pub(super) async fn run(DebugCommand::Dump { cluster, output }: DebugCommand) ->
 struct Dump {
     client: kube::Client,
     dir: PathBuf,
-    /// Lines that begin with their time.
+    /// One line per Event, starting with its timestamp.
     events: Vec<String>,
-    /// The path of each log at the server, and its file.
+    /// The API path and output file of each log.
     logs: Vec<(String, PathBuf)>,
     errors: String,
 }
@@ -73,7 +74,7 @@ impl Dump {
         let group = text(&discovery, "groupVersion").rsplit_once('/').map_or("core", |(group, _)| group);
         for resource in items(&discovery["resources"]) {
             let plural = text(resource, "name");
-            // Events are there twice.
+            // Events are served by two API groups.
             let is_skipped = matches!((group, plural), ("core", "secrets") | ("events.k8s.io", _));
             if !is_skipped && items(&resource["verbs"]).any(|verb| verb == "list") {
                 let (path, file) =
@@ -86,7 +87,7 @@ impl Dump {
         Ok(())
     }
 
-    /// A resource without objects gets no file.
+    /// Writes all objects of a resource to `file`, which is not created if there are none.
     async fn write_resource(
         &mut self,
         path: &str,
@@ -122,7 +123,7 @@ impl Dump {
         let request = http::Request::get(path).body(kube::client::Body::empty())?;
         let exchange = async {
             let (head, body) = self.client.send(request).await?.into_parts();
-            // Programs log what they like, UTF-8 or not.
+            // Logs need not be valid UTF-8.
             let body = String::from_utf8_lossy(&body.collect_bytes().await?).into_owned();
             ensure!(head.status.is_success(), "{}: {}", head.status, body.replace('\n', " "));
             Ok(body)
@@ -154,7 +155,7 @@ impl Dump {
     }
 }
 
-/// Of each container that has run: the path of its log and a file, also for its last run before this one.
+/// Returns the API path and output file of the current and previous log of each container that has run.
 fn log_paths(pod: &Value) -> Vec<(String, PathBuf)> {
     let (namespace, name) = (text(&pod["metadata"], "namespace"), meta::name(pod));
     let lists = ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"];
@@ -184,7 +185,7 @@ fn event_line(event: &Value) -> String {
     format!("{time} {type_} {reason} {kind} {namespace}/{name}: {}\n", message.replace('\n', " "))
 }
 
-/// A path of names that a server has chosen, which stays inside the dump.
+/// Builds a path from server-supplied names, sanitised so that it stays inside the dump.
 fn safe_path(names: &[&str], extension: &str) -> PathBuf {
     let safe =
         |name: &&str| format!("{}{}", if name.starts_with('.') { "_" } else { "" }, name.replace('/', "_"));

@@ -21,7 +21,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
     let data_dir = arguments.dir.data_dir;
     let images = data_dir.join("images");
-    // Who only pushes a file need not have a node here.
+    // Pushing a file does not require a local image store.
     let is_file_push =
         matches!(&arguments.command, ImageCommand::Push { source, .. } if Path::new(source).is_file());
     let puller = puller(open_images((!is_file_push).then_some(images.as_path()))?, &data_dir);
@@ -70,7 +70,7 @@ pub(super) async fn run(arguments: ImageArgs) -> Result<()> {
     }
 }
 
-/// Prints to whoever still listens: `head` and pagers hang up early.
+/// Prints a line, ignoring a broken pipe: `head` and pagers close it early.
 fn print_line(text: &str) -> Result<()> {
     match writeln!(std::io::stdout(), "{text}") {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
@@ -83,7 +83,7 @@ fn list(puller: &Puller) -> Result<()> {
     let mut rows = Vec::new();
     for image in puller.store().list() {
         let id: String = image.id.to_hex().chars().take(12).collect();
-        // One that has lost its tags is known by its digest.
+        // List an untagged image by its digest.
         let names = if image.repo_tags.is_empty() { &image.repo_digests } else { &image.repo_tags };
         rows.extend(names.iter().map(|name| format!("{name:<48} {id:<14} {:>10}", image.size)));
     }
@@ -141,14 +141,14 @@ async fn push(
     Ok(())
 }
 
-/// A name without a registry is one of the cluster's own.
+/// Prefixes the cluster's registry to a name that has no registry host.
 fn with_default_registry(name: &str) -> String {
     let first = name.split('/').next().unwrap_or_default();
     let has_host = name.contains('/') && (first.contains(['.', ':']) || first == "localhost");
     if has_host { name.to_owned() } else { format!("{CLUSTER_REGISTRY}/{name}") }
 }
 
-/// Finds out who this user is to the registry of an image.
+/// Returns the credentials for an image's registry, from the flags, the kubeconfig or a stored login.
 fn registry_credentials(
     puller: &Puller,
     image: &str,
@@ -167,7 +167,7 @@ fn registry_credentials(
     Ok(stored_credentials(image))
 }
 
-/// What `docker login` and `podman login` have left.
+/// Returns the credentials stored by `docker login` or `podman login`.
 fn stored_credentials(image: &str) -> Credentials {
     let set = |name: &str| std::env::var_os(name).filter(|v| !v.is_empty()).map(PathBuf::from);
     let files = [
@@ -193,7 +193,7 @@ fn stored_credentials(image: &str) -> Credentials {
     }
 }
 
-/// Waits, and tells a person who watches how far it is.
+/// Awaits `transfer`, showing its progress if stderr is a terminal.
 async fn with_progress<T>(progress: &Progress, transfer: impl Future<Output = T>) -> T {
     let mut transfer = std::pin::pin!(transfer);
     let is_terminal = std::io::stderr().is_terminal();

@@ -1,4 +1,4 @@
-//! What each subcommand does.
+//! Implementations of the subcommands.
 
 mod certs;
 mod controls;
@@ -35,16 +35,16 @@ use crate::footprint;
 use crate::upgrade::Launch;
 use crate::upgrade::state::Program;
 
-/// Stack of a thread of the control plane: objects and expressions are looked through as deep as they are.
+/// Stack size of control plane threads, which recurse through deeply nested objects and expressions.
 const STACK_BYTES: usize = 8 * 1024 * 1024;
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 ///
 /// # Errors
-/// In words for the user; the program exits with 1.
+/// A user-facing error; the process then exits with status 1.
 pub fn run(command: Command) -> Result<()> {
     match command {
-        // The arms below for these can never be reached then, and nothing that only they call is linked.
+        // In agent-only builds this makes the matching arms below unreachable, so their code is not linked.
         Command::Up(_)
         | Command::Server(_)
         | Command::Apiserver(_)
@@ -108,7 +108,7 @@ pub fn run(command: Command) -> Result<()> {
     }
 }
 
-/// A command's error and its causes as one line, without the layers that the API client wraps a failure in.
+/// Formats an error and its causes on one line, omitting the API client's wrapper errors.
 #[must_use]
 pub fn error_message(error: &anyhow::Error) -> String {
     let mut causes: Vec<String> = Vec::new();
@@ -126,8 +126,8 @@ pub fn error_message(error: &anyhow::Error) -> String {
     causes.join(": ")
 }
 
-/// As [`block_on`], for what `coracle upgrade` can replace: another program may run in the place of this one, before
-/// or after `work`.
+/// Like [`block_on`], for commands that `coracle upgrade` can replace. May exec another binary before or
+/// after `task`.
 fn run_upgradable<F: Future<Output = Result<()>>>(
     data_dir: &Path,
     task: impl FnOnce(Launch) -> F,
@@ -137,7 +137,7 @@ fn run_upgradable<F: Future<Output = Result<()>>>(
     launch.finish()
 }
 
-/// Runs `work` on the control plane's threads; guests have threads of their own.
+/// Runs `task` on the control plane's runtime; guests have their own threads.
 fn block_on(task: impl Future<Output = Result<()>>) -> Result<()> {
     block_on_boxed(Box::pin(task))
 }
@@ -159,10 +159,10 @@ fn block_on_boxed(task: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
     outcome
 }
 
-/// Most systems start a program with 1,024 files and let it ask for more. Each connection is one.
+/// Raises the soft open-file limit, usually 1,024, to the hard limit. Each connection needs a descriptor.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
-    // Where that is refused, fewer clients are served at once.
+    // A failure only reduces the number of concurrent clients.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 

@@ -25,7 +25,7 @@ use crate::server::{kubeconfig_text, user_agent};
 use crate::tasks::stop_deadline;
 use crate::upgrade::{Launch, watch_node_upgrades};
 
-/// A shorter time without an uplink is an agent's start, or a change of masters.
+/// Shorter disconnections are not logged: they occur at startup and when switching masters.
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 
 pub(super) async fn agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
@@ -73,7 +73,7 @@ pub(super) async fn kubelet(arguments: cli::StandaloneKubelet) -> Result<()> {
     run(dir, node_name, worker, &membership, &arguments.node, None).await
 }
 
-/// Where an agent and a kubelet differ.
+/// The options that differ between `coracle agent` and `coracle kubelet`.
 struct WorkerOptions {
     reach: Reachability,
     runtime_endpoint: Option<PathBuf>,
@@ -152,7 +152,7 @@ async fn run(
     result
 }
 
-/// An outage leaves warnings in the log; this says that they are over.
+/// Logs when the uplink reconnects, to mark the end of an outage's warnings.
 async fn log_reconnects(uplink: Uplink) {
     loop {
         uplink.until_connected(false).await;
@@ -165,7 +165,7 @@ async fn log_reconnects(uplink: Uplink) {
     }
 }
 
-/// A client of the node's proxy, which reads of all nodes, as a node itself may not.
+/// Returns a client that impersonates `system:kube-proxy`, for cluster-wide reads that a node may not make.
 pub(super) fn proxy_client(
     servers: &ApiServers,
     membership: &Membership,
@@ -199,8 +199,8 @@ pub(super) fn kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {
     Ok(())
 }
 
-/// The membership that a kubeconfig gives, inline, as `coracle kubeconfig --node` writes it. Its server is tried
-/// after the masters at `urls`.
+/// Builds a membership from a kubeconfig with inline credentials, as written by `coracle kubeconfig --node`.
+/// Its server is tried after those in `urls`.
 pub(super) fn membership_from_kubeconfig(
     path: &Path,
     pki_dir: &Path,

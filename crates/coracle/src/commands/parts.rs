@@ -1,4 +1,4 @@
-//! Single components in the foreground: controllers, scheduler, proxy, gateway.
+//! Standalone components in the foreground: controllers, scheduler, proxy, gateway.
 
 use anyhow::{Context as _, Result};
 use coracle_client::Informers;
@@ -85,7 +85,7 @@ pub(super) async fn gateway(arguments: StandaloneGateway) -> Result<()> {
     until_stopped(tasks, stop).await
 }
 
-/// Runs `work` while this process leads.
+/// Runs `component` while this process holds the leader Lease.
 async fn run_with_leader_election<F, Fut, E>(
     name: &'static str,
     client: kube::Client,
@@ -118,7 +118,7 @@ pub(super) async fn until_stopped(mut tasks: Tasks, stop: CancellationToken) -> 
     result
 }
 
-/// The authority of the cluster that the kubeconfig names, PEM: what pods are told to trust.
+/// Returns the kubeconfig's cluster CA as PEM, to be published to pods.
 fn cluster_ca_pem(arguments: &Remote) -> Result<String> {
     use base64::Engine as _;
     let config = coracle_client::read_kubeconfig(&arguments.kubeconfig)?;

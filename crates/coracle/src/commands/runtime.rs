@@ -27,7 +27,7 @@ use crate::renewals::Renewals;
 use crate::server::user_agent;
 use crate::tasks::Tasks;
 
-/// Pause after the Node could not be written.
+/// Delay before retrying a failed Node patch.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(arguments: StandaloneRuntime) -> Result<()> {
@@ -87,7 +87,8 @@ pub(super) async fn run(arguments: StandaloneRuntime) -> Result<()> {
     until_stopped(tasks, stop).await
 }
 
-/// Has the Node tell where others reach the pods of this one, since its kubelet does not know; until `stop`.
+/// Keeps the Node's tunnel address annotation up to date until `stop`. An external kubelet does not know that
+/// address.
 async fn advertise_tunnel_address(
     client: kube::Client,
     node_name: String,
@@ -108,7 +109,7 @@ async fn advertise_tunnel_address(
                 continue;
             }
             while let Err(error) = nodes.patch(&node_name, &PatchParams::default(), &patch).await {
-                // Its kubelet makes it again.
+                // The kubelet will recreate the Node.
                 if matches!(&error, kube::Error::Api(status) if status.is_not_found()) {
                     break;
                 }

@@ -69,7 +69,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
     result
 }
 
-/// How this master stands to others: it listens for them, unless an etcd holds the state.
+/// Determines the peering mode. A master listens for peers unless it uses an external etcd.
 fn peering_mode(arguments: &cli::Server) -> Result<Peering> {
     if !arguments.datastore.endpoints.is_empty() {
         return Ok(Peering::Alone);

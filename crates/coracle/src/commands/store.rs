@@ -1,4 +1,4 @@
-//! `coracle store`: the store alone, its snapshots, and its members.
+//! `coracle store`: the standalone store, its snapshots and its members.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -65,7 +65,7 @@ async fn serve(data_dir: &Path, arguments: StoreRun) -> Result<()> {
     result
 }
 
-/// The store of a data directory, as the member that it is.
+/// Returns the store configuration for a data directory, with its recorded member ID.
 fn member_config(dir: &Path) -> Result<EmbeddedConfig> {
     let mut config = EmbeddedConfig::new(dir.join("store"));
     if let Some(record) = MemberRecord::load(dir)? {
@@ -83,7 +83,7 @@ fn auto_compaction(arguments: &StoreRun) -> Result<Option<AutoCompaction>> {
     }))
 }
 
-/// A time as etcd writes it: hours where there is no unit.
+/// Parses an etcd retention period; a bare number means hours.
 fn period(text: &str) -> Result<std::time::Duration> {
     let (number, seconds) = match text.strip_suffix(['h', 'm', 's']) {
         None => (text, 3600),
@@ -164,7 +164,7 @@ async fn members(data_dir: &Path, command: MemberCommand) -> Result<()> {
     }
 }
 
-/// Writes what a client of the etcd API needs: `ca.crt`, `client.crt` and `client.key`.
+/// Writes etcd client credentials: `ca.crt`, `client.crt` and `client.key`.
 fn write_credential(data_dir: &Path, out: &Path) -> Result<()> {
     let pki_dir = data_dir.join("pki");
     if !pki_dir.join("peer-ca.key").is_file() {

@@ -1,5 +1,4 @@
-//! `coracle token`: the tokens with which masters and agents join, kept as Kubernetes keeps bootstrap
-//! tokens.
+//! `coracle token`: join tokens for masters and agents, stored as Kubernetes bootstrap token Secrets.
 
 use std::path::Path;
 
@@ -17,11 +16,10 @@ use crate::cli::{TokenArgs, TokenCommand};
 use crate::masters::{JoinToken, MASTERS_GROUP};
 use crate::server::user_agent;
 
-/// The group of those who may join as agents.
+/// The group granted to agent join tokens.
 const AGENTS_GROUP: &str = "system:bootstrappers:coracle:agents";
 const NAMESPACE: &str = "kube-system";
 const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
-/// How long a token is good for that is made without saying so, in hours.
 const TTL_HOURS_DEFAULT: u32 = 24;
 
 pub(super) async fn run(arguments: TokenArgs) -> Result<()> {
@@ -52,7 +50,7 @@ async fn create(
     ttl_hours: u32,
     (group, description): (&str, &str),
 ) -> Result<()> {
-    // Not from `pki`, which an ephemeral cluster does not have.
+    // Read the CA from the kubeconfig, since an ephemeral cluster has no `pki` directory.
     let clusters = kube::config::Kubeconfig::read_from(kubeconfig)?.clusters;
     let authority = clusters.into_iter().find_map(|named| named.cluster?.certificate_authority_data);
     let authority = authority.with_context(|| format!("{} holds no authority", kubeconfig.display()))?;

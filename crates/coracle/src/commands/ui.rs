@@ -1,9 +1,9 @@
 //! `coracle ui`: opens the console, signed in as the user of a kubeconfig.
 //!
-//! Browsers do not know the cluster's authority, and teaching people to click past the warning would be worse than
-//! none. So the browser speaks plain HTTP on loopback: with the server itself if that is on this machine, else with
-//! this command, which checks the server's certificate and passes the bytes on. It adds no credentials, so other
-//! users of this machine gain nothing by the port.
+//! Browsers do not trust the cluster CA, and users should not learn to click past certificate warnings. So
+//! the browser uses plain HTTP on loopback: directly to a local server, or else through this command, which
+//! verifies the server's certificate and relays the bytes. The relay adds no credentials, so other local
+//! users gain nothing from the port.
 
 use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -25,11 +25,11 @@ use tokio_rustls::TlsConnector;
 use super::shutdown_signal;
 use crate::cli::UiArgs;
 
-/// How long a server may take to answer a connection.
+/// Timeout for connecting to the server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Connections that are forwarded at a time; more wait to be accepted.
+/// Maximum number of relayed connections; further ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 512;
-/// How long a browser may take for the head of its first request, and how large that may be.
+/// Time and size limits for the head of a browser's first request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const MISDIRECTED: &[u8] =
@@ -64,7 +64,7 @@ pub(super) async fn run(arguments: UiArgs) -> Result<()> {
     }
 }
 
-/// Prints the address and opens it, where there is a browser.
+/// Prints the URL and, if `open` is set, opens it in a browser.
 fn show(url: &str, open: bool) -> Result<()> {
     writeln!(io::stdout(), "{url}")?;
     if !open {
@@ -73,7 +73,7 @@ fn show(url: &str, open: bool) -> Result<()> {
     let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
     let mut browser =
         Command::new(std::env::var_os("BROWSER").filter(|it| !it.is_empty()).unwrap_or(opener.into()));
-    // In a group of its own, so that Ctrl-C here does not end the browser.
+    // Use a separate process group, so that Ctrl-C does not kill the browser.
     browser
         .arg(write_redirect_page(url)?)
         .stdin(Stdio::null())
@@ -86,8 +86,9 @@ fn show(url: &str, open: bool) -> Result<()> {
     Ok(())
 }
 
-/// A page that only this user can read and that leads to `url`. Other users can read a browser's command line, and
-/// would be faster with the code. The file stays, since nobody knows when it has been read; its code does not.
+/// Writes an owner-only HTML page that redirects to `url`. This keeps the sign-in code off the browser's
+/// command line, where other users could read and redeem it. The file is left behind, since there is no
+/// telling when it has been read, but the code expires.
 fn write_redirect_page(url: &str) -> Result<PathBuf> {
     let mut page = tempfile::Builder::new().prefix("coracle-ui-").suffix(".html").tempfile()?;
     let url = url.replace('&', "&amp;").replace('"', "&quot;");
@@ -95,7 +96,7 @@ fn write_redirect_page(url: &str) -> Result<PathBuf> {
     Ok(page.keep()?.1)
 }
 
-/// The API server, for a client that shows no credentials.
+/// Connection settings for the API server, without client credentials.
 struct Upstream {
     url: String,
     host: String,
@@ -124,7 +125,8 @@ impl Upstream {
         })
     }
 
-    /// Where the server takes plain HTTP. A port of loopback that leads into a container is no such place.
+    /// Returns the server's loopback address if it accepts plain HTTP there. A port forwarded into a
+    /// container does not.
     async fn plain_address(&self) -> Option<SocketAddr> {
         let ip: IpAddr =
             if self.host == "localhost" { Ipv4Addr::LOCALHOST.into() } else { self.host.parse().ok()? };
@@ -154,9 +156,9 @@ impl Upstream {
         }
     }
 
-    /// Fails only for the server: browsers end connections in every way, and that is nothing to report.
+    /// Relays one connection. Only failures to reach the server are reported; browser disconnects are normal.
     async fn relay(&self, mut browser: TcpStream) -> io::Result<()> {
-        // Browsers open connections ahead of their need; such a one is closed without an answer.
+        // Browsers preconnect. Close an unused connection without a response.
         let Ok(head) = timeout(HEAD_TIMEOUT, read_local_request(&mut browser)).await else { return Ok(()) };
         let Some(head) = head else {
             let _ = browser.write_all(MISDIRECTED).await;
@@ -175,9 +177,9 @@ impl Upstream {
     }
 }
 
-/// Reads at least the head of a connection's first request; `None` unless its `Host` is this machine. Any site can have
-/// its name resolve to 127.0.0.1 (DNS rebinding), and would reach a server that it cannot otherwise. Browsers use a
-/// connection of HTTP/1 for one host only, so later requests need no look.
+/// Reads at least the head of the first request. Returns `None` unless its `Host` is local, which prevents
+/// DNS rebinding from reaching the server. Browsers use an HTTP/1 connection for a single host, so later
+/// requests need no check.
 async fn read_local_request(browser: &mut TcpStream) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(4096);
     while bytes.len() < HEAD_BYTES_MAX && browser.read_buf(&mut bytes).await.ok()? > 0 {
@@ -187,7 +189,7 @@ async fn read_local_request(browser: &mut TcpStream) -> Option<Vec<u8>> {
             let host = request.headers.iter().find(|header| header.name.eq_ignore_ascii_case("host"))?;
             let authority = http::uri::Authority::try_from(host.value).ok()?;
             let host = authority.host();
-            // Pods' pages are below `localhost`.
+            // Proxied pod pages use subdomains of `localhost`.
             return (host == "127.0.0.1" || host.rsplit('.').next() == Some("localhost")).then_some(bytes);
         }
     }

@@ -24,14 +24,14 @@ use crate::progress::Progress;
 use crate::server::Server;
 use crate::store::Datastore;
 
-/// How long an ephemeral cluster that is told to stop may go on starting; then it is dropped as it is.
+/// How long an ephemeral cluster may keep starting after a shutdown signal before it is dropped.
 const START_GRACE: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(arguments: Up) -> Result<()> {
     if arguments.servers > 1 && !arguments.datastore.endpoints.is_empty() {
         bail!("--servers is about masters that hold the state: leave it out with --datastore-endpoints");
     }
-    // A mistake in a manifest is told before anything is started.
+    // Report manifest errors before starting anything.
     let mut documents = Vec::new();
     for file in &arguments.manifests {
         documents.extend(manifest::read(file)?);
@@ -78,7 +78,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     let mut cluster = tokio::select! {
         started = &mut start => started?,
         told = &mut stop => {
-            // Nodes that have begun would write into the temporary directory while it is removed.
+            // Stop cleanly: running nodes would write to the temporary directory while it is being removed.
             if arguments.ephemeral && let Ok(Ok(cluster)) = tokio::time::timeout(START_GRACE, start).await {
                 cluster.stop().await;
             }
@@ -130,11 +130,11 @@ fn read_fake_spec(file: &std::path::Path) -> Result<coracle_kubelet::FakeSpec> {
     read().map_err(|error| error.context(file.display().to_string()))
 }
 
-/// Where a node's ports are, and which of them are open.
+/// A node's address and the state of its node ports.
 type NodePorts = (Ipv4Addr, watch::Receiver<NodePortStates>);
 
-/// Reports that the cluster is `ready`, applies the manifests, tells people where their Services answer, and then
-/// never returns. A program is told after the manifests, since it will rely on them.
+/// Prints `ready`, applies the manifests and prints their Services' URLs; returns only on error. JSON output
+/// is printed after applying, since the calling program relies on the manifests.
 async fn apply_and_report(
     client: &kube::Client,
     documents: &[Document],
@@ -154,12 +154,12 @@ async fn apply_and_report(
         return std::future::pending().await;
     }
     let Some(node_ports) = node_ports else { return std::future::pending().await };
-    // Side by side: one that never answers hides no other.
+    // Concurrently, so that a Service that never becomes ready does not block the others.
     try_join_all(applied.iter().map(|object| report_service(client, object, node_ports.clone()))).await?;
     std::future::pending().await
 }
 
-/// Says where a Service answers on this machine, once it does.
+/// Prints a Service's node port URLs once it is reachable.
 async fn report_service(client: &kube::Client, object: &DynamicObject, node_ports: NodePorts) -> Result<()> {
     if object.types.as_ref().is_none_or(|t| t.kind != "Service" || t.api_version != "v1") {
         return Ok(());
@@ -182,8 +182,8 @@ async fn report_service(client: &kube::Client, object: &DynamicObject, node_port
     print_line(&format!("service {namespace}/{name}: {}", urls.join(" ")))
 }
 
-/// Waits until a node port is open. Where it cannot be opened, which may be because another
-/// cluster answers there, that is said, and the node goes on trying.
+/// Waits until a node port is open. A bind failure, such as a clash with another cluster, is printed once
+/// while the node keeps retrying.
 async fn wait_for_node_port(
     states: &mut watch::Receiver<NodePortStates>,
     port: u16,

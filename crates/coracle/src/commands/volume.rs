@@ -26,13 +26,13 @@ use tower::{BoxError, ServiceBuilder, ServiceExt as _};
 
 use crate::cli::{VolumeArgs, VolumeCommand};
 
-/// How long a claim may take to get its volume.
+/// How long to wait for a claim to be bound.
 const BINDING_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long an archive that is saved may stall.
+/// How long an archive download may stall.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Bytes of a refusal that are read.
+/// Maximum size of an error response body.
 const ERROR_BYTES_MAX: usize = 64 << 10;
-/// Bytes of a file that are sent at a time.
+/// Upload chunk size.
 const CHUNK_BYTES: usize = 64 << 10;
 
 pub(super) async fn run(command: VolumeCommand) -> Result<()> {
@@ -64,7 +64,7 @@ impl<'a> Claim<'a> {
         Ok(Self { client, config, namespace, name: &arguments.claim })
     }
 
-    /// The file appears only when it is whole.
+    /// Downloads the archive. `file` is created only once it is complete and verified.
     async fn save(&self, file: &Path) -> Result<()> {
         let (node, path) = self.volume().await?;
         if let Some(pod) = self.mounting_pod().await? {
@@ -119,7 +119,7 @@ impl<'a> Claim<'a> {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
-    /// The node of its volume, and where the API has that volume's archive.
+    /// Returns the volume's node and the API path of its archive.
     async fn volume(&self) -> Result<(String, String)> {
         let name = volume_name(&self.claims().get(self.name).await?);
         let name = name.context("the claim has no volume yet; `restore --node NODE` makes one")?;
@@ -128,7 +128,7 @@ impl<'a> Claim<'a> {
         Ok((node.to_owned(), format!("/api/v1/nodes/{node}/proxy/volumes/{name}")))
     }
 
-    /// Does for a claim without a volume what the scheduler does for its first pod.
+    /// Sets the selected node of an unbound claim, as the scheduler would, and waits for the binding.
     async fn bind(&self, node: &str) -> Result<()> {
         if volume_name(&self.claims().get(self.name).await?).is_some() {
             return Ok(());
@@ -145,7 +145,7 @@ impl<'a> Claim<'a> {
         Ok(())
     }
 
-    /// A pod on a node that mounts the claim and has not ended.
+    /// Returns a scheduled, non-terminal pod that mounts the claim.
     async fn mounting_pod(&self) -> Result<Option<String>> {
         let live =
             ListParams::default().fields("spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed");
@@ -160,7 +160,8 @@ impl<'a> Claim<'a> {
         Ok(pods.into_iter().find(mounts).and_then(|pod| pod.metadata.name))
     }
 
-    /// A request whose body streams, which those of `kube::Client` cannot; an error unless it succeeds.
+    /// Sends a request with a streaming body, which `kube::Client` does not support. Fails on a non-2xx
+    /// status.
     async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>> {
         let client =
             legacy::Client::builder(TokioExecutor::new()).build(self.config.rustls_https_connector()?);
@@ -188,7 +189,7 @@ fn volume_name(claim: &PersistentVolumeClaim) -> Option<String> {
     claim.spec.as_ref()?.volume_name.clone().filter(|name| !name.is_empty())
 }
 
-/// The size of a file whose gzip checksum is right.
+/// Verifies a file's gzip checksum and returns its size.
 fn verify_gzip(file: &Path) -> Result<u64> {
     let mut unpacked = flate2::bufread::GzDecoder::new(BufReader::new(std::fs::File::open(file)?));
     std::io::copy(&mut unpacked, &mut std::io::sink())?;

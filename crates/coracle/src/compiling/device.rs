@@ -1,4 +1,5 @@
-//! The device's side: it takes nothing but what the cluster has signed for the module that it asked about.
+//! The client side of remote compilation. Accepts only code that the cluster has signed for the requested
+//! module.
 
 use std::time::Duration;
 
@@ -13,18 +14,18 @@ use http_body_util::{BodyExt as _, Limited};
 
 use super::{PREFIX, SIGNATURE};
 
-/// How long a device waits for its code, behind all others of its fleet.
+/// Overall timeout, including time spent queued behind other devices.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
-/// The longest pause before a master that is busy is asked again.
+/// Upper bound of the random backoff after a 429.
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
-/// Bytes of code that are read.
+/// Maximum size of compiled code.
 const CODE_BYTES_MAX: usize = 1 << 30;
 
-/// The master, as a device's compiler.
+/// A remote compiler backed by a master.
 pub(crate) struct MasterCompiler {
-    /// As the node.
+    /// Authenticates as the node.
     pub(crate) client: kube::Client,
-    /// The cluster's authority, PEM.
+    /// The cluster CA, as PEM.
     pub(crate) ca_pem: String,
 }
 

@@ -1,4 +1,4 @@
-//! The master's side: one compiler at a time, and a cache of what it has made.
+//! The server side of remote compilation: compiles one module at a time and caches the result.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -21,23 +21,22 @@ use tokio::time::timeout;
 
 use super::{PREFIX, SIGNATURE};
 
-/// Modules that arrive, wait or are compiled at a time; each is in memory. Further ones get 429.
+/// Maximum number of modules being uploaded, queued or compiled, each held in memory. Further uploads
+/// get 429.
 const MODULES_MAX: usize = 4;
-/// Devices that fetch code at a time, which is in memory too. Further ones get 429.
+/// Maximum number of concurrent downloads, each held in memory. Further ones get 429.
 const DOWNLOADS_MAX: usize = 16;
-/// Bytes of a module, which also bounds the compiler's memory. A device compiles a larger one itself.
+/// Maximum module size, which also bounds the compiler's memory. Devices compile larger modules locally.
 const MODULE_BYTES_MAX: usize = 64 << 20;
-/// How long one module may have the compiler.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a module may take to arrive.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(75);
-/// How long a request waits for the compiler before it is told to ask again.
+/// How long a `GET` waits for a running compilation before returning 202.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 type HandlerResult = Result<Response<Body>, (StatusCode, String)>;
 type Job = Shared<BoxFuture<'static, Result<(), String>>>;
 
-/// Compiles for devices. Touches no disk before the first one asks.
+/// Compiles modules for devices. Does not touch the disk before the first request.
 pub(crate) struct Compiler(Arc<Inner>);
 
 struct Inner {
@@ -46,23 +45,23 @@ struct Inner {
     modules: NodePermits,
     downloads: NodePermits,
     compile_slot: Semaphore,
-    /// By module and target.
+    /// Pending compilations, by module and target.
     jobs: Mutex<HashMap<(Digest, String), Job>>,
 }
 
-/// The code that a request is about.
+/// The module and target that a request names.
 struct CompileRequest {
-    /// Who asks.
+    /// The requesting node.
     node: String,
     module: Digest,
     target_name: String,
     target: ForeignTarget,
 }
 
-/// So many seats, of which a node gets one at a time: a stolen one cannot take them all.
+/// A pool of permits, at most one per node, so that a compromised node cannot take them all.
 struct NodePermits {
     count: usize,
-    /// A seat is free again when only this holds it.
+    /// A permit is free again once this list holds the only reference.
     taken: Mutex<Vec<Arc<str>>>,
 }
 
@@ -82,7 +81,7 @@ impl NodePermits {
     }
 }
 
-/// Code on its way.
+/// A response body that holds a download permit until it is dropped.
 struct Download {
     code: Vec<u8>,
     _permit: Arc<str>,
@@ -95,7 +94,7 @@ impl AsRef<[u8]> for Download {
 }
 
 impl Compiler {
-    /// Signs as the authority of `pki`, and keeps code in `dir`.
+    /// Creates a compiler that signs with the CA of `pki` and caches code in `dir`.
     pub(crate) fn new(pki: Arc<Pki>, dir: PathBuf) -> Self {
         let modules = NodePermits::new(MODULES_MAX);
         Self(Arc::new(Inner {
@@ -194,7 +193,7 @@ impl Inner {
         }
         let this = Arc::clone(&self);
         self.jobs().entry(compilation.key()).or_insert_with(|| {
-            // In a task, which goes on when the device's link breaks.
+            // Spawn, so that compilation continues if the device disconnects.
             let task = tokio::spawn(async move {
                 let (key, _permit) = (compilation.key(), permit);
                 let outcome = Arc::clone(&this).compile(compilation, wasm).await;

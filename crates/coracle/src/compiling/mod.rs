@@ -1,4 +1,4 @@
-//! A master compiles for devices that ask it to, and signs the code.
+//! Remote compilation: a master compiles modules for devices on request and signs the code.
 //!
 //! Below `/coracle/v1/code/{digest of the module}/{target}`, for nodes only:
 //!
@@ -7,8 +7,8 @@
 //! | `GET` | 200 with the code, and the signature in a header; 202 while it is compiled; 404 without the module |
 //! | `PUT` of the module | 202 |
 //!
-//! 429 says that the master has enough to do, and 422 why the module cannot be compiled. The first device of a fleet sends the module, whichever registry it has it
-//! from, and the others only fetch.
+//! 429 means that the master is busy; 422 explains why the module cannot be compiled. The first device
+//! uploads the module, whichever registry it came from, and the others only download.
 
 mod device;
 mod master;

@@ -1,4 +1,4 @@
-//! The server's side of the controls: one path each for faults, the clock and snapshots.
+//! Server endpoints of the test controls: faults, the clock and snapshots.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +19,13 @@ use super::{ActiveFaults, CLOCK, FAULTS, Fault, FaultOutcome, SNAPSHOT, Snapshot
 use crate::snapshot::{self, Snapshot};
 use crate::switches::{Switch, Switches};
 
-/// From so many fake nodes on the store keeps [`SHORT_HISTORY`] only. It is in memory, where five minutes of their
-/// Leases would take more than the nodes themselves.
+/// With at least this many fake nodes, the store keeps only [`SHORT_HISTORY`]. Five minutes of their Lease
+/// revisions would use more memory than the nodes themselves.
 const MANY_NODES: u16 = 500;
-/// A list whose pages take longer than this gets 410.
+/// A paginated list that takes longer than this gets 410.
 const SHORT_HISTORY: Duration = Duration::from_secs(20);
 
-/// What the masters and nodes of one ephemeral cluster share for tests.
+/// Test controls shared by the masters and nodes of an ephemeral cluster.
 #[derive(Debug, Clone)]
 pub struct TestTools {
     pub(crate) clock: Clock,
@@ -33,9 +33,9 @@ pub struct TestTools {
     pub(crate) switches: Switches,
     /// For how long the store keeps past revisions.
     pub(crate) history: Duration,
-    /// What a snapshot takes from the cluster's directory.
+    /// The cluster's files that go into a snapshot.
     pub(crate) files: snapshot::Files,
-    /// What the cluster starts from.
+    /// The snapshot that the cluster starts from.
     pub(crate) origin: Option<Arc<Snapshot>>,
 }
 
@@ -47,7 +47,7 @@ struct Endpoint {
 }
 
 impl TestTools {
-    /// Those of a cluster that starts empty, or with the time and the compiled code of a snapshot.
+    /// Creates the controls, restoring the clock offset and compiled code from `origin` if set.
     pub(crate) fn new(
         files: snapshot::Files,
         origin: Option<Snapshot>,
@@ -68,7 +68,7 @@ impl TestTools {
         })
     }
 
-    /// The paths that a master serves.
+    /// Returns the API server extensions that serve the controls.
     pub(crate) fn extensions(&self, kv: &Arc<dyn Kv>, pki: &Arc<Pki>) -> [Arc<dyn Extension>; 3] {
         let tools = Self { origin: None, ..self.clone() };
         [FAULTS, CLOCK, SNAPSHOT].map(|path| {
@@ -76,7 +76,7 @@ impl TestTools {
         })
     }
 
-    /// For the node lifecycle controller.
+    /// Returns the last-heartbeat hook for the node lifecycle controller.
     pub(crate) fn last_heartbeat(&self) -> coracle_controllers::LastHeartbeat {
         let (switches, clock) = (self.switches.clone(), self.clock.clone());
         Arc::new(move |name, heard_at| switches.last_heartbeat(name, heard_at, &clock))

@@ -1,8 +1,8 @@
-//! What tests can do to an ephemeral cluster: inject faults, move its clock, reset a namespace, take a snapshot.
+//! Test controls for an ephemeral cluster: inject faults, advance the clock, reset a namespace, take a
+//! snapshot.
 //!
-//! [`Controls`] is the client, of the command line and of tests alike. The paths lie beside the Kubernetes API and
-//! are authorized as non-resource URLs, so only administrators reach them. A cluster that keeps its state must not
-//! serve them.
+//! [`Controls`] is the client for both the CLI and tests. The endpoints are authorized as non-resource URLs,
+//! so only administrators can reach them. A persistent cluster must not serve them.
 
 mod endpoints;
 
@@ -23,13 +23,13 @@ const FAULTS: &str = "/coracle/v1/faults";
 const CLOCK: &str = "/coracle/v1/clock";
 const SNAPSHOT: &str = "/coracle/v1/snapshot";
 
-/// Something that goes wrong, or ceases to.
+/// A fault to inject or lift.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Fault {
-    /// A node of the cluster's process loses power: its containers end, and it tells nobody.
+    /// An in-process node loses power: its containers stop and nothing is reported.
     NodeDown(String),
-    /// It starts again.
+    /// A node that is down restarts.
     NodeUp(String),
     /// Requests are slow, or fail.
     Api(RequestFault),
@@ -39,19 +39,19 @@ pub enum Fault {
     Webhook(String),
 }
 
-/// The faults that are in force.
+/// The currently active faults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ActiveFaults {
     /// Nodes that are down.
     pub nodes_down: Vec<String>,
-    /// Faults of requests.
+    /// Injected request delays and failures.
     pub api: Vec<RequestFault>,
     /// Webhooks that hang.
     pub webhooks: Vec<String>,
 }
 
-/// What a fault has hit at once.
+/// The immediate effect of injecting a fault.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FaultOutcome {
@@ -64,13 +64,14 @@ struct Time {
     now: Timestamp,
 }
 
-/// A snapshot that lies in the cluster's own directory: the API writes nowhere else.
+/// The path of a snapshot inside the cluster's directory; the API never writes elsewhere.
 #[derive(Serialize, Deserialize)]
 struct SnapshotLocation {
     path: PathBuf,
 }
 
-/// Controls an ephemeral cluster. Every call fails with a clear error at any other.
+/// A client for an ephemeral cluster's test controls. Against any other cluster, calls fail with a clear
+/// error.
 #[derive(Clone)]
 pub struct Controls(kube::Client);
 
@@ -81,18 +82,18 @@ impl Controls {
         Self(client)
     }
 
-    /// Returns when the fault is in force: a node that goes down does nothing any more, one that comes up is Ready.
+    /// Injects a fault and waits until it takes effect: a downed node has stopped, a restarted one is Ready.
     ///
     /// # Errors
-    /// For a node that the cluster's process does not run, and a fault that could never show.
+    /// If the node does not run in the cluster's process, or the fault could never trigger.
     pub async fn inject(&self, fault: Fault) -> Result<FaultOutcome> {
         self.call(Method::POST, FAULTS, json!(fault)).await
     }
 
-    /// The faults that are in force.
+    /// Lists the active faults.
     ///
     /// # Errors
-    /// When the cluster does not answer.
+    /// If the request fails.
     pub async fn faults(&self) -> Result<ActiveFaults> {
         self.call(Method::GET, FAULTS, Value::Null).await
     }
@@ -100,7 +101,7 @@ impl Controls {
     /// Ends all faults, and returns when the nodes that were down are Ready.
     ///
     /// # Errors
-    /// When the cluster does not answer.
+    /// If the request fails.
     pub async fn clear_faults(&self) -> Result<()> {
         self.call::<Value>(Method::DELETE, FAULTS, Value::Null).await.map(drop)
     }
@@ -108,15 +109,15 @@ impl Controls {
     /// The cluster's time.
     ///
     /// # Errors
-    /// When the cluster does not answer.
+    /// If the request fails.
     pub async fn now(&self) -> Result<Timestamp> {
         Ok(self.call::<Time>(Method::GET, CLOCK, Value::Null).await?.now)
     }
 
-    /// Moves the cluster's clock forward and tells its time. What has become due happens right after.
+    /// Advances the cluster's clock and returns the new time. Timers that are now due fire right afterwards.
     ///
     /// # Errors
-    /// Beyond five years in all.
+    /// If the total offset would exceed five years.
     pub async fn advance(&self, by: Duration) -> Result<Timestamp> {
         let body = json!({"advance": format!("{}ms", by.as_millis())});
         Ok(self.call::<Time>(Method::POST, CLOCK, body).await?.now)
@@ -125,7 +126,7 @@ impl Controls {
     /// Removes all objects of a namespace at once, whatever finalizers they have.
     ///
     /// # Errors
-    /// For a namespace that does not exist, or is the cluster's own.
+    /// If the namespace does not exist or is a system namespace.
     pub async fn reset_namespace(&self, namespace: &str) -> Result<()> {
         let body = json!({"namespace": namespace});
         self.call::<Value>(Method::POST, coracle_apiserver::RESET_PATH, body).await.map(drop)
@@ -148,7 +149,7 @@ impl Controls {
         let request = request.header(http::header::CONTENT_TYPE, "application/json").body(body)?;
         match self.0.request_text(request).await {
             Ok(response) => Ok(serde_json::from_str(&response)?),
-            // An object that is not found is named.
+            // A 404 for a missing object names it; without a name, the endpoint itself is missing.
             Err(kube::Error::Api(status))
                 if status.code == 404 && status.details.as_ref().is_none_or(|it| it.name.is_empty()) =>
             {

@@ -1,8 +1,8 @@
-//! The door for new masters: `POST /coracle/v1/masters`. Administrators list them with GET,
-//! and take one out that is gone with DELETE.
+//! The membership API for masters: `POST /coracle/v1/masters` joins. Administrators list masters with GET and
+//! remove a dead one with DELETE.
 //!
-//! The API server has checked who asks; by the default roles that is whoever shows a token
-//! made for joining. The answer holds every key of the cluster.
+//! The API server has already authorized the caller; the default roles allow holders of a join token. The
+//! join response contains every key of the cluster.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -19,20 +19,20 @@ use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Where masters ask to join.
+/// The path of the membership API.
 pub const PATH: &str = "/coracle/v1/masters";
 
-/// What a new master tells.
+/// A new master's request to join.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct JoinRequest {
-    /// What people call it.
+    /// Its human-readable name.
     pub(crate) name: String,
     /// `ip:port` where its peers reach it.
     pub(crate) peer_address: String,
 }
 
-/// What it is told.
+/// The response to a successful join.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct JoinResponse {
@@ -42,7 +42,7 @@ pub(crate) struct JoinResponse {
     pub(crate) keys: Keys,
 }
 
-/// Admits masters.
+/// Adds, lists and removes masters.
 pub struct MembershipApi {
     store: Arc<Embedded>,
     pki: Arc<Pki>,
@@ -50,15 +50,15 @@ pub struct MembershipApi {
 }
 
 impl MembershipApi {
-    /// For the store of a master that listens for others, if it `has_peers`.
+    /// `has_peers` is whether this master listens for peers; if not, joins are rejected.
     pub(crate) fn new(store: Arc<Embedded>, pki: Arc<Pki>, has_peers: bool) -> Self {
         Self { store, pki, has_peers }
     }
 
-    /// Adds a member, as a learner. One that was added and asks again gets the same answer.
+    /// Adds a member as a learner. Idempotent while it remains a learner.
     ///
     /// # Errors
-    /// When the request is not sound, or the store refuses.
+    /// If the request is invalid, or the store rejects the change.
     pub(crate) async fn add_learner(&self, request: &JoinRequest) -> Result<JoinResponse, Status> {
         if !self.has_peers {
             let message = "this master does not listen for others: start it with `coracle server`";
@@ -115,7 +115,7 @@ impl MembershipApi {
         json!({ "masters": masters })
     }
 
-    /// Takes a master out that is gone for good.
+    /// Removes a permanently lost master.
     async fn remove(&self, body: &Value) -> Result<(), Status> {
         let id = body.get("memberId").and_then(Value::as_str);
         let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());

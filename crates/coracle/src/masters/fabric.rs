@@ -1,7 +1,7 @@
-//! Which address of the cluster's network is this master's.
+//! Allocates each master's address on the cluster network.
 //!
-//! Each master claims one of [`NETWORK`] in the store, for good, under a name that stays the
-//! same over restarts. The first master of a cluster gets the first address.
+//! Each master permanently claims an address from [`NETWORK`] in the store, under an owner name that is
+//! stable across restarts. A cluster's first master gets the first address.
 
 use std::net::Ipv4Addr;
 
@@ -10,16 +10,16 @@ use coracle_store::{
     Compare, CompareResult, CompareTarget, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest,
 };
 
-/// Where the masters' addresses come from; neither pods nor services have any of them.
+/// The masters' address range, disjoint from the pod and Service ranges.
 const NETWORK: Ipv4Addr = Ipv4Addr::new(10, 127, 255, 0);
-/// Most masters that ever were: numbers of the last octet.
+/// Maximum number of masters over a cluster's lifetime, limited by the last octet.
 const MASTERS_MAX: u8 = 254;
 const PREFIX: &str = "/coracle/fabric/";
 
 /// The address that belongs to `owner`; claims the first free one if it has none.
 ///
 /// # Errors
-/// Those of the store, and when every address is claimed.
+/// If the store fails, or every address is claimed.
 pub(crate) async fn claim(kv: &dyn Kv, owner: &str) -> Result<Ipv4Addr> {
     let what = "the master's address in the cluster's network";
     let found = kv.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await.context(what)?;
@@ -38,7 +38,7 @@ pub(crate) async fn claim(kv: &dyn Kv, owner: &str) -> Result<Ipv4Addr> {
         };
         let put = Op::Put(PutRequest::new(key, owner.to_owned()));
         let request = TxnRequest { compare: vec![free], success: vec![put], failure: Vec::new() };
-        // Else another master was faster.
+        // The transaction fails if another master claimed the address first.
         if kv.txn(request).await.context(what)?.succeeded {
             return Ok(ip);
         }

@@ -1,4 +1,4 @@
-//! Asking a master that serves to be admitted.
+//! The client side of joining a cluster as a master.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,30 +19,27 @@ use tokio_rustls::client::TlsStream;
 use super::admission::{JoinRequest, JoinResponse, MembershipApi, PATH};
 use super::token::JoinToken;
 
-/// Longest time that one attempt may take.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Attempts while the cluster has no leader or another master is being added.
 const ATTEMPTS_MAX: usize = 10;
-/// Pause between attempts.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Longest answer that is read, in bytes.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
-/// Port of a URL that names none.
+/// The port used if the URL has none.
 const PORT_DEFAULT: u16 = 6443;
 
-/// Who lets this master in.
+/// The existing master to join through.
 #[derive(Clone)]
 pub enum JoinTarget {
-    /// A master elsewhere.
+    /// A remote master.
     Url(String, JoinToken),
     /// A master of this process.
     InProcess(Arc<MembershipApi>),
 }
 
-/// Asks to be admitted.
+/// Sends a join request. Requests to a remote master are retried on 503.
 ///
 /// # Errors
-/// When no master answers, the token is refused, or the answer is not what it should be.
+/// If the master does not respond, the token is rejected, or the response is malformed.
 pub(crate) async fn join(join_target: &JoinTarget, request: &JoinRequest) -> Result<JoinResponse> {
     let (url, token) = match join_target {
         JoinTarget::InProcess(api) => {
@@ -104,10 +101,10 @@ async fn send_join_request(
     Ok(Err(status.unwrap_or_else(|_| Status::failure(code.as_u16(), "Unknown", code.to_string()))))
 }
 
-/// Connects to a master, if it is of the cluster that the token was made by.
+/// Opens a TLS connection to a master, verified against the CA that the token pins.
 ///
 /// # Errors
-/// When it cannot be reached, or is another.
+/// If the master is unreachable or belongs to another cluster.
 pub(crate) async fn connect(host: &str, port: u16, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
     let url = format!("https://{host}:{port}").parse().context("its address")?;
     let stream = coracle_uplink::connect(url, coracle_uplink::DEAD_PEER_TIMEOUT)

@@ -1,4 +1,4 @@
-//! From learner to voter, and telling the others a new address.
+//! Promotes this master from learner to voter and publishes a changed peer address.
 
 use std::time::Duration;
 
@@ -7,17 +7,17 @@ use coracle_store::{Embedded, Error, MemberInfo, Role};
 
 use crate::progress::Progress;
 
-/// How often a learner asks to vote.
+/// How often a learner requests promotion.
 const PROMOTE_INTERVAL: Duration = Duration::from_millis(100);
-/// How long to wait for a majority before the user is told, again and again.
+/// Interval between progress messages while waiting for a quorum.
 const QUORUM_WAIT: Duration = Duration::from_secs(5);
-/// How often the user is told how far it is.
+/// Number of promotion rounds between progress messages.
 const REPORT_EVERY: u32 = 10;
 
-/// Waits until this master votes, and the others know where it is; at once if all is so.
+/// Waits until this master is a voter and its peer address in the member list is current.
 ///
 /// # Errors
-/// When the cluster took it out again.
+/// If it was removed from the cluster.
 pub(crate) async fn wait_until_voter(store: &Embedded, peer_address: &str, progress: Progress) -> Result<()> {
     promote(store, progress).await?;
     // A majority of the masters may be started later than this one.

@@ -1,4 +1,4 @@
-//! Who a master is, settled before its store is opened: keys, record and peers.
+//! A master's identity, established before its store opens: keys, member record and peer configuration.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -20,19 +20,19 @@ use crate::renewals::Renewals;
 pub struct PeerAddress {
     /// Where it listens; port 0 chooses one, which it then keeps.
     pub listen: SocketAddr,
-    /// What the others dial.
+    /// The address advertised to peers.
     pub advertise: IpAddr,
 }
 
-/// How a master stands to others.
+/// How a master peers with other masters.
 #[derive(Clone, Default)]
 pub enum Peering {
-    /// It is the only one.
+    /// It does not listen for peers.
     #[default]
     Alone,
-    /// It listens for others.
+    /// It listens for peers.
     Peers(PeerAddress),
-    /// It listens for others and, the first time, asks one of them to be admitted.
+    /// It listens for peers and, on its first start, joins an existing cluster.
     Join(PeerAddress, JoinTarget),
 }
 
@@ -46,23 +46,23 @@ impl std::fmt::Debug for Peering {
     }
 }
 
-/// A master that knows who it is.
+/// A master's keys, member record and peer configuration.
 pub(crate) struct Membership {
     pub(crate) pki: Arc<Pki>,
-    /// `None` for one that was always alone.
+    /// `None` for a master that has never had peers or shared a store.
     pub(crate) record: Option<MemberRecord>,
     pub(crate) peers: Option<PeerConfig>,
-    /// Certificates that it shows.
+    /// Renews its peer certificate.
     pub(crate) renewals: Renewals,
 }
 
 impl Membership {
-    /// Finds out who this master is or, where it is new, makes it so. `dir` is its data
-    /// directory; one that is `ephemeral` keeps nothing there. One that `shares_store`, an
-    /// external etcd, needs a name of its own among those that do. The `given` keys are a snapshot's.
+    /// Loads this master's identity from the data directory `dir`, or creates one. Nothing is saved if
+    /// `ephemeral`. With `shares_store` (an external etcd) it needs an ID that is unique among the masters
+    /// using it. `snapshot_keys` replaces the keys on disk.
     ///
     /// # Errors
-    /// When a file cannot be read, the peer port is taken, or it is not admitted.
+    /// If a file cannot be read, the peer port is in use, or the join is rejected.
     pub(crate) async fn load_or_create(
         dir: &Path,
         ephemeral: bool,
@@ -81,7 +81,7 @@ impl Membership {
         let saved = if ephemeral { None } else { MemberRecord::load(dir)? };
         let peers = match (peering, &saved) {
             (Peering::Peers(address) | Peering::Join(address, _), _) => Some(bind(*address, saved.as_ref())?),
-            // It has others, whatever it is told: its store needs them.
+            // A master that has had peers must listen regardless of its flags, since its store needs them.
             (Peering::Alone, Some(record)) if !record.peer_address.is_empty() => Some(rebind(record)?),
             (Peering::Alone, _) => None,
         };
@@ -125,13 +125,13 @@ impl Membership {
         Ok(Self { pki, record: Some(record), peers: Some(peers), renewals })
     }
 
-    /// What this master is called in claims that outlive it.
+    /// The stable owner name used in this master's persistent claims.
     pub(crate) fn owner(&self) -> String {
         format!("{:x}", self.record.as_ref().map_or(MemberRecord::FIRST_MEMBER, |record| record.member_id))
     }
 }
 
-/// Listens where it is told to; a port that was chosen before is kept.
+/// Binds the peer listener. Port 0 reuses the recorded port, if any.
 fn bind(address: PeerAddress, saved: Option<&MemberRecord>) -> Result<PeerListener> {
     let mut listen = address.listen;
     if let Some(record) = saved.filter(|_| listen.port() == 0) {
@@ -140,7 +140,7 @@ fn bind(address: PeerAddress, saved: Option<&MemberRecord>) -> Result<PeerListen
     PeerListener::bind(listen, address.advertise)
 }
 
-/// Listens where it did before.
+/// Binds the recorded peer address.
 fn rebind(record: &MemberRecord) -> Result<PeerListener> {
     let address: SocketAddr = record.peer_address.parse().context("the record of this master is damaged")?;
     PeerListener::bind(address, address.ip())

@@ -1,9 +1,8 @@
-//! Several masters: how one joins, who it is from then on, and how it reaches the others.
+//! Multi-master support: joining, member identity and peer connections.
 //!
-//! A master is admitted by one that serves: it shows a [`token`], tells where its peers reach
-//! it, and gets a member id and the cluster's [`Keys`](coracle_pki::Keys) ([`admission`],
-//! [`join`]). From then on it is known by its [`record`], and needs nobody's leave again. In
-//! the store it is a learner first, and votes once it has caught up ([`member`]).
+//! A new master sends a [`token`] and its peer address to a running master, and receives a member ID and the
+//! cluster's [`Keys`](coracle_pki::Keys) ([`admission`], [`join`]). It saves its [`record`] and never has to
+//! join again. It starts as a Raft learner and is promoted once it has caught up ([`member`]).
 
 mod admission;
 mod fabric;

@@ -1,7 +1,6 @@
-//! Where a master listens for the others, and how they know each other.
+//! A master's peer listener and mutual TLS between masters.
 //!
-//! Masters have an authority of their own: a certificate of a user, a node or a component
-//! opens nothing here.
+//! Masters use a separate peer CA, so certificates of users, nodes and components are rejected here.
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::ops::Range;
@@ -13,10 +12,10 @@ use coracle_store::{PeerConfig, TlsPeerNet};
 
 use crate::renewals::Renewals;
 
-/// Where a port is chosen that a master keeps: below those that the system gives to whoever connects or listens
-/// anywhere (from 32768 on), and below node ports (from 30000 on).
+/// The range for automatically chosen peer ports, which persist across restarts. It lies below node ports
+/// (from 30000) and the OS's ephemeral ports (from 32768).
 const STABLE_PORTS: Range<u16> = 20_000..30_000;
-/// Ports that are tried before the system chooses one after all.
+/// Number of ports to try before letting the OS choose.
 const PORT_TRIES: usize = 100;
 
 /// A bound peer port.
@@ -27,7 +26,7 @@ pub(crate) struct PeerListener {
 }
 
 impl PeerListener {
-    /// Listens on `listen` (port 0 chooses one that can be kept); peers are told `advertise`.
+    /// Binds `listen`; port 0 picks one from `STABLE_PORTS`. Peers connect to `advertise`.
     ///
     /// # Errors
     /// When the port is taken.
@@ -43,16 +42,16 @@ impl PeerListener {
     /// `host:port` where other masters dial this one.
     ///
     /// # Errors
-    /// When the system does not tell the port.
+    /// If the local address cannot be read.
     pub(crate) fn address(&self) -> Result<String> {
         let port = self.listener.local_addr().context("cannot learn the port for other masters")?.port();
         Ok(SocketAddr::new(self.advertise, port).to_string())
     }
 
-    /// What the store speaks to its peers by.
+    /// Builds the store's peer transport.
     ///
     /// # Errors
-    /// When no certificate can be made.
+    /// If the peer certificate cannot be issued.
     pub(crate) fn into_config(
         self,
         pki: &Arc<Pki>,
@@ -75,7 +74,7 @@ impl PeerListener {
     }
 }
 
-/// Listens on a port that will be free when this master comes back to it, if there is one.
+/// Binds a random port from `STABLE_PORTS`, which is likely to be free again after a restart.
 fn bind_stable_port(address: IpAddr) -> Option<TcpListener> {
     let mut ports = std::iter::repeat_with(|| rand::random_range(STABLE_PORTS)).take(PORT_TRIES);
     ports.find_map(|port| TcpListener::bind((address, port)).ok())

@@ -1,4 +1,4 @@
-//! Who a master is, in its data directory: `master.json`, mode 0600.
+//! A master's persistent identity: `master.json` in its data directory, mode 0600.
 
 use std::path::{Path, PathBuf};
 
@@ -8,31 +8,31 @@ use serde::{Deserialize, Serialize};
 use crate::datadir::write_private;
 
 const FILE: &str = "master.json";
-/// Who this master is. Written once, before the store is opened, and the same at every start.
+/// This master's identity. Created before the store is first opened and never changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct MemberRecord {
     /// Its id in the store.
     pub(crate) member_id: u64,
-    /// What people call it.
+    /// Its human-readable name.
     pub(crate) name: String,
     /// `host:port` where its peers reach it.
     pub(crate) peer_address: String,
-    /// It joined a cluster that was there; it did not begin one.
+    /// Whether it joined an existing cluster instead of bootstrapping one.
     pub(crate) joined: bool,
 }
 
 impl MemberRecord {
-    /// Id of the member of a store that was made without a record.
+    /// The member ID of a store that was created without a record.
     pub(crate) const FIRST_MEMBER: u64 = 1;
 
-    /// The record of a master that is told apart from others by nothing but its id.
+    /// Creates a record with a random member ID and no peer address.
     pub(crate) fn new(name: &str) -> Self {
         let member_id = rand::random_range(1..=i64::MAX as u64);
         Self { member_id, name: name.to_owned(), peer_address: String::new(), joined: false }
     }
 
-    /// The record of a master that begins a cluster, or goes on with one that had no peers.
+    /// Creates the record for bootstrapping a cluster, or for an existing store that had no peers.
     pub(crate) fn bootstrap(store: &Path, name: &str, peer_address: String) -> Self {
         let mut record = Self { peer_address, ..Self::new(name) };
         if store.exists() {
@@ -44,7 +44,7 @@ impl MemberRecord {
     /// Reads the record of a data directory; `None` when it has none.
     ///
     /// # Errors
-    /// When it cannot be read, or is none.
+    /// If the file cannot be read or is corrupt.
     pub(crate) fn load(dir: &Path) -> Result<Option<Self>> {
         let path = path(dir);
         let text = match std::fs::read_to_string(&path) {
@@ -63,7 +63,7 @@ impl MemberRecord {
     /// Writes the record.
     ///
     /// # Errors
-    /// Those of the disk.
+    /// If the file cannot be written.
     pub(crate) fn save(&self, dir: &Path) -> Result<()> {
         let path = path(dir);
         let text = serde_json::to_string_pretty(self)?;

@@ -1,8 +1,8 @@
-//! The token by which a master joins: `c1.<authority>.<id>.<secret>`.
+//! Join tokens: `c1.<authority>.<id>.<secret>`.
 //!
-//! `authority` is the SHA-256 of the cluster authority's certificate (base64url, no padding),
-//! so that the new master knows whom it talks to before it tells the secret. The rest is a
-//! Kubernetes bootstrap token, whose Secret lies in `kube-system`.
+//! `authority` is the SHA-256 of the cluster's CA certificate (base64url, no padding), so that the client can
+//! authenticate the server before sending the secret. The rest is a Kubernetes bootstrap token, backed by a
+//! Secret in `kube-system`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rand::Rng as _;
 
-/// The group of those who may join as masters.
+/// The group granted to master join tokens.
 pub(crate) const MASTERS_GROUP: &str = "system:bootstrappers:coracle:masters";
 const VERSION: &str = "c1";
 const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
@@ -22,21 +22,21 @@ const SECRET_CHARS: usize = 16;
 /// A token; shown in full by `Display`, never by `Debug`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// Fingerprint of the cluster's authority.
+    /// SHA-256 of the cluster's CA certificate.
     pub(crate) ca_fingerprint: [u8; 32],
-    /// Its public half.
+    /// The public token ID.
     pub(crate) id: String,
-    /// Its secret half.
+    /// The token secret.
     pub(crate) secret: String,
 }
 
 impl JoinToken {
-    /// A new one, not stored anywhere yet.
+    /// Generates a token without storing it.
     pub(crate) fn random(ca_fingerprint: [u8; 32]) -> Self {
         Self { ca_fingerprint, id: random_text(ID_CHARS), secret: random_text(SECRET_CHARS) }
     }
 
-    /// What the API server is shown.
+    /// The bearer token to send to the API server.
     pub(crate) fn bearer(&self) -> String {
         format!("{}.{}", self.id, self.secret)
     }

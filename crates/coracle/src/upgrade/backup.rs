@@ -1,5 +1,5 @@
-//! The way back from a release that converts data: a copy of every folder that has a format of its own, which is one
-//! with a file `VERSION`, taken while nothing runs. Volumes, logs and keys have none, and are never touched.
+//! The backup for rolling back a release that migrates data: a copy of every directory with a `VERSION` file,
+//! taken while nothing runs. Volumes, logs and keys are unversioned and never touched.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,7 +11,7 @@ use crate::datadir::write_private;
 const BACKUP_DIR: &str = "data-before";
 const VERSION: &str = "VERSION";
 
-/// Replaces the copy. It counts only once it is whole.
+/// Takes a new backup, which replaces the old one only once it is complete.
 pub(super) fn save(releases: &Releases) -> io::Result<()> {
     let (data, fresh) = (releases.data_dir(), releases.path("data-before.new"));
     remove(&fresh)?;
@@ -24,7 +24,7 @@ pub(super) fn save(releases: &Releases) -> io::Result<()> {
     fs::rename(fresh, releases.path(BACKUP_DIR))
 }
 
-/// Puts the copy back. The directory's own `VERSION` comes last, so a restore that was interrupted is done again.
+/// Restores the backup. The top-level `VERSION` is written last, so that an interrupted restore is repeated.
 pub(super) fn restore(releases: &Releases) -> io::Result<()> {
     let (data, copy) = (releases.data_dir(), releases.path(BACKUP_DIR));
     let version = fs::read_to_string(copy.join(VERSION))?;
@@ -35,7 +35,7 @@ pub(super) fn restore(releases: &Releases) -> io::Result<()> {
     write_private(&data.join(VERSION), &version)
 }
 
-/// Removes the copy, which no program that is kept can need any more.
+/// Removes the backup, once no retained binary can need it.
 pub(super) fn discard(releases: &Releases) -> io::Result<()> {
     remove(&releases.path(BACKUP_DIR))
 }
@@ -56,7 +56,7 @@ fn versioned_dirs(root: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Copies files, links and folders with their modes, to the disk. Sockets are left out.
+/// Recursively copies and syncs files and directories, preserving modes and symlinks. Skips sockets.
 fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
     let metadata = fs::symlink_metadata(from)?;
     if metadata.is_symlink() {

@@ -1,5 +1,5 @@
-//! The part of a running master or agent that takes part in upgrades. It confirms this program if it is on trial,
-//! carries out orders, and keeps the report true. It ends when another program is to start.
+//! The upgrade loop of a running master or agent. It confirms this binary if it is on trial, executes upgrade
+//! orders, and keeps the status report current. It returns when another binary should start.
 
 use std::time::Duration;
 
@@ -22,11 +22,10 @@ use super::wire::{self, Action, Order, Phase, Report};
 use super::{backup, release, transfer};
 use crate::datadir::create_private_dir;
 
-/// How long a report may take to be written and to be seen, before it is written again: from the first pause to the
-/// longest.
+/// Initial and maximum backoff before rewriting a report that has not been observed.
 const REPORT_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// The annotations of this machine's object, as far as they can be read.
+/// The parsed annotations of this machine's object; malformed ones are `None`.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct UpgradeAnnotations {
     order: Option<Order>,
@@ -36,7 +35,8 @@ struct UpgradeAnnotations {
 /// Writes a report, which is JSON.
 type ReportWriter = Box<dyn Fn(String) -> BoxFuture<'static, Result<(), kube::Error>> + Send + Sync>;
 
-/// Follows the Node `name`, which `nodes` has, and writes by `client`. `ready` ends when the node has said that it is.
+/// Runs the upgrade loop on the Node `name`, reading from `nodes` and writing through `client`. `ready`
+/// completes once the node has reported Ready.
 pub(crate) async fn watch_node_upgrades(
     launch: &Launch,
     (client, nodes): (kube::Client, Informer<Node>),
@@ -53,7 +53,7 @@ pub(crate) async fn watch_node_upgrades(
     watch_upgrades(launch, client, informer, write, ready).await
 }
 
-/// Follows the ConfigMap of the master `name`, and makes it.
+/// Runs the upgrade loop on the ConfigMap of the master `name`, creating it if needed.
 pub(crate) async fn watch_master_upgrades(launch: &Launch, client: kube::Client, name: &str) -> Result<()> {
     let plain = name.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
     let name = format!("{}{}", wire::MASTER_PREFIX, plain.trim_end_matches('-'));
@@ -115,14 +115,14 @@ struct Upgrader<'a> {
     launch: &'a Launch,
     client: kube::Client,
     observed: watch::Sender<UpgradeAnnotations>,
-    /// What is to be reported.
+    /// The desired report.
     report: watch::Sender<Option<Report>>,
 }
 
 impl Upgrader<'_> {
-    /// Ends when a trial is staged.
+    /// Returns once a trial is staged.
     async fn run(&self, ready: impl Future<Output = ()>) -> Result<()> {
-        // `coracle upgrade --local` sends this signal, since programs that do not expect it ignore it.
+        // `coracle upgrade --local` sends SIGURG, which is ignored by default.
         let mut staged = signal(SignalKind::from_raw(rustix::process::Signal::URG.as_raw()))?;
         let releases = &self.launch.releases;
         if let Some(trial) = releases.load()?.trial.filter(|trial| trial.has_started) {
@@ -148,7 +148,8 @@ impl Upgrader<'_> {
         }
     }
 
-    /// Wins a trial: this program is ready, the cluster has its report, and it has kept running.
+    /// Confirms the trial once this binary is ready, its report is visible, and it has run for the minimum
+    /// time.
     async fn confirm_trial(&self, trial: &Trial, ready: impl Future<Output = ()>) -> Result<()> {
         let report = self.set_report(&trial.program.version, &trial.order, Phase::Trying, "");
         if !trial.is_local {
@@ -170,7 +171,7 @@ impl Upgrader<'_> {
         Ok(())
     }
 
-    /// Does what an order says, unless that was done; whether a trial is staged now.
+    /// Executes an order unless it already has an outcome. Returns whether a trial is now staged.
     async fn execute(&self, state: &State, order: Option<&Order>) -> bool {
         let version = &state.current.version;
         let Some(order) = order else {
@@ -188,7 +189,8 @@ impl Upgrader<'_> {
                 };
                 let releases = &self.launch.releases;
                 releases.prune(state);
-                // On a full disk the order is tried again at the next start; the cluster hears of it all the same.
+                // If the disk is full, the order is retried at the next start. The outcome is reported either
+                // way.
                 let _ = releases.update(|state| {
                     state.record(&order.id, error.clone());
                     Ok(())
@@ -201,7 +203,7 @@ impl Upgrader<'_> {
         false
     }
 
-    /// False if there is nothing to do.
+    /// Stages the order's binary for a trial. Returns `false` if there is nothing to do.
     async fn stage(&self, order: &Order) -> Result<bool> {
         let releases = &self.launch.releases;
         let request = TrialRequest { order: order.id.clone(), criteria: order.terms, is_local: false };
@@ -229,7 +231,7 @@ impl Upgrader<'_> {
         report
     }
 
-    /// Writes the report whenever the cluster has another. Never ends.
+    /// Rewrites the report whenever the stored one differs. Runs forever.
     async fn sync_report(&self, write: &ReportWriter) -> Result<()> {
         let (mut observed, mut desired) = (self.observed.subscribe(), self.report.subscribe());
         let mut backoff = REPORT_BACKOFF.0;
@@ -244,7 +246,8 @@ impl Upgrader<'_> {
                 }
             }
             tokio::select! {
-                // Two masters of one name would otherwise overwrite each other without a pause.
+                // Without the guard, two masters with the same name would overwrite each other in a tight
+                // loop.
                 _ = observed.changed(), if due.is_none() => {}
                 _ = desired.changed() => backoff = REPORT_BACKOFF.0,
                 () = tokio::time::sleep(backoff), if due.is_some() => backoff = (backoff * 2).min(REPORT_BACKOFF.1),

@@ -1,7 +1,8 @@
-//! What the installed program does before it becomes a master or an agent: it hands over to the current release.
+//! Runs in the installed binary before a master or agent starts, and execs the current release.
 //!
-//! A program on trial runs as its child instead, and has one start. If it ends or has not confirmed itself in time, or
-//! the machine stops meanwhile, the one before it runs again. None of that needs anything of the new program.
+//! A binary on trial runs as a supervised child instead, and gets one attempt. If it exits, fails to confirm
+//! in time, or the machine stops meanwhile, the previous binary runs again. Rollback does not depend on the
+//! new binary.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -19,14 +20,14 @@ use super::release::Version;
 use super::state::{Program, Releases, State, Trial};
 use crate::datadir;
 
-/// Set for a program that a launcher has started: the path of the installed program.
+/// Set in a process started by the launcher, to the path of the installed binary.
 const LAUNCHER: &str = "CORACLE_LAUNCHER";
-/// Set if that launcher is its parent.
+/// Set if the launcher is the parent process.
 const SUPERVISED: &str = "CORACLE_SUPERVISED";
-/// The exit code by which a child asks its launcher to choose again (`EX_TEMPFAIL`).
+/// The exit code with which a child asks the launcher to select a binary again (`EX_TEMPFAIL`).
 const RESTART_CODE: i32 = 75;
 
-/// How this process came to run.
+/// How this process was launched.
 #[derive(Debug, Clone)]
 pub(crate) struct Launch {
     pub(super) releases: Releases,
@@ -35,7 +36,8 @@ pub(crate) struct Launch {
     wants_restart: Arc<AtomicBool>,
 }
 
-/// Returns if this program is the one to run. Otherwise the process becomes another, or ends with it.
+/// Returns only if this binary is the one to run. Otherwise execs another, or supervises it and exits with
+/// its status.
 ///
 /// # Errors
 /// When the state cannot be read or written, or the data directory is in use.
@@ -53,7 +55,7 @@ pub(crate) fn launch(data_dir: &Path) -> Result<Launch> {
     if launcher.is_none() {
         launch.exec_current()?;
     } else if launch.is_supervised {
-        // Whoever kills the launcher means this process.
+        // Killing the launcher must kill this process too.
         #[cfg(target_os = "linux")]
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     }
@@ -61,12 +63,12 @@ pub(crate) fn launch(data_dir: &Path) -> Result<Launch> {
 }
 
 impl Launch {
-    /// Has [`Launch::finish`] start the next program.
+    /// Makes [`Launch::finish`] start the next binary.
     pub(super) fn request_restart(&self) {
         self.wants_restart.store(true, Ordering::Relaxed);
     }
 
-    /// To be called when everything has stopped. Does not return if an upgrade was the reason.
+    /// Call after shutdown. Does not return if a restart was requested.
     pub(crate) fn finish(self) -> Result<()> {
         if !self.wants_restart.load(Ordering::Relaxed) {
             return Ok(());
@@ -97,14 +99,14 @@ impl Launch {
         Err(self.command(&program).exec()).with_context(|| format!("cannot start {}", program.display()))
     }
 
-    /// The same command line for another program.
+    /// Builds a command that runs `program` with this process's arguments.
     fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         command.args(std::env::args_os().skip(1)).env(LAUNCHER, &self.installed);
         command
     }
 
-    /// Readies the data for a trial, and notes that it has had its start.
+    /// Backs up or restores the data as the trial requires, and marks the trial as started.
     fn prepare(&self, trial: &Trial) -> Result<()> {
         let data_dir = self.releases.data_dir();
         let _lock = datadir::lock(data_dir)?;
@@ -121,7 +123,8 @@ impl Launch {
         })
     }
 
-    /// Runs a program on trial. Returns when it has failed, or has won and later asks for a restart.
+    /// Runs the trial binary as a child. Returns an error if the trial fails, or `Ok` if it passes and later
+    /// requests a restart.
     fn supervise(&self, trial: &Trial) -> Result<()> {
         let digest = trial.program.digest.as_deref();
         let program = digest.map_or_else(|| self.installed.clone(), |digest| self.releases.program(digest));
@@ -140,12 +143,12 @@ impl Launch {
         Ok(())
     }
 
-    /// Ends a trial that has failed. The data stays as the new program left it, unless the old one cannot read that.
+    /// Rolls back a failed trial. Restores the backup only if the old binary cannot read the current data.
     fn fail_trial(&self, trial: &Trial, cause: &anyhow::Error) -> Result<()> {
         let data_dir = self.releases.data_dir();
         let _lock = datadir::lock(data_dir)?;
         self.releases.update(|state| {
-            // It may have confirmed itself in its last moment.
+            // The trial may have been confirmed at the last moment.
             if state.trial.take_if(|pending| pending.order == trial.order).is_none() {
                 return Ok(());
             }
@@ -164,7 +167,8 @@ impl Launch {
     }
 }
 
-/// Another program has been installed, by a package or by hand. It runs, unless the current release is newer.
+/// Handles a binary newly installed by a package or by hand. It becomes current unless the current release is
+/// newer.
 fn adopt_installed(state: &mut State) -> Result<()> {
     let own = Program::default();
     state.installed.clone_from(&own.version);
@@ -176,8 +180,8 @@ fn adopt_installed(state: &mut State) -> Result<()> {
     Ok(())
 }
 
-/// Runs a child to its end, and says whether this process was told to stop; the child is told then, too. It is killed
-/// if it is still on trial after `timeout`.
+/// Runs a child to completion, forwarding shutdown signals. Returns its status and whether a signal arrived.
+/// Kills it if it is still on trial after `timeout`.
 async fn run_child(
     command: Command,
     timeout: Duration,

@@ -1,7 +1,8 @@
-//! Upgrades of masters and agents: a signed release is fetched, tried, and kept only if it reports in.
+//! Upgrades of masters and agents: a signed release is downloaded, run on trial, and kept only if it reports
+//! ready.
 //!
-//! The installed program is never written to. Releases lie in `releases/` of the data directory, and the installed
-//! program starts the one that is current.
+//! The installed binary is never overwritten. Releases are stored in `releases/` in the data directory, and
+//! the installed binary launches the current one.
 //!
 //! | module | what it does |
 //! |---|---|

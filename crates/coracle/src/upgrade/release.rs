@@ -1,5 +1,5 @@
-//! What makes a release trustworthy: a minisign signature of its `SHA256SUMS`, by a key that this machine has. That
-//! list binds each tarball's digest to its name, and so to a version and a target.
+//! Release verification: `SHA256SUMS` must have a minisign signature from a locally trusted key. That file
+//! binds each tarball's digest to its name, and thus to a version and target.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _};
@@ -11,13 +11,13 @@ use coracle_images::Digest;
 use minisign_verify::{PublicKey, Signature};
 use sha2::{Digest as _, Sha256};
 
-/// In the data directory: public keys of minisign, one a line.
+/// The file of trusted minisign public keys in the data directory, one per line.
 pub(crate) const KEYS_FILE: &str = "release.pub";
-/// The list of a release's files; its signature has `.sig` appended.
+/// A release's checksum file; its signature has `.sig` appended.
 pub(crate) const CHECKSUMS: &str = "SHA256SUMS";
-/// Largest such list; a release has some kilobytes.
+/// Maximum size of the checksum file; a real one is a few kilobytes.
 pub(crate) const CHECKSUMS_BYTES_MAX: usize = 1 << 20;
-/// Largest tarball, and largest program in it. More is refused, so that nothing fills the disk.
+/// Maximum size of a tarball and of the binary in it, to avoid filling the disk.
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 30;
 
 /// One target's tarball of a release.
@@ -29,7 +29,7 @@ pub(crate) struct Tarball {
     pub(crate) digest: Digest,
 }
 
-/// A release's version, without what follows a `+`: that has no part in their order (SemVer 2.0.0, 10).
+/// A release version without build metadata, which does not affect precedence (SemVer 2.0.0, §10).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version(semver::Version);
 
@@ -48,7 +48,7 @@ impl Version {
         self.series() > other.series()
     }
 
-    /// Whether it is more than one minor version ahead. The first of a major version follows any of the one before.
+    /// Whether this is more than one minor version ahead. `N.0` counts as one ahead of any `(N-1).x`.
     pub(crate) fn is_far_ahead_of(&self, other: &Self) -> bool {
         let [major, minor] = other.series();
         let next = [[major, minor.saturating_add(1)], [major.saturating_add(1), 0]];
@@ -60,7 +60,7 @@ impl Version {
     }
 }
 
-/// Refuses an older release, which may have holes that are known, and one that skips a minor version.
+/// Rejects a downgrade, which may have known vulnerabilities, and skipping a minor version.
 pub(crate) fn check_upgrade_path(running: &str, requested: &str) -> Result<()> {
     let (from, to): (Version, Version) = (running.parse()?, requested.parse()?);
     ensure!(
@@ -74,7 +74,7 @@ pub(crate) fn check_upgrade_path(running: &str, requested: &str) -> Result<()> {
     Ok(())
 }
 
-/// The tarballs of a `SHA256SUMS`, whoever has written it.
+/// Parses the tarball entries of a `SHA256SUMS` without verifying its signature.
 pub(crate) fn tarballs(checksums: &[u8]) -> Vec<Tarball> {
     let tarball = |line: &str| {
         let (hex, name) = line.split_once("  ")?;
@@ -92,7 +92,7 @@ pub(crate) fn tarballs(checksums: &[u8]) -> Vec<Tarball> {
     String::from_utf8_lossy(checksums).lines().filter_map(tarball).collect()
 }
 
-/// The tarball for this machine, if a key that it trusts has signed the list.
+/// Verifies the signature of `checksums` and returns the tarball for this machine.
 pub(crate) fn verified_tarball(data_dir: &Path, checksums: &[u8], signature: &str) -> Result<Tarball> {
     let signature =
         Signature::decode(signature).map_err(|error| anyhow!("the signature is none: {error}"))?;
@@ -104,8 +104,8 @@ pub(crate) fn verified_tarball(data_dir: &Path, checksums: &[u8], signature: &st
     own.cloned().with_context(|| format!("the release has no program for {}", targets.join(" or ")))
 }
 
-/// The targets whose programs run where this one does, the best first. A device keeps to the small program, where a
-/// release has one.
+/// Returns the targets that can run on this machine, best first. An agent-only build prefers agent-only
+/// targets.
 fn compatible_targets(is_agent_only: bool) -> Vec<String> {
     let systems: &[&str] = match (cfg!(target_os = "macos"), cfg!(target_env = "musl")) {
         (true, _) => &["apple-darwin"],
@@ -117,8 +117,8 @@ fn compatible_targets(is_agent_only: bool) -> Vec<String> {
     agents.chain(full).collect()
 }
 
-/// The key that this program was built with, and those of [`KEYS_FILE`]. None ever comes from the cluster: who takes
-/// over a master must not get to run programs on the machines.
+/// Returns the built-in key and those in [`KEYS_FILE`]. Keys never come from the cluster, so that a
+/// compromised master cannot run arbitrary binaries on the machines.
 fn trusted_keys(data_dir: &Path) -> Result<Vec<PublicKey>> {
     let path = data_dir.join(KEYS_FILE);
     let text = match fs::read_to_string(&path) {
@@ -137,7 +137,7 @@ fn trusted_keys(data_dir: &Path) -> Result<Vec<PublicKey>> {
     Ok(keys)
 }
 
-/// Checks that `file` is this tarball.
+/// Checks that `file` has the tarball's digest.
 pub(crate) fn check_digest(tarball: &Tarball, file: &Path) -> Result<()> {
     let (mut source, mut hasher) =
         (File::open(file).with_context(|| file.display().to_string())?, Sha256::new());
@@ -150,7 +150,7 @@ pub(crate) fn check_digest(tarball: &Tarball, file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Checks the digest of `file`, and writes the program in it to `to`. No path of the archive is used.
+/// Checks the digest of `file` and extracts its binary to `to`. Paths in the archive are never written to.
 pub(crate) fn unpack(tarball: &Tarball, file: &Path, to: &Path) -> Result<()> {
     check_digest(tarball, file)?;
     let requested = format!("coracle-{}-{}/coracle", tarball.version, tarball.target);

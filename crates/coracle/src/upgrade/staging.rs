@@ -1,4 +1,4 @@
-//! Makes a program the next trial. Whatever can be found wrong without stopping anything is found here.
+//! Stages a binary for a trial, running every check that is possible without a restart.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -11,10 +11,10 @@ use super::state::{Program, Releases, State, Trial};
 use super::wire::TrialCriteria;
 use crate::datadir::{self, create_private_dir};
 
-/// How long a new program may take to tell its version.
+/// Timeout for running the new binary's `version` command.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// On whose behalf, and on which terms.
+/// The order that a trial belongs to, and its success criteria.
 #[derive(Debug, Clone)]
 pub(crate) struct TrialRequest {
     pub(crate) order: String,
@@ -29,7 +29,7 @@ pub(crate) fn is_needed(releases: &Releases, tarball: &Tarball) -> Result<bool> 
     Ok(state.current.digest != Some(tarball.digest.to_hex()))
 }
 
-/// Unpacks `file`, which is to be `tarball`, and makes its program the next trial.
+/// Verifies `file` against `tarball`, unpacks it and stages its binary.
 pub(crate) async fn install(
     releases: &Releases,
     tarball: &Tarball,
@@ -46,8 +46,8 @@ pub(crate) async fn install(
     releases.update(|state| stage_trial(state, Program { digest: Some(digest), ..program }, request, false))
 }
 
-/// Makes the program before the current one the next trial; false if version `from` does not run. With `may_restore`
-/// also if that means going back to the data as it was before the upgrade.
+/// Stages the previous binary. Returns `false` unless the current one is a release of version `from`.
+/// `may_restore` permits restoring the pre-upgrade data if that is needed.
 pub(crate) fn roll_back(
     releases: &Releases,
     from: &str,
@@ -82,7 +82,7 @@ async fn describe(program: &Path) -> Result<Program> {
     let run = async {
         loop {
             match command.output().await {
-                // A child that another thread is starting still has the file open.
+                // A child that another thread is spawning still has the file open.
                 Err(error) if error.kind() == std::io::ErrorKind::ExecutableFileBusy => {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }

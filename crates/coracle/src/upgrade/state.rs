@@ -1,7 +1,7 @@
 //! `releases/` of a data directory: `state.json`, and `<digest of its tarball>/coracle` for each program.
 //!
-//! The installed program reads the state that later releases write, so fields are only ever added. Launcher, running
-//! program and command line change it under a lock.
+//! The installed binary reads state written by later releases, so fields may only be added. The launcher, the
+//! running binary and the CLI modify it under a lock.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::wire::TrialCriteria;
 use crate::datadir::{self, create_private_dir, write_private};
 
-/// Outcomes that are remembered, so that no order is carried out twice; older ones are forgotten.
+/// Number of recent outcomes kept, so that no order is executed twice.
 const OUTCOMES_MAX: usize = 16;
 
 /// A program, as `coracle version --json` describes it.
@@ -24,7 +24,7 @@ pub(crate) struct Program {
     pub(crate) version: String,
     /// The format of data directories that it writes.
     pub(crate) data_format: u32,
-    /// The oldest format whose programs read that.
+    /// The oldest format whose binaries can read that data.
     pub(crate) oldest_reader: u32,
     /// The digest of its tarball, in hexadecimal; none for the installed program.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -32,43 +32,43 @@ pub(crate) struct Program {
 }
 
 impl Default for Program {
-    /// This one, as if it were the installed one.
+    /// Describes the running binary as if it were the installed one.
     fn default() -> Self {
         let version = env!("CARGO_PKG_VERSION").to_owned();
         Self { version, data_format: datadir::FORMAT, oldest_reader: datadir::OLDEST_READER, digest: None }
     }
 }
 
-/// Which programs a machine has.
+/// A machine's upgrade state.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct State {
     /// The version of the installed program when it last started.
     pub(crate) installed: String,
-    /// What runs, unless there is a trial.
+    /// The binary to run when there is no trial.
     pub(crate) current: Program,
-    /// What ran before it.
+    /// The rollback target.
     pub(crate) previous: Option<Program>,
     pub(crate) trial: Option<Trial>,
-    /// The oldest first.
+    /// Oldest first.
     pub(crate) outcomes: Vec<Outcome>,
 }
 
-/// A program that is to prove itself.
+/// A staged binary, which is rolled back unless it meets the trial criteria.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Trial {
     pub(crate) order: String,
     pub(crate) program: Program,
     pub(crate) terms: TrialCriteria,
-    /// Whether it was ordered on this machine; it need not reach the cluster then.
+    /// Whether it was requested with `--local`, in which case it need not reach the cluster.
     pub(crate) is_local: bool,
     pub(crate) is_rollback: bool,
-    /// Whether it has had its one start.
+    /// Whether its single attempt has started.
     pub(crate) has_started: bool,
 }
 
-/// What came of an order.
+/// The result of an order.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     pub(crate) order: String,
@@ -94,7 +94,7 @@ impl State {
     }
 }
 
-/// The folder; it is made by the first upgrade.
+/// The `releases/` directory, created by the first upgrade.
 #[derive(Debug, Clone)]
 pub(crate) struct Releases {
     data_dir: PathBuf,
@@ -113,12 +113,12 @@ impl Releases {
         self.data_dir.join("releases").join(name)
     }
 
-    /// The program of the tarball with this digest.
+    /// The path of the binary from the tarball with this digest.
     pub(crate) fn program(&self, digest: &str) -> PathBuf {
         self.path(digest).join("coracle")
     }
 
-    /// The state; that of a machine which runs this program where there is none.
+    /// Loads the state. Without a state file, the running binary is the current one.
     pub(crate) fn load(&self) -> Result<State> {
         let path = self.path("state.json");
         match fs::read(&path) {
@@ -144,7 +144,7 @@ impl Releases {
         Ok(outcome)
     }
 
-    /// Removes the programs that `state` does not name, also those whose download was only begun.
+    /// Removes releases that `state` does not reference, including partial downloads.
     pub(crate) fn prune(&self, state: &State) {
         let programs =
             [Some(&state.current), state.previous.as_ref(), state.trial.as_ref().map(|it| &it.program)];
@@ -152,7 +152,7 @@ impl Releases {
         for entry in fs::read_dir(self.path("")).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             if name.len() == 64 && !kept.contains(&name.as_str()) {
-                // What stays only takes room, and the next upgrade tries again.
+                // A failure only wastes space, and the next upgrade retries.
                 let _ = fs::remove_dir_all(entry.path());
             }
         }

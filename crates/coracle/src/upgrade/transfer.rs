@@ -1,5 +1,5 @@
-//! Releases travel through the cluster's own registry, which every node reaches by the way that it reaches the API.
-//! Nothing that comes from there is trusted: the caller checks it.
+//! Distributes releases through the cluster's registry, which nodes reach the same way as the API. Downloads
+//! are untrusted; the caller verifies them.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -18,22 +18,22 @@ use super::release::{CHECKSUMS_BYTES_MAX, FILE_BYTES_MAX, Tarball};
 
 /// The repository; every node may read it.
 pub(crate) const REPOSITORY: &str = "kube-system/coracle-releases";
-/// Bytes of one request of an upload, which must be answered within the client's time limit also on a slow link.
+/// Upload chunk size, small enough to finish within the client's timeout on a slow link.
 const CHUNK_BYTES: u64 = 1 << 20;
-/// A download that stands still for so long is begun again where it stands.
+/// A download that stalls this long is resumed from its current offset.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pauses after a download has broken off, doubling.
+/// Initial and maximum backoff after an interrupted download.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(60));
-/// Bytes of a refusal that are shown.
+/// Maximum size of an error response body.
 const ERROR_BYTES_MAX: usize = 4096;
 
-/// An answer that trying again will not change.
+/// An error that retrying cannot fix.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct PermanentError(String);
 
-/// Pushes the list of a release, and those of its tarballs that are given, which lie in `folder`. The release before it
-/// loses its tag, and the registry removes it in time.
+/// Pushes a release's checksum file and the given tarballs from `folder`. The previous release is untagged
+/// and eventually garbage-collected.
 pub(crate) async fn push(
     client: &kube::Client,
     folder: &Path,
@@ -71,7 +71,7 @@ async fn push_blob(client: &kube::Client, digest: Digest, mut source: impl std::
     }
 }
 
-/// The list of a release.
+/// Downloads a release's checksum file.
 pub(crate) async fn fetch_checksums(client: &kube::Client, digest: Digest) -> Result<Vec<u8>> {
     retry(|| async {
         let response = send(client, Request::get(blob_path(digest)), Vec::new()).await?;
@@ -80,7 +80,7 @@ pub(crate) async fn fetch_checksums(client: &kube::Client, digest: Digest) -> Re
     .await
 }
 
-/// Downloads a blob to `file`, behind what is there from an earlier try.
+/// Downloads a blob to `file`, resuming a partial download.
 pub(crate) async fn fetch(client: &kube::Client, digest: Digest, file: &Path) -> Result<()> {
     let local = |error: std::io::Error| PermanentError(format!("{}: {error}", file.display()));
     retry(|| async {
@@ -98,7 +98,7 @@ pub(crate) async fn fetch(client: &kube::Client, digest: Digest, file: &Path) ->
             length += chunk.len() as u64;
             ensure!(length <= FILE_BYTES_MAX, PermanentError("the tarball is too large".to_owned()));
             out.write_all(&chunk).await.map_err(local)?;
-            // The next try goes by the file's length.
+            // A retry resumes from the file's length.
             out.flush().await.map_err(local)?;
         }
         Ok(())
@@ -106,7 +106,7 @@ pub(crate) async fn fetch(client: &kube::Client, digest: Digest, file: &Path) ->
     .await
 }
 
-/// Tries until it works or is refused: links of devices come and go.
+/// Retries with backoff until success or a permanent error, since device links are unreliable.
 async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
     let mut backoff = BACKOFF.0;
     loop {

@@ -1,5 +1,5 @@
-//! Orders and reports: JSON in annotations of a Node, or of a ConfigMap for a master. Programs of different versions
-//! exchange them, so fields are only ever added.
+//! Upgrade orders and status reports: JSON annotations on a Node, or on a ConfigMap for a master. Different
+//! versions exchange them, so fields may only be added.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,27 +7,27 @@ use serde::{Deserialize, Serialize};
 pub(crate) const ORDER: &str = "upgrade.coracle.dev/order";
 /// The annotation that a master or agent writes.
 pub(crate) const REPORT: &str = "upgrade.coracle.dev/report";
-/// Where masters' ConfigMaps are, how their names begin, and their label.
+/// The namespace, name prefix and label of the masters' ConfigMaps.
 pub(crate) const MASTERS_NAMESPACE: &str = "kube-system";
 pub(crate) const MASTER_PREFIX: &str = "coracle-master-";
 pub(crate) const MASTER_LABEL: &str = "upgrade.coracle.dev/master";
 
-/// What one machine is to do, once.
+/// A one-time instruction to a machine to upgrade or roll back.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Order {
-    /// Tells it from other orders.
+    /// A unique ID.
     pub(crate) id: String,
     pub(crate) action: Action,
     pub(crate) terms: TrialCriteria,
 }
 
-/// Which program is wanted.
+/// Which binary to switch to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Action {
-    /// That of a release in the cluster's registry: the digest of its `SHA256SUMS`, and the signature of that.
+    /// Install a release from the cluster's registry, given the digest and signature of its `SHA256SUMS`.
     Install { checksums: coracle_images::Digest, signature: String },
-    /// The one before, if this version runs.
+    /// Return to the previous binary if version `from` is running.
     RollBack { from: String },
 }
 
@@ -37,11 +37,11 @@ pub(crate) enum Action {
 pub(crate) struct TrialCriteria {
     /// How long the program must run after it has become ready.
     pub(crate) min_ready_seconds: u64,
-    /// How long it has for all of it, from its start.
+    /// Timeout for the whole trial, from the binary's start.
     pub(crate) timeout_seconds: u64,
 }
 
-/// What runs on a machine, and what came of its order.
+/// A machine's running version and the status of its order.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) version: String,
@@ -49,12 +49,12 @@ pub(crate) struct Report {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) order: String,
     pub(crate) phase: Phase,
-    /// Why it has failed.
+    /// The error message, if the order failed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) message: String,
 }
 
-/// How far an order is.
+/// The progress of an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Phase {
     Idle,
@@ -68,7 +68,7 @@ pub(crate) enum Phase {
 mod tests {
     use super::*;
 
-    /// These texts are what version 0.1 writes, each with a field of a later one.
+    /// The formats that version 0.1 writes, each with an extra field from a later version.
     #[test]
     fn the_forms_of_the_first_release_are_read() {
         let digest = coracle_images::Digest::of(b"");

@@ -1,5 +1,4 @@
-//! A worker on another machine: joining by token, being refused, going on without its master, and with a
-//! runtime that hangs.
+//! Tests of a separate agent: joining by token, rejection, running without its master, and a hung runtime.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -14,7 +13,7 @@ use serde_json::json;
 use crate::failover::wait_for_pod;
 use crate::{Process, TIMEOUT, coracle, failure, output, spawn_until_line, start_master};
 
-/// Waits until the node `edge` is Ready and said so in the second of `since` or later.
+/// Waits until the node `edge` has reported Ready at or after `since`, to the second.
 pub(crate) fn wait_until_ready(master: &Path, since: k8s_openapi::jiff::Timestamp) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let ready = async {
@@ -49,7 +48,7 @@ fn an_agent_joins_by_token_and_needs_none_later() {
         let all = join(token);
         failure(&dir.path().join("stranger"), &all.split(' ').collect::<Vec<_>>())
     };
-    // A token of masters lets no agent in, nor does one whose secret was guessed.
+    // An agent is rejected with a master token or a wrong secret.
     assert!(refused(&output(&master, &["token"])).contains("not let in"));
     let token = output(&master, &["token", "create", "--agent"]);
     let (start, _) = token.rsplit_once('.').unwrap();
@@ -64,7 +63,7 @@ fn an_agent_joins_by_token_and_needs_none_later() {
 
     agent.0.kill().unwrap();
     agent.0.wait().unwrap();
-    // Heartbeats are told by the second.
+    // Heartbeat times have one-second resolution.
     std::thread::sleep(Duration::from_secs(1));
     let again = k8s_openapi::jiff::Timestamp::now();
     agent.0 = coracle(&worker, &own).spawn().unwrap();
@@ -73,7 +72,7 @@ fn an_agent_joins_by_token_and_needs_none_later() {
     assert!(started_at.elapsed() < TIMEOUT);
 }
 
-/// Asks a web server until it answers with `text`.
+/// Polls a web server until it responds with `text`.
 fn wait_for_response(address: &str, text: &str) {
     let started_at = Instant::now();
     let fetch = || -> std::io::Result<String> {
@@ -123,7 +122,7 @@ fn a_node_starts_its_pods_again_without_a_master() {
     wait_for_response("127.0.0.10:18082", "still here");
     tokio::runtime::Runtime::new().unwrap().block_on(wait_for_pod(&master, "door"));
 
-    // First the master is lost, then the machine's power.
+    // Lose the master first, then simulate a power loss.
     drop(server);
     wait_for_response("127.0.0.10:18082", "still here");
     agent.0.kill().unwrap();
@@ -132,7 +131,7 @@ fn a_node_starts_its_pods_again_without_a_master() {
     wait_for_response("127.0.0.10:18082", "still here");
 }
 
-/// Where other nodes reach the pods of `edge`, once its Node tells.
+/// Waits for the tunnel address on the Node `edge` and returns it.
 fn tunnel_address(master: &Path) -> String {
     let advertised = async {
         let client = coracle_client::remote(&master.join("kubeconfig"), "test").await.unwrap();

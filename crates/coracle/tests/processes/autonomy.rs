@@ -1,4 +1,4 @@
-//! A device without its master: it starts again from what it knows, and catches up when it returns.
+//! Tests of a disconnected device: it restarts from its saved state and catches up on reconnecting.
 
 use std::fs;
 
@@ -57,7 +57,7 @@ spec:
     - sleep:3600000
 "#;
 
-/// What the pod at a host port of the device gets from the Service `web`, by its name.
+/// Has the pod at this host port fetch the Service `web` by name, and returns the response.
 async fn fetch_via_pod(site: &Site, port: u16) -> Result<String> {
     let mut stream = tokio::net::TcpStream::connect((site.ip(1), port)).await?;
     stream.write_all(b"GET /?url=http://web/ HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await?;
@@ -73,7 +73,7 @@ fn has_expected_output(log: &str) -> bool {
         .all(|text| log.contains(text))
 }
 
-/// Waits until the shop works, in the run of its containers with this number.
+/// Waits until the shop works in container attempt `run`.
 async fn wait_for_shop(site: &Site, reader: &Value, run: u32) -> Result<()> {
     let uid = reader["metadata"]["uid"].as_str().context("no uid")?;
     let log = site.data("edge").join(format!("edge/logs/default_reader_{uid}/c/{run}.log"));
@@ -89,7 +89,7 @@ async fn wait_for_shop(site: &Site, reader: &Value, run: u32) -> Result<()> {
     .await
 }
 
-/// Exchanges the certificates of `node` for ones that have ended, as a year does.
+/// Replaces the certificates of `node` with expired ones.
 pub(crate) fn expire_certificates(site: &Site, node: &str, uid: &Value) -> Result<()> {
     let pki = Pki::load_or_create(Some(&site.data("master").join("pki")))?;
     let client = CertRequest::client(&format!("system:node:{node}"), Some("system:nodes"));
@@ -123,7 +123,7 @@ async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_k
     }
     site.until(STARTS, |list| list["items"][0].is_object()).await?;
 
-    // An orderly stop saves the last routing at once, where a running agent takes a second or two.
+    // A clean shutdown saves the routing checkpoint immediately; a running agent takes a second or two.
     drop(master);
     stop(agent)?;
     expire_certificates(&site, "edge", &node["metadata"]["uid"])?;
@@ -144,14 +144,14 @@ async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_k
     let restarts = |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"] == 2;
     site.until(&format!("{PODS}/reader"), restarts).await?;
     ensure!(tls::validity(&site.credential("edge").cert_pem)?.1 > returned.as_second());
-    // The start without a master has arrived, between the two others.
+    // The event from the offline start has been delivered, along with the other two.
     site.until(STARTS, |list| {
         let counts =
             list["items"].as_array().into_iter().flatten().filter_map(|event| event["count"].as_u64());
         counts.sum::<u64>() >= 3
     })
     .await?;
-    // That needs the certificate for serving, too.
+    // Reading logs also needs the renewed serving certificate.
     let admin = site.admin().await;
     eventually("the log of the run without a master", || async {
         let (_, log) =

@@ -1,4 +1,4 @@
-//! Modules that take long to compile, and devices that do not compile.
+//! Tests of slow compilations and of remote compilation for devices.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::failover::wait_for_pod;
 use crate::{TIMEOUT, coracle, output, spawn_until_line, url_of};
 
-/// A number as WebAssembly has it in its binary form.
+/// Encodes a number as unsigned LEB128.
 fn leb128(mut number: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     while number > 0x7f {
@@ -25,7 +25,7 @@ fn leb128(mut number: usize) -> Vec<u8> {
 fn large_module() -> Vec<u8> {
     const FUNCTIONS: usize = 15_000;
     let section = |id: u8, content: Vec<u8>| [vec![id], leb128(content.len()), content].concat();
-    // Takes a number, adds to it again and again, and gives it back.
+    // A function that repeatedly adds to its argument and returns it.
     let function = [vec![0], [0x20, 0, 0x41, 7, 0x6a, 0x21, 0].repeat(500), vec![0x20, 0, 0x0b]].concat();
     let function = [leb128(function.len()), function].concat();
     let start = vec![2, 0, 0x0b];
@@ -39,7 +39,7 @@ fn large_module() -> Vec<u8> {
     .concat()
 }
 
-/// Whether a process has started others that still run.
+/// Whether a process has child processes.
 fn has_children(process: u32) -> bool {
     let parent = |path: std::path::PathBuf| {
         let stat = std::fs::read_to_string(path.join("stat")).ok()?;
@@ -88,7 +88,7 @@ fn a_large_module_holds_up_nobody() {
         wait_for(&pods, "small", runs).await;
         assert!(is_compiling(&pods.get("large").await.unwrap()), "the test needs a larger module");
 
-        // Nobody wants it any more.
+        // Deleting the only pod that needs the module cancels the compilation.
         assert!(has_children(up.0.id()));
         pods.delete("large", &DeleteParams::default().grace_period(0)).await.unwrap();
         let ended = tokio::time::timeout(TIMEOUT, async {
@@ -100,7 +100,7 @@ fn a_large_module_holds_up_nobody() {
     });
 }
 
-/// `cargo xtask arm64` runs this with a device of another processor.
+/// `cargo xtask arm64` runs this with a device of a different architecture.
 #[tokio::test]
 async fn a_master_compiles_for_a_device() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! The console of the program as it was built: `coracle ui`, the embedded files, and the tests in a browser.
+//! Tests of the built binary's console: `coracle ui`, the embedded files, and the browser tests.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use coracle_testkit::{skip, tool};
 
 use crate::{coracle, failure, output, spawn_until_line, start_master};
 
-/// The whole answer to a request in plain HTTP, at the server of an address that `coracle ui` printed.
+/// Sends a plain HTTP request to the server in a URL printed by `coracle ui`. Returns the raw response.
 fn send(url: &str, request_line: &str, body: &str) -> String {
     let address = url.strip_prefix("http://").unwrap().split('/').next().unwrap();
     send_with_host(address, address, request_line, body)
@@ -20,7 +20,7 @@ fn send_with_host(address: &str, host: &str, request_line: &str, body: &str) -> 
     let head = format!("Host: {host}\r\nConnection: close\r\nContent-Length: {}", body.len());
     stream.write_all(format!("{request_line} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes()).unwrap();
     let mut response = Vec::new();
-    // A refusal may be a reset.
+    // A rejection may reset the connection.
     let _ = stream.read_to_end(&mut response);
     String::from_utf8_lossy(&response).into_owned()
 }

@@ -32,7 +32,7 @@ spec:
     spec: {containers: [{name: c, image: example.com/app:v1, imagePullPolicy: Never}]}
 ";
 
-/// An ephemeral cluster whose directory and cache of code are below `home`, and its directory.
+/// Starts an ephemeral cluster with its data and code cache below `home`. Also returns its data directory.
 fn up(home: &Path, arguments: &[&str]) -> (Process, PathBuf) {
     std::fs::create_dir_all(home).unwrap();
     let mut command =
@@ -53,7 +53,7 @@ async fn get(data: &Path, path: &str) -> anyhow::Result<Value> {
     Ok(client.request(http::Request::get(path).body(Vec::new())?).await?)
 }
 
-/// The uid of the one pod, once it runs.
+/// Waits until the only pod is Running and returns its UID.
 async fn running_pod(data: &Path) -> Value {
     let running = eventually("the pod to run", || async {
         let pod = get(data, "/api/v1/namespaces/default/pods").await?["items"][0].clone();
@@ -78,7 +78,7 @@ async fn clusters_start_from_a_snapshot_with_its_objects_images_and_code() {
     let (first, data) = up(&temp.path().join("a"), &["-f", &at("app.yaml")]);
     let module = concat!(env!("CARGO_MANIFEST_DIR"), "/../../wasm-samples/prebuilt/hello.wasm");
     output(&data, &["image", "load", module, "example.com/app:v1"]);
-    // Past the back-off of the pod, which came before its image.
+    // Skip the pull back-off: the pod was created before its image was loaded.
     output(&data, &["clock", "--advance", "240h", &kubeconfig(&data)]);
     let pod = running_pod(&data).await;
     output(&data, &["snapshot", &at("snapshot"), &kubeconfig(&data)]);

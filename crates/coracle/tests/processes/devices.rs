@@ -1,4 +1,4 @@
-//! What is on a device: character devices, ports of its loopback, and volumes that must outlive it.
+//! Tests of a device's local resources: character devices, loopback ports, and volume backups.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -31,7 +31,7 @@ async fn create(cluster: &Cluster, pod: Value) -> Result<()> {
     .await
 }
 
-/// Waits until the JSON of a pod's status has a text.
+/// Waits until a pod's status JSON contains `text`.
 async fn wait_for_status(cluster: &Cluster, name: &str, text: &str) -> Result<()> {
     let pods = Api::<Pod>::default_namespaced(cluster.client());
     eventually(&format!("{text} in the status of {name}"), || async {
@@ -42,7 +42,7 @@ async fn wait_for_status(cluster: &Cluster, name: &str, text: &str) -> Result<()
     .await
 }
 
-/// What a pod prints.
+/// Runs a pod to completion and returns its log.
 async fn run(cluster: &Cluster, pod: Value) -> Result<String> {
     let name = pod["metadata"]["name"].as_str().context("no name")?.to_owned();
     create(cluster, pod).await?;
@@ -55,7 +55,7 @@ async fn a_pod_has_the_device_that_it_requests_and_nobody_else_has() -> Result<(
     let line = File::from(openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY)?);
     grantpt(&line).and_then(|()| unlockpt(&line))?;
     let path = ptsname(&line, Vec::new())?.into_string()?;
-    // A terminal that nobody has open cannot be read from its other end.
+    // A pty cannot be read from the master side unless its slave side is open.
     let _held = rustix::fs::open(&path, rustix::fs::OFlags::NOCTTY, rustix::fs::Mode::empty())?;
     let cluster = Cluster::start().program(PROGRAM).arg(format!("--device=serial={path}"));
     let cluster = cluster.arg("--device=zeros=/dev/zero,readonly").await?;
@@ -76,7 +76,7 @@ async fn a_pod_has_the_device_that_it_requests_and_nobody_else_has() -> Result<(
             == "got 21.5"
     );
 
-    // A module of WASI 0.1, whose files go another way.
+    // A WASI 0.1 module, which uses a different file implementation.
     let mut second = pod("second", "");
     let steps = ["write:/dev/serial=next\n", "cat:/dev/serial"];
     second["spec"]["containers"][0] =
@@ -94,12 +94,12 @@ async fn a_pod_has_the_device_that_it_requests_and_nobody_else_has() -> Result<(
         "{said}"
     );
 
-    // It waits for the device, which must not keep it from ending.
+    // The pod is blocked on the device, which must not prevent its termination.
     let pods = Api::<Pod>::default_namespaced(cluster.client());
     pods.delete("owner", &Default::default()).await?;
     wait_for_status(&cluster, "second", "\"running\"").await?;
     ensure!(lines.next().context("no line")??.trim() == "next");
-    // A line, and the end of the input.
+    // One line, then EOF.
     (&line).write_all(b"22.0\n\x04")?;
     wait_for_status(&cluster, "second", "Succeeded").await?;
     ensure!(pods.logs("second", &Default::default()).await?.trim() == "22.0");

@@ -27,7 +27,7 @@ const API_SERVER: &str = "--allow-privileged=true --authorization-mode=RBAC --bi
     --service-account-signing-key-file=DIR/sa-signer.key --service-cluster-ip-range=10.0.0.0/24";
 const DEFAULT: &str = "/api/v1/namespaces/default";
 
-/// What envtest prepares: assets, and three authorities of its own.
+/// The files that envtest prepares: assets and three CAs.
 struct Environment {
     dir: tempfile::TempDir,
     assets: PathBuf,
@@ -72,7 +72,7 @@ impl Environment {
 
     fn command(&self, program: &str, line: &str) -> Command {
         let mut command = Command::new(self.assets.join(program));
-        // What a killed server leaves goes away with the test's directory.
+        // Files left by a killed server are removed with the test's directory.
         command.args(self.arguments(line)).env("TMPDIR", self.dir.path()).env_remove("RUST_LOG");
         command.env_remove("CORACLE_CONTROLLERS").env_remove("CORACLE_NODES");
         command
@@ -106,7 +106,7 @@ impl Environment {
 }
 
 impl ControlPlane {
-    /// As envtest stops them.
+    /// Stops both servers as envtest does.
     fn stop(self) {
         for mut process in [self.api_server, self.etcd] {
             kill_process(Pid::from_child(&process.0), Signal::TERM).unwrap();
@@ -119,7 +119,7 @@ fn base64(text: &str) -> String {
     base64::Engine::encode(&base64::engine::general_purpose::STANDARD, text)
 }
 
-/// The answer, where text is a string; or the status code.
+/// Returns the response body, with plain text as a JSON string, or the error status code.
 async fn send(client: &kube::Client, method: Method, path: &str, body: Value) -> Result<Value, u16> {
     let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
     let request =
@@ -203,7 +203,7 @@ async fn the_servers_take_envtests_command_lines_and_keys() {
     let token = post(&admin, &format!("{DEFAULT}/serviceaccounts/robot/token"), json!({"spec": {}})).await;
     plane.stop();
 
-    // The same directories again: objects and tokens are as they were.
+    // Restart on the same directories: objects and tokens must survive.
     let plane = environment.start(API_SERVER, &[]);
     let robot = environment.client(&plane, json!({"token": token["status"]["token"]})).await;
     let review = post(&robot, "/apis/authentication.k8s.io/v1/selfsubjectreviews", json!({})).await;
@@ -229,7 +229,7 @@ async fn further_flags_are_honoured_or_named_once() {
     assert!(log.contains("no effect in Coracle: --feature-gates, --profiling\n"), "{log}");
     assert_eq!(log.matches("--feature-gates").count(), 1, "{log}");
 
-    // Without a mode all is allowed, but not to anybody.
+    // Without an authorization mode everything is allowed, except to anonymous users.
     let anonymous = environment.client(&plane, json!({})).await;
     assert_eq!(
         (get(&anonymous, "/healthz").await, get(&anonymous, DEFAULT).await),
@@ -309,7 +309,7 @@ fn a_server_ends_when_the_test_that_started_it_is_killed() {
         let mut printed = BufReader::new(test.0.stdout.take().unwrap());
         assert_ne!(printed.read_line(&mut String::new()).unwrap(), 0);
         drop(test);
-        // The server has the pipe's other end as long as it lives.
+        // The pipe reaches EOF only when the server exits.
         let (ended, end) = std::sync::mpsc::channel();
         std::thread::spawn(move || ended.send(printed.read_to_end(&mut Vec::new())));
         end.recv_timeout(crate::TIMEOUT).unwrap().unwrap();

@@ -1,4 +1,4 @@
-//! Losing masters, and links that drop everything without a word: nodes, pods and controllers go on.
+//! Tests that nodes, pods and controllers survive lost masters and links that silently drop packets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -16,13 +16,13 @@ use serde_json::json;
 
 use crate::{Process, TIMEOUT, coracle, output, spawn_until_line, start_master, url_of};
 
-/// Says that a test runs in a network of its own.
+/// Set when a test runs in its own network namespace.
 const INSIDE: &str = "CORACLE_TEST_OWN_NETWORK";
-/// Pause of the load between two writes.
+/// Delay between two writes of the background load.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long a master hears nothing of its nodes: 10 s in which it still renews their Leases, their grace of 50 s, a
-/// review, and time to do harm.
+/// How long a master is partitioned from its nodes: 10 s of continued Lease renewals, the 50 s grace period,
+/// one monitor pass, and time for any evictions.
 const PARTITION_DURATION: Duration = Duration::from_secs(78);
 
 async fn client(data: &Path) -> kube::Client {
@@ -48,8 +48,8 @@ pub(crate) async fn wait_for_pod(data: &Path, name: &str) {
     .unwrap();
 }
 
-/// Runs the test `name` again in a network where it may do as it likes; whether this is that run. Nothing runs
-/// where the machine does not allow that.
+/// Reruns the test `name` in its own network namespace. Returns whether this is the inner run. Skips the test
+/// if the machine does not allow that.
 pub(crate) fn in_own_network(name: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
@@ -88,8 +88,8 @@ fn drop_connections_to(port: &str) {
     assert!(Command::new("nft").arg(rules).status().unwrap().success());
 }
 
-/// The cluster's controllers, scheduler and node are processes of their own, whose connections to the API server go
-/// dead. Without a sign of life that would show after minutes.
+/// Controllers, scheduler and node run as separate processes whose API connections go dead. Without
+/// keepalives, detecting that would take minutes.
 #[test]
 fn connections_that_go_dead_are_replaced() {
     if !in_own_network("failover::connections_that_go_dead_are_replaced") {
@@ -137,7 +137,7 @@ fn connections_that_go_dead_are_replaced() {
     runtime.block_on(deploy("after"));
 }
 
-/// What a master takes for the death of all its nodes is more likely its own link.
+/// If all nodes appear dead, the master's own link is the more likely cause.
 #[test]
 fn a_master_that_is_cut_off_evicts_nobody() {
     if !in_own_network("failover::a_master_that_is_cut_off_evicts_nobody") {
@@ -157,7 +157,7 @@ fn a_master_that_is_cut_off_evicts_nobody() {
         let pods: Api<Pod> = Api::default_namespaced(client(&master).await);
         for node in ["a", "b"] {
             let mut pod = pod(&format!("on-{node}"), node);
-            // It would leave a node that is lost at once.
+            // With this toleration the pod is evicted as soon as its node is tainted unreachable.
             let toleration = json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists",
                 "effect": "NoExecute", "tolerationSeconds": 0}]);
             pod.spec.as_mut().unwrap().tolerations = serde_json::from_value(toleration).unwrap();
@@ -184,8 +184,8 @@ fn a_master_that_is_cut_off_evicts_nobody() {
     });
 }
 
-/// Writes ConfigMaps one after the other, each to the next master, and again to others until one takes it. Gives
-/// the names of those that were taken.
+/// Creates ConfigMaps round-robin across the masters, retrying each until one accepts it. Returns the names
+/// created.
 async fn write_steadily(masters: &[PathBuf], stop: &AtomicBool) -> Vec<String> {
     let mut names = Vec::new();
     let mut clients = Vec::new();
@@ -199,7 +199,7 @@ async fn write_steadily(masters: &[PathBuf], stop: &AtomicBool) -> Vec<String> {
         for maps in clients.iter().cycle().skip(names.len()) {
             match maps.create(&PostParams::default(), &map).await {
                 Ok(_) => break,
-                // An earlier attempt has got through, although its answer has not.
+                // An earlier attempt succeeded, but its response was lost.
                 Err(kube::Error::Api(status)) if status.code == 409 => break,
                 Err(error) => assert!(started_at.elapsed() < TIMEOUT, "{name}: {error}"),
             }
@@ -211,7 +211,7 @@ async fn write_steadily(masters: &[PathBuf], stop: &AtomicBool) -> Vec<String> {
     names
 }
 
-/// Since when each node is Ready, and the pods with their restarts.
+/// Returns when each node became Ready, and each pod's restarts.
 async fn cluster_state(data: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let client = client(data).await;
     let mut all = BTreeMap::new();
@@ -225,7 +225,7 @@ async fn cluster_state(data: &Path) -> anyhow::Result<BTreeMap<String, String>> 
     Ok(all)
 }
 
-/// The pods with their restarts; those that are to end are not among them.
+/// Returns the restarts of each pod that is not terminating.
 async fn pod_restarts(data: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let pods: Api<Pod> = Api::default_namespaced(client(data).await);
     let live = pods.list(&ListParams::default()).await?.into_iter();
@@ -239,7 +239,7 @@ async fn pod_restarts(data: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     Ok(entries.collect())
 }
 
-/// Waits until the node tells some master that it lives, later than now.
+/// Waits until the node's Lease is next renewed.
 async fn wait_for_heartbeat(data: &Path, node: &str) {
     let leases: Api<Lease> = Api::namespaced(client(data).await, "kube-node-lease");
     let started_at = k8s_openapi::jiff::Timestamp::now();
@@ -256,7 +256,7 @@ async fn wait_for_heartbeat(data: &Path, node: &str) {
 fn each_master_may_die_in_turn() {
     let dir = tempfile::tempdir().unwrap();
     let masters = [1, 2, 3].map(|n| dir.path().join(format!("m{n}")));
-    // Addresses of its own, so that a master that starts again has its ports.
+    // Use unique addresses, so that a restarted master can rebind its ports.
     let [.., high, low] = std::process::id().to_be_bytes();
     let start = |index: usize, more: &[&str]| {
         let ip = format!("127.{}.{low}.{}", 128 + high % 100, index + 1);
@@ -268,7 +268,7 @@ fn each_master_may_die_in_turn() {
     let token = output(&masters[0], &["token"]);
     let join = ["--join", &url, "--token", &token];
     let mut processes = [first, start(1, &join), start(2, &join)];
-    // Agents are told of one master only.
+    // Agents are configured with only one master.
     let token = output(&masters[0], &["token", "create", "--agent"]);
     let agents = ["a", "b"].map(|name| {
         let ip = if name == "a" { "127.0.0.21" } else { "127.0.0.22" };

@@ -1,4 +1,4 @@
-//! `coracle agent install`, into a folder: systemd reads the units, and nothing is installed.
+//! Tests of `coracle agent install --root`: systemd checks the units, and nothing is installed.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -10,7 +10,7 @@ use crate::{coracle, failure, output, spawn_until_line, start_master};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_coracle");
 
-/// Installs below `root`, and answers the path of the unit.
+/// Installs below `root` and returns the unit's path.
 fn install(root: &Path, flags: &[&str]) -> String {
     let mut command =
         coracle(root, &["agent", "install", "--program", PROGRAM, "--root", root.to_str().unwrap()]);
@@ -20,7 +20,7 @@ fn install(root: &Path, flags: &[&str]) -> String {
     String::from_utf8(done.stdout).unwrap().trim().strip_prefix("wrote ").unwrap().to_owned()
 }
 
-/// `systemd-analyze` succeeds, and has no complaint about the unit.
+/// Asserts that `systemd-analyze` succeeds without warnings about the unit.
 fn analyze(root: &Path, arguments: &[&str], unit: &str) {
     let Some(program) = tool("systemd-analyze") else { return };
     let done = Command::new(program).args(arguments).arg(unit).env("XDG_RUNTIME_DIR", root).output().unwrap();
@@ -38,7 +38,7 @@ fn a_service_of_the_system_is_hardened_and_keeps_its_token_to_itself() {
     let joins = ["--system", "--server", &url, "--token", &token];
     let plain = install(root, &joins);
     analyze(root, &["verify"], &plain);
-    // Of 100; a unit without settings has 96.
+    // The exposure score is out of 100; an unhardened unit scores 96.
     analyze(root, &["security", "--offline=true", "--threshold=25"], &plain);
     let secrets = root.join("etc/coracle/agent.env");
     let variables = std::fs::read_to_string(&secrets).unwrap();

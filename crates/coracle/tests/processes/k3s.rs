@@ -1,4 +1,4 @@
-//! The program where Testcontainers expects `rancher/k3s`: what its modules do to a container, done to a directory.
+//! Tests of the `rancher/k3s` drop-in: replays the steps of the Testcontainers modules against a directory.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
@@ -19,7 +19,7 @@ const HELLO: &str = concat!(env!("CORACLE_ROOT"), "/wasm-samples/prebuilt/hello.
 const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: app},
     spec: {containers: [{name: app, image: 'example.test/app:v1', imagePullPolicy: Never}]}}";
 
-/// The program under a name, as in a container whose `/` is `root`.
+/// Invokes the binary as `name`, with `root` standing in for the container's `/`.
 fn named(name: &str, root: &Path, line: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_coracle"));
     command.arg0(name).args(line.split(' ')).env("CORACLE_K3S_ROOT", root);
@@ -63,7 +63,7 @@ async fn a_container_is_started_read_and_given_images_and_manifests() {
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o644);
     let text = printed(named("cat", root, file.to_str().unwrap()));
     assert_eq!(Kubeconfig::from_yaml(&text).unwrap().contexts[0].name, "default");
-    // As the modules do, with the name that they gave as --tls-san.
+    // Like the Testcontainers modules, connect by the name passed as `--tls-san`.
     fs::write(root.join("kubeconfig"), text.replace("https://127.0.0.1:", "https://localhost:")).unwrap();
     let client = coracle_client::remote(&root.join("kubeconfig"), "test").await.unwrap();
     let maps = Api::<ConfigMap>::default_namespaced(client.clone());

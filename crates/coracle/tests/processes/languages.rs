@@ -1,4 +1,4 @@
-//! Programs in other languages, made and run as `docs/languages.md` says: its sources, its commands.
+//! Builds and runs the examples of `docs/languages.md` with that guide's sources and commands.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::{coracle, output, spawn_until_line};
 
 const GUIDE: &str = include_str!("../../../../docs/languages.md");
-/// Longest time until a program answers: its interpreter has tens of megabytes to be compiled.
+/// Timeout for a program's first response; its interpreter has tens of megabytes to compile.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The source that the guide shows for a file.

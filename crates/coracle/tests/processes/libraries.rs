@@ -1,4 +1,4 @@
-//! The libraries for tests in Rust and Go, with the program that was just built.
+//! Tests the Rust and Go test libraries against the freshly built binary.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use serde_json::json;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_coracle");
 const ROOT: &str = env!("CORACLE_ROOT");
 
-/// Starts a cluster and waits until a loaded image answers at a node port that is the same for all.
+/// Starts a cluster and waits until a loaded image responds on a node port that all such clusters use.
 async fn serving() -> Cluster {
     let service = format!("{ROOT}/sdk/go/testdata/service.yaml");
     let cluster = Cluster::start().program(PROGRAM).agents(2).manifest(service).await.unwrap();

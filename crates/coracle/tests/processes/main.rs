@@ -1,4 +1,4 @@
-//! Masters and agents as processes of their own, as on several machines.
+//! Tests with masters and agents as separate processes, as on several machines.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 mod agents;
@@ -30,10 +30,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// Longest time that anything here may take.
+/// Default timeout for these tests.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A process that ends with the test.
+/// A child process, killed on drop.
 struct Process(Child);
 
 impl Drop for Process {
@@ -61,7 +61,7 @@ fn failure(data: &Path, arguments: &[&str]) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
-/// A master, and its URL.
+/// Starts a master and returns it with its URL.
 fn start_master(data: &Path) -> (Process, String) {
     let server = coracle(data, &["server", "--port", "0", "--peer-port", "0"]);
     let (server, _) = spawn_until_line(server, "kubeconfig: ");
@@ -75,7 +75,8 @@ fn url_of(data: &Path) -> String {
     url.trim_matches('"').to_owned()
 }
 
-/// A process that has printed a line which begins so, and the rest of that line.
+/// Spawns `command` and waits for a line starting with `prefix`. Returns the process and the rest of that
+/// line.
 fn spawn_until_line(mut command: Command, prefix: &str) -> (Process, String) {
     let mut process = Process(command.stdout(Stdio::piped()).spawn().unwrap());
     let mut lines = BufReader::new(process.0.stdout.take().unwrap()).lines();

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::{TIMEOUT, coracle, failure, url_of};
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 fn run(data: &Path, arguments: &[&str]) -> Output {
     coracle(data, arguments).output().unwrap()
 }
@@ -64,7 +64,7 @@ impl Drop for Master {
     }
 }
 
-/// Ids and names of the members that a master lists, by role.
+/// Returns the IDs and names of the members with this role.
 fn members_with_names(data: &Path, role: &str) -> Vec<(String, String)> {
     let listed = eventually(data, &["store", "member", "ls"]);
     let rows = listed.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>());
@@ -75,7 +75,7 @@ fn members(data: &Path, role: &str) -> Vec<String> {
     members_with_names(data, role).into_iter().map(|(id, _)| id).collect()
 }
 
-/// Stops a master that leads while others write: none of their writes fails.
+/// Stops the leader under write load and asserts that no write fails.
 fn stop_cleanly(leader: &mut Master, other: &Path) {
     let stopped = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -93,7 +93,7 @@ fn stop_cleanly(leader: &mut Master, other: &Path) {
     });
 }
 
-/// Shows that some master's controllers work: a new namespace gets its ServiceAccount.
+/// Asserts that controllers are running: a new namespace gets its ServiceAccount.
 fn assert_controllers_run(data: &Path) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let work = async {
@@ -121,18 +121,18 @@ fn three_masters_join_lose_one_and_get_another() {
     let third = join(3, &second.url);
     assert_eq!((members(&at(3), "leader").len(), members(&at(3), "voter").len()), (1, 2));
 
-    // What is written at one is read at another.
+    // A write to one master is visible on another.
     eventually(&at(2), &["token", "create", "--ttl", "7"]);
     assert_eq!(eventually(&at(3), &["token", "ls"]).lines().count(), 3);
 
-    // The first, which leads, dies: the others go on.
+    // Kill the leader; the others keep serving.
     let dead = members(&at(2), "leader").remove(0);
     first.signal(Signal::KILL);
     eventually(&at(2), &["token"]);
     assert_eq!(eventually(&at(3), &["token", "ls"]).lines().count(), 4);
     assert_controllers_run(&at(3));
 
-    // It comes back as it was, or is taken out and another takes its place.
+    // It can rejoin, or be removed and replaced.
     drop(first);
     let mut back = Master::start(&at(1), &[]);
     assert_eq!(eventually(&at(1), &["token", "ls"]).lines().count(), 4);
@@ -143,7 +143,7 @@ fn three_masters_join_lose_one_and_get_another() {
     let all = eventually(&at(4), &["store", "member", "ls"]);
     assert!(!all.contains(&dead), "{all}");
 
-    // A clean stop of whoever leads costs no write.
+    // Stopping the leader cleanly fails no write.
     let mut masters = [("m2", second), ("m3", third), ("m4", fourth)];
     let leader_name = members_with_names(&at(4), "leader").remove(0).1;
     let other = if leader_name == "m4" { 3 } else { 4 };
@@ -152,7 +152,7 @@ fn three_masters_join_lose_one_and_get_another() {
     let tokens = eventually(&at(other), &["token", "ls"]).lines().count();
     drop(masters);
 
-    // All of them start again together and find everything.
+    // All masters restart together with their data intact.
     let again: Vec<_> = [2, 3, 4]
         .map(|n| {
             let data = at(n);
@@ -201,7 +201,7 @@ fn a_snapshot_is_restored_to_a_new_cluster() {
     assert!(eventually(&old, &["store", "snapshot", "status", file]).contains("TOTAL KEYS"));
     assert!(failure(&old, &["store", "snapshot", "restore", file]).contains("new directory"));
     eventually(&new, &["store", "snapshot", "restore", file, "--bump-revision", "1000"]);
-    // Tokens are Secrets, which only the old cluster's keys open.
+    // Tokens are Secrets, encrypted with the old cluster's keys.
     std::fs::create_dir(new.join("pki")).unwrap();
     std::fs::copy(old.join("pki/encryption.yaml"), new.join("pki/encryption.yaml")).unwrap();
     let restored = Master::start(&new, &[]);

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use coracle_testkit::{python_client, skip};
 
-/// Runs pytest on a path of the checkout, to which it writes nothing.
+/// Runs pytest on a path in the checkout, without writing to it.
 fn pytest(path: &str) {
     let Some(python) = python_client() else { return };
     let tools = Command::new(&python).args(["-c", "import psutil, pytest, xdist"]).output().unwrap();

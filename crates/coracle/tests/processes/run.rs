@@ -1,4 +1,4 @@
-//! `coracle run`, and the same with curl as `docs/rest.md` says.
+//! Tests of `coracle run` and of the equivalent curl commands in `docs/rest.md`.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -56,7 +56,7 @@ fn a_file_answers_at_its_host_and_is_replaced_when_it_changes() {
         curl(&program, urls[0])
     };
     let before = next_answer();
-    // With a custom section more.
+    // Change the module by appending a custom section.
     std::fs::write(&file, [HELLO, b"\0\x02\x01x"].concat()).unwrap();
     let after = next_answer();
     assert!(after.starts_with("Hello from my-app-") && after != before, "{before} {after}");

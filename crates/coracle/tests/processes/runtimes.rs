@@ -1,4 +1,4 @@
-//! A kubelet over a runtime that has less than the built-in one.
+//! Tests of the kubelet against a runtime with fewer features than the built-in one.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -23,7 +23,7 @@ use crate::{Process, TIMEOUT, coracle, output, spawn_until_line, start_master};
 /// gRPC's `UNIMPLEMENTED`.
 const UNIMPLEMENTED: &str = "12";
 
-/// Hands everything to the runtime at `socket`, except the call for events: containerd 1.6 has none.
+/// Proxies all calls to the runtime at `socket` except container events, which containerd 1.6 lacks.
 async fn without_events(listener: UnixListener, socket: &Path) {
     loop {
         let (stream, _) = listener.accept().await.unwrap();
@@ -82,7 +82,7 @@ fn a_runtime_that_tells_no_events_is_asked() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    // Everything is listed each minute in any case.
+    // Stay below the full relist, which happens every minute anyway.
     let ended = tokio.block_on(async { tokio::time::timeout(TIMEOUT / 3, ended).await });
     ended.expect("nobody sees that the container has ended");
 }

@@ -1,4 +1,4 @@
-//! A master and devices as processes, at loopback addresses of their own, so that each can be started again as it was.
+//! A master and devices as processes on dedicated loopback addresses, so that each can restart unchanged.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -51,7 +51,7 @@ impl Site {
     pub(crate) fn start_agent(&self, name: &str, index: u8, token: &str, more: &[&str]) -> Process {
         let (ip, url) = (self.ip(index), self.url());
         let own = ["agent", "--node-name", name, "--node-ip", &ip, "--server", &url, "--token", token];
-        // How full the disk of this machine is must not matter.
+        // The test must not depend on how full the disk is.
         let disk_flags = ["--eviction-hard=", "--image-gc-high-threshold=100"];
         spawn_until_line(coracle(&self.data(name), &[&own[..], &disk_flags, more].concat()), "node ").0
     }
@@ -60,18 +60,18 @@ impl Site {
         coracle_client::remote(&self.data("master").join("kubeconfig"), "test").await.unwrap()
     }
 
-    /// A file of a node's keys.
+    /// The path of a file in a node's `pki` directory.
     pub(crate) fn key_file(&self, node: &str, file: &str) -> PathBuf {
         self.data(node).join(node).join("pki").join(file)
     }
 
-    /// What a thief finds on a node.
+    /// A node's client credential, as an attacker would read it from disk.
     pub(crate) fn credential(&self, node: &str) -> Credential {
         let read = |file| std::fs::read_to_string(self.key_file(node, file)).unwrap();
         Credential { cert_pem: read("client.crt"), key_pem: read("client.key") }
     }
 
-    /// A client with a certificate or without, as itself or as another user.
+    /// A client with an optional certificate, optionally impersonating a user.
     pub(crate) fn client(&self, credential: Option<&Credential>, as_user: Option<&str>) -> kube::Client {
         let ca_pem = std::fs::read_to_string(self.data("master").join("pki/ca.crt")).unwrap();
         let servers = coracle_client::ApiServers::new(&[self.url()]).unwrap();
@@ -95,7 +95,7 @@ impl Site {
         Ok(())
     }
 
-    /// Waits until the object at `path` is as `is_so` wants it.
+    /// Waits until the object at `path` satisfies `condition`.
     pub(crate) async fn until(&self, path: &str, condition: impl Fn(&Value) -> bool) -> Result<Value> {
         let client = self.admin().await;
         eventually(path, || async {
@@ -116,7 +116,7 @@ impl Site {
     }
 }
 
-/// The code and the body of an answer. The body of a `PATCH` is a merge patch.
+/// Sends a request and returns the status code and body. A `PATCH` is sent as a merge patch.
 pub(crate) async fn send_json(
     client: &kube::Client,
     method: &str,

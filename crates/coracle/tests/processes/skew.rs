@@ -43,7 +43,7 @@ async fn serve(release: &Path) -> Result<()> {
             let request = Request::builder().method(text("method")).uri(text("uri"));
             let request = request.header("content-type", text("contentType")).body(body.clone().into())?;
             let code = client.send(request).await?.status();
-            // What it has created is in the data already.
+            // The objects that the agent created already exist in the fixture.
             ensure!(code.is_success() || (text("method") == "POST" && code == 409), "{code}");
             Ok(())
         })

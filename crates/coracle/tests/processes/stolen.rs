@@ -1,4 +1,4 @@
-//! What a thief can do with the key of a device, before and after its Node is deleted.
+//! Tests what an attacker can do with a stolen device key, before and after its Node is deleted.
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
@@ -42,7 +42,7 @@ spec:
   containers: [{name: c, image: 'coracle.local/default/other:v1', args: [hunter2], env: [{name: PASSWORD, value: hunter2}]}]
 ";
 
-/// A site whose device `edge` has been carried off; its master, and the uid of its Node.
+/// Sets up a site whose device `edge` was stolen. Also returns the master, the join token and the Node's UID.
 async fn site_with_stolen_device() -> Result<(Site, crate::Process, String, Value)> {
     let site = Site::new();
     let master = site.start_master();
@@ -89,7 +89,7 @@ async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
     until_code(&node, "/api/v1/namespaces/default/secrets/own", 200).await?;
     until_code(&node, &blob("own"), 200).await?;
 
-    // A pod that it writes itself gets it neither a Service's traffic nor an image.
+    // A mirror pod gains the node neither a Service's traffic nor an image.
     let (created, mirror) = send_json(&node, "POST", PODS, &mirror_pod(&uid)).await?;
     ensure!(created == 201 && !mirror.contains("bank"), "{mirror}");
     until_code(&node, &format!("{PODS}/mirror"), 200).await?;
@@ -130,7 +130,7 @@ async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
     until_code(&proxy, GATEWAY_SECRETS, 200).await
 }
 
-/// NetworkPolicies need the labels of other pods, and get no more in any form.
+/// NetworkPolicies need other pods' labels; no response format may reveal more.
 async fn sees_only_labels_of_others(proxy: &kube::Client) -> Result<()> {
     for (form, query) in [
         ("application/json", "pretty=true"),
@@ -151,7 +151,7 @@ async fn sees_only_labels_of_others(proxy: &kube::Client) -> Result<()> {
     Ok(())
 }
 
-/// Asks for a new certificate by the key of an old one; the answer's code.
+/// Requests a renewal with an old certificate's key and returns the status code.
 async fn renew_by_key(site: &Site, old: &Credential) -> Result<u16> {
     let request =
         CertRequest::client("system:node:edge", Some("system:nodes")).to_pkcs10_with(&old.key_pem)?;
@@ -159,7 +159,7 @@ async fn renew_by_key(site: &Site, old: &Credential) -> Result<u16> {
     Ok(send_json(&site.client(None, None), "POST", "/coracle/v1/node-certificates", &body).await?.0)
 }
 
-/// A certificate for a key of the thief's own, as a renewal gets it.
+/// Obtains a certificate for the attacker's own key through a normal renewal.
 async fn spare_key(site: &Site, node: &kube::Client) -> Result<Credential> {
     let base64 = base64::engine::general_purpose::STANDARD;
     let (request, key_pem) = CertRequest::client("system:node:edge", Some("system:nodes")).to_pkcs10()?;
@@ -203,7 +203,7 @@ async fn deleting_a_node_revokes_its_keys_until_it_joins_with_a_new_token() -> R
     };
     is_shut_out().await?;
 
-    // The device itself does not use the token of its command line again; a join would be over by now.
+    // The device must not reuse the token on its command line; a join would have finished by now.
     drop(site.start_agent("edge", 1, &token, &[]));
     ensure!(code(&site.admin().await, NODE).await? == 404);
     expire_certificates(&site, "edge", &uid)?;

@@ -1,4 +1,4 @@
-//! `coracle up` as the libraries for tests start it.
+//! Tests `coracle up` the way the test libraries start it.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;

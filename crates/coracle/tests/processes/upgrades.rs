@@ -1,5 +1,5 @@
-//! `coracle upgrade`. The programs of these releases are scripts that name a version and then become the program under
-//! test, or misbehave.
+//! Tests of `coracle upgrade`. The release binaries are scripts that report a version and then either exec
+//! the binary under test or misbehave.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use crate::{failure, output};
 const RUN: &str = concat!("exec '", env!("CARGO_BIN_EXE_coracle"), "' \"$@\"");
 const POD: &str = "/api/v1/namespaces/default/pods/web";
 
-/// A key pair of minisign.
+/// A minisign key pair.
 struct Signer(PathBuf);
 
 impl Signer {
@@ -34,7 +34,7 @@ impl Signer {
         Ok(fs::copy(self.0.join("pub"), data.join("release.pub")).map(drop)?)
     }
 
-    /// The folder of a release whose program writes data of `format`, and runs `script`.
+    /// Builds a release whose binary declares data format `format` and runs `script`. Returns its directory.
     fn release(&self, version: &str, format: u32, script: &str) -> Result<String> {
         let stem = format!("coracle-{version}-{}-unknown-linux-musl", std::env::consts::ARCH);
         let about = format!(r#"{{"version":"{version}","dataFormat":{format},"oldestReader":{format}}}"#);
@@ -57,7 +57,7 @@ impl Signer {
     }
 }
 
-/// This version, and one that is `ahead` minor versions later.
+/// The version `ahead` minor versions after this one.
 fn version(ahead: u32) -> String {
     if ahead == 0 {
         return env!("CARGO_PKG_VERSION").to_owned();
@@ -107,7 +107,7 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     ensure!(failure(&data, &upgrade(&["--from", &good, "--nodes-only"])).contains("masters first"));
     ensure!(output(&data, &upgrade(&["--from", &good, "--masters-only"])) == format!("master/m runs {new}"));
 
-    // The first node returns to the old program by itself, and the second is never asked.
+    // The first node rolls back by itself, and the second never gets the order.
     let printed = failure(&data, &upgrade(&["--from", &signer.release(&new, 1, "exit 3")?, "--nodes-only"]));
     ensure!(printed.contains(&format!("node/a: {new} failed, and {old} runs again")), "{printed}");
     ensure!(!site.data("b").join("releases").exists());
@@ -115,7 +115,7 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     site.ready("/api/v1/nodes/a").await?;
     let printed = output(&data, &upgrade(&["--from", &good]));
     ensure!(printed == format!("master/m runs {new}\nnode/a runs {new}\nnode/b runs {new}"), "{printed}");
-    // The installed program hands over to the release after a reboot, too.
+    // The installed binary also launches the release after a reboot.
     drop(b);
     let _b = site.start_agent("b", 2, &token, &[]);
     ensure!(fs::read_to_string(site.data("started"))? == "server\nagent\nagent\nagent\n");
@@ -153,7 +153,7 @@ async fn a_machine_alone_takes_a_file_and_gets_its_data_back() -> Result<()> {
     fs::copy(Path::new(&good).join(&name), Path::new(&changed).join(&name))?;
     ensure!(refusal(&changed, &[]).contains("does not have the digest"));
 
-    // It converts the data, and then hangs.
+    // This release migrates the data and then hangs.
     let converted = "format=2\noldest-reader=2\n";
     let script = format!("cd $CORACLE_DATA_DIR; printf '{converted}' > VERSION; rm -r store; exec sleep 600");
     let printed = refusal(&signer.release(&new, 2, &script)?, &["--timeout", "2s"]);

@@ -1,4 +1,4 @@
-//! What the requests of one connection share, and what its task needs to know of them to find a client too slow.
+//! State shared by the requests of one connection, and activity tracking to detect slow clients.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::settings::Settings;
 use crate::telemetry::Telemetry;
 use crate::upstream::Pool;
 
-/// Bytes of a head that are recorded. hyper reads no more than that of one.
+/// Maximum recorded size of a request head. hyper does not read more than this either.
 const RECORDED_BYTES_MAX: usize = 128 << 10;
 
 /// What all connections of a gateway share.
@@ -40,19 +40,19 @@ pub(crate) struct Shared {
 /// An open port.
 #[derive(Debug)]
 pub(crate) struct Port {
-    /// As objects name it.
+    /// The port number in API objects.
     pub(crate) number: u16,
-    /// As the host has it.
+    /// The port actually bound on the host.
     pub(crate) bound_port: u16,
     pub(crate) router: ArcSwap<Router>,
 }
 
-/// What a handshake has settled.
+/// The outcome of a TLS handshake.
 #[derive(Debug)]
 pub(crate) struct TlsSession {
-    /// In lower case; empty where the client sent none.
+    /// The SNI name in lower case; empty if the client sent none.
     pub(crate) server_name: String,
-    /// The authorities of which one has signed the client's certificate; none where it was not verified.
+    /// The CAs that the client's certificate was verified against; empty if it was not verified.
     pub(crate) client_authorities: Vec<Reference>,
 }
 
@@ -61,30 +61,30 @@ pub(crate) struct TlsSession {
 pub(crate) struct Connection {
     pub(crate) shared: Arc<Shared>,
     pub(crate) port: Arc<Port>,
-    /// That of its thread.
+    /// The worker thread's connection pool.
     pub(crate) pool: Arc<Pool>,
-    /// The peer, or whom the PROXY protocol names.
+    /// The peer's address, or the source in the PROXY protocol header.
     pub(crate) client: IpAddr,
     pub(crate) tls: Option<TlsSession>,
     pub(crate) activity: Activity,
     /// `client` as text.
     pub(super) client_text: HeaderValue,
-    /// Whether `client` is a proxy whose headers are believed.
+    /// Whether `client` is a proxy whose forwarding headers are trusted.
     pub(super) is_trusted: bool,
-    /// Its place among the gateway's connections; upgraded ones keep it.
+    /// Counts towards the gateway's connection limit, also after an upgrade.
     _permit: OwnedSemaphorePermit,
 }
 
-/// What goes on in a connection.
+/// Tracks a connection's requests and I/O progress.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
-    /// Answers and uploads that have not ended.
+    /// Unfinished responses and uploads.
     in_flight: AtomicUsize,
     has_progress: AtomicBool,
     is_write_blocked: AtomicBool,
-    /// The longest silence that the rule of any request has allowed, in seconds.
+    /// The longest idle timeout of any request so far, in seconds.
     idle_timeout_s: AtomicU64,
-    /// What HTTP/1 has read since the last request ended.
+    /// The raw HTTP/1 bytes read since the last request ended.
     head: Mutex<Vec<u8>>,
 }
 
@@ -113,14 +113,14 @@ impl Connection {
         }
     }
 
-    /// Whether the client speaks TLS, to this gateway or to a trusted proxy before it.
+    /// Whether the client uses TLS, to this gateway or to a trusted proxy in front of it.
     pub(super) fn client_has_tls(&self, headers: &HeaderMap) -> bool {
         let forwarded = self.is_trusted.then(|| headers.get("x-forwarded-proto")).flatten();
         forwarded.map_or(self.tls.is_some(), |scheme| scheme == "https")
     }
 
-    /// Where a client that has named the port `named` reaches `port`. One that has come to 8080 for 80 finds 443 at
-    /// 8443; before one that has named 80 stands somebody who maps the ports.
+    /// Maps `port` to the port that the client can reach, given the one in its `Host`. A client that used
+    /// 8080 for 80 finds 443 at 8443; one that used 80 is behind a port mapping.
     pub(super) fn reachable_port(&self, port: u16, requested_port: Option<u16>) -> u16 {
         let open = self.shared.open_ports.load().0.get(&port).copied().flatten();
         open.filter(|_| requested_port == Some(self.port.bound_port)).unwrap_or(port)
@@ -132,7 +132,7 @@ impl Activity {
         self.in_flight.load(Ordering::Relaxed) == 0 && !self.is_write_blocked.load(Ordering::Relaxed)
     }
 
-    /// Whether a request began, or a byte of a body or an answer moved, since the last call.
+    /// Whether a request started or any body or response bytes were transferred since the last call.
     pub(crate) fn take_progress(&self) -> bool {
         self.has_progress.swap(false, Ordering::Relaxed)
     }
@@ -141,13 +141,13 @@ impl Activity {
         Duration::from_secs(self.idle_timeout_s.load(Ordering::Relaxed))
     }
 
-    /// Whether a head of HTTP/1 has begun and not ended.
+    /// Whether an HTTP/1 request head has been partly received.
     pub(crate) fn has_partial_head(&self) -> bool {
         // Some clients end a body with an empty line (RFC 9112, 2.2).
         !self.head.lock().trim_ascii().is_empty()
     }
 
-    /// Gives back the memory for heads.
+    /// Frees the buffer of the recorded head.
     pub(crate) fn release_head(&self) {
         *self.head.lock() = Vec::new();
     }
@@ -160,7 +160,8 @@ impl Activity {
         self.idle_timeout_s.fetch_max(timeout.as_secs(), Ordering::Relaxed);
     }
 
-    /// Shows what was read for the request that begins now. It has the request's head unless that was pipelined.
+    /// Passes the bytes recorded for the current request to `inspect`, then clears them. They include its
+    /// head unless it was pipelined.
     pub(super) fn take_head<T>(&self, inspect: impl FnOnce(&[u8]) -> T) -> T {
         let mut head = self.head.lock();
         let found = inspect(&head);
@@ -169,7 +170,7 @@ impl Activity {
     }
 }
 
-/// For HTTP/1. The frames that HTTP/2 exchanges by itself say nothing of its requests.
+/// HTTP/1 only: HTTP/2's control frames do not indicate progress of its requests.
 impl Observer for Arc<Connection> {
     fn on_read(&self, bytes: &[u8]) {
         if self.activity.in_flight.load(Ordering::Relaxed) > 0 {

@@ -1,5 +1,5 @@
-//! A request from its head to the last byte of its answer. The answer's body owns it, so that whichever way it ends,
-//! the connection to the endpoint is given back and the request is counted, once.
+//! The state of a request, from its head to the last byte of the response. The response body owns it, so
+//! however the request ends, its upstream connection is released and it is recorded exactly once.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -23,22 +23,22 @@ use crate::refusal::Refusal;
 use crate::routing::{Backend, Rule};
 use crate::telemetry::{Outcome, RequestSummary};
 
-/// How long a WebSocket or a stream of TLS may be silent, unless its rule says.
+/// The default idle timeout of a WebSocket or TLS stream.
 pub(crate) const TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
-/// The status of a request whose client has gone before it had one.
+/// The status recorded if the client disconnects before the response.
 const CLIENT_CLOSED: u16 = 499;
 
-/// See the module.
+/// One request and its response.
 pub(super) struct Exchange {
     pub(super) connection: InFlight,
-    /// When the answer must have ended.
+    /// The deadline for the complete response.
     pub(super) deadline: Option<Instant>,
-    /// Of a Service that scales to zero.
+    /// Counts the request as load on a scale-to-zero Service.
     pub(super) load: Option<coracle_client::load::InFlight>,
     started_at: Instant,
     summary: Option<Box<RequestSummary>>,
     rule: Option<Arc<Rule>>,
-    /// Index among the rule's.
+    /// Index into the rule's backends.
     backend: Option<usize>,
     /// The request's `Origin` header.
     origin: Option<HeaderValue>,
@@ -46,25 +46,25 @@ pub(super) struct Exchange {
     lease: Option<Lease>,
     status: u16,
     refusal: Option<Refusal>,
-    /// Why the answer broke off.
+    /// Why the response body was aborted.
     failure: Option<String>,
     bytes_sent: u64,
 }
 
-/// Where the body of an answer comes from.
+/// The source of a response body.
 pub(super) enum Content {
     Local(Bytes),
     Endpoint(IncomingBody),
-    /// It has none, and then the client's connection and the endpoint's are joined.
+    /// No body: after the upgrade, the client's and the endpoint's connections are spliced.
     Tunnel((OnUpgrade, OnUpgrade)),
 }
 
-/// The body of an answer to a client. One that breaks off ends with an error, so that it never looks complete.
+/// A response body for a client. A truncated one ends with an error, so it never looks complete.
 pub(crate) struct ResponseBody {
     content: Content,
-    /// `None` where a tunnel has it.
+    /// `None` if a tunnel task owns it.
     exchange: Option<Box<Exchange>>,
-    /// Runs while the endpoint is waited for; with the bytes that had moved when it was set.
+    /// The timeout while waiting for the endpoint, and the byte count when it was set.
     timer: Option<(Pin<Box<Sleep>>, u64)>,
 }
 
@@ -113,7 +113,7 @@ impl Exchange {
         &rule.backends[backend]
     }
 
-    /// The client's body, as the endpoint gets it.
+    /// Wraps the client's body for forwarding.
     pub(super) fn start_upload(&mut self, body: IncomingBody, bytes_max: u64) -> RequestBody {
         if body.incoming.is_end_stream() {
             return RequestBody::Empty;
@@ -141,7 +141,7 @@ impl Exchange {
         self.refusal = Some(refusal);
     }
 
-    /// Applies the filters of the way back, and hands the exchange to the body.
+    /// Applies the response filters, and moves the exchange into the response body.
     pub(super) fn respond(mut self: Box<Self>, response: Response<Content>) -> Response<ResponseBody> {
         let (mut head, content) = response.into_parts();
         self.status = self.refusal.as_ref().map_or(head.status, |refusal| refusal.status).as_u16();
@@ -152,7 +152,7 @@ impl Exchange {
             .chain(self.rule.iter().flat_map(|it| &it.filters));
         filters.for_each(|filter| filter.on_response(&mut head.headers, self.origin.as_ref()));
         if self.refusal.is_some() && head.status == StatusCode::BAD_REQUEST {
-            // What follows a request that could not be read must not be taken for another.
+            // Close, so that the bytes after a malformed request are not parsed as another request.
             head.headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
         let body = match content {
@@ -184,7 +184,7 @@ impl Exchange {
         self.upload.as_ref().map_or(0, |upload| upload.bytes())
     }
 
-    /// Ready when the deadline has passed, or no byte of either body has moved for the rule's idle time.
+    /// Ready when the deadline passes, or neither body makes progress for the rule's idle timeout.
     fn poll_timeout(&self, timer: &mut Option<(Pin<Box<Sleep>>, u64)>, cx: &mut Context<'_>) -> Poll<()> {
         let transferred = self.bytes_sent + self.bytes_received();
         let end = || {

@@ -1,6 +1,6 @@
-//! A request's way to an endpoint. It is tried again only where that is safe: when nothing of it was sent, or when it
-//! is idempotent, has no body, and its connection broke before any answer (RFC 9110, 9.2.2). An answer is final,
-//! whatever its status, and so is a timeout.
+//! Forwards a request to an endpoint. It is retried only when that is safe: nothing was sent, or it is
+//! idempotent, has no body, and the connection failed before any response (RFC 9110, 9.2.2). Responses of any
+//! status and timeouts are never retried.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -22,55 +22,55 @@ use crate::io::BoxIo;
 use crate::refusal::Refusal;
 use crate::upstream::{AffinityKey, Endpoint, Endpoints, Failures, Pool, PoolKey, Sender, Upstream};
 
-/// How long an exchange may be silent, unless its rule says. Streams of events and of gRPC are often so for minutes.
+/// The default idle timeout of an exchange. Event and gRPC streams are often idle for minutes.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a connection to an endpoint may take, unless the rule says.
+/// The default timeout for connecting to an endpoint.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A refusal that takes longer is a NetworkPolicy's: the network waits three seconds for one that allows.
+/// A slower refusal is a NetworkPolicy denial: the network waits three seconds for a policy that allows it.
 const POLICY_REFUSAL_MIN: Duration = Duration::from_secs(2);
-/// Endpoints that one request tries to connect to; each is of another node, as far as there are any.
+/// Maximum connection attempts per request, spread across nodes where possible.
 const CONNECTS_MAX: usize = 6;
-/// How often a request is sent. An endpoint that closes its idle connections may break several at once.
+/// Maximum send attempts per request. An endpoint may close several idle connections at once.
 const SENDS_MAX: usize = 4;
-/// Mirrored requests under way in a process; further ones are not mirrored.
+/// Limits in-flight mirrored requests per process; further ones are not mirrored.
 static MIRRORS: Semaphore = Semaphore::const_new(1024);
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The way of one request.
+/// Forwards one request.
 pub(super) struct Forwarder<'a> {
     pub(super) connection: &'a Connection,
     pub(super) upstream: &'a Upstream,
     pub(super) timeouts: Timeouts,
-    /// The endpoint that the client's cookie names.
+    /// The endpoint id in the client's session cookie.
     pub(super) session: Option<u64>,
     pub(super) upload: Option<Arc<Upload>>,
-    /// Whether the request counts as load of a Service that scales to zero, so that a pod will come for it.
+    /// Whether the request counts as load on a scale-to-zero Service, so that a pod is started for it.
     pub(super) activates: bool,
 }
 
-/// The head of an endpoint's answer.
+/// An endpoint's response, whose body is still to be read.
 pub(super) struct UpstreamResponse {
     pub(super) response: Response<Incoming>,
     pub(super) lease: Lease,
 }
 
-/// The use of an endpoint until an answer has ended.
+/// Holds an endpoint's connection until the response has ended.
 pub(super) struct Lease {
     pub(super) endpoint: Arc<Endpoint>,
-    /// When it must have.
+    /// The deadline for the complete response.
     pub(super) deadline: Option<Instant>,
     sender: Option<Sender>,
-    /// Where the connection goes afterwards; `None` closes it.
+    /// The key under which the connection returns to the pool; `None` drops it.
     pool_key: Option<PoolKey>,
 }
 
 impl<'a> Forwarder<'a> {
-    /// With the gateway's defaults.
+    /// Uses the default timeouts and no session affinity.
     fn with_defaults(connection: &'a Connection, upstream: &'a Upstream, activates: bool) -> Self {
         Self { connection, upstream, timeouts: Timeouts::default(), session: None, upload: None, activates }
     }
 
-    /// The answer, by `deadline` if there is one.
+    /// Sends the request, retrying where safe, and waits for the response head until `deadline`.
     pub(super) async fn send(
         &self,
         request: Request<RequestBody>,
@@ -82,7 +82,7 @@ impl<'a> Forwarder<'a> {
                 break;
             }
             let (mut sender, mut lease) = match deadline {
-                // Boxed, so that requests without one carry no room for a second timer.
+                // Boxed, so that the second timer does not enlarge the future of requests without a deadline.
                 Some(deadline) => Box::pin(timeout_at(deadline, self.lease(&mut attempts)))
                     .await
                     .map_err(|_| timed_out())??,
@@ -118,7 +118,7 @@ impl<'a> Forwarder<'a> {
         })
     }
 
-    /// Waits for an answer for as long as the upload moves, and the rule's idle time beyond.
+    /// Waits for the response until `deadline` or the idle timeout, which upload progress extends.
     async fn await_response<T>(
         &self,
         mut pending: Pin<&mut impl Future<Output = T>>,
@@ -142,7 +142,7 @@ impl<'a> Forwarder<'a> {
         }
     }
 
-    /// A connection that can take a request: an idle one, or a new one.
+    /// Takes a connection from the pool, or opens a new one.
     async fn lease(&self, attempts: &mut Attempts) -> Result<(Sender, Lease), Refusal> {
         let Connection { shared, pool, .. } = self.connection;
         loop {
@@ -163,7 +163,7 @@ impl<'a> Forwarder<'a> {
                     sender
                 }
             };
-            // One of HTTP/2 has never left the pool.
+            // An HTTP/2 connection is shared and never left the pool.
             pool_key.take_if(|_| matches!(sender, Sender::Http2(..)));
             return Ok((sender, Lease { endpoint, deadline: None, sender: None, pool_key }));
         }
@@ -190,8 +190,8 @@ impl<'a> Forwarder<'a> {
         }
     }
 
-    /// Waits until a Service that scales to zero has an endpoint that has not just failed: one that is on its way out
-    /// refuses before the gateway hears of it, and one that has just started may not listen yet.
+    /// Waits until a scale-to-zero Service has an endpoint that has not just failed. A terminating pod
+    /// refuses connections before the gateway learns of it, and a new one may not be listening yet.
     async fn await_endpoint(
         &self,
         affinity: AffinityKey,
@@ -199,7 +199,7 @@ impl<'a> Forwarder<'a> {
     ) -> Result<(Arc<Endpoint>, Arc<Endpoints>), Refusal> {
         let unavailable = |message: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message);
         let mut permit = None;
-        // Those are avoided for a while, and then tried again.
+        // Endpoints that refused are ejected for a while, and then retried.
         attempts.failures.refused.clear();
         loop {
             let changed = self.upstream.changed();
@@ -214,7 +214,7 @@ impl<'a> Forwarder<'a> {
             let remaining =
                 wait_max.saturating_sub(attempts.first_wait.get_or_insert_with(Instant::now).elapsed());
             if remaining.is_zero() {
-                // The cause is in the log. It may name files and hosts, which are no visitor's business.
+                // The cause is only logged: it may name files and hosts that clients should not see.
                 let unreported = self
                     .connection
                     .shared
@@ -234,7 +234,7 @@ impl<'a> Forwarder<'a> {
                 );
                 self.connection.activity.extend_idle_timeout(wait_max);
             }
-            // Whichever comes first, it looks again.
+            // Check again after either a change or the timeout.
             let _ = timeout(ejected.map_or(remaining, |ejected| ejected.min(remaining)), changed).await;
         }
     }
@@ -244,7 +244,7 @@ impl<'a> Forwarder<'a> {
         Sender::handshake(io, self.upstream.port.is_http2).await.map(Some).map_err(|_| unreachable())
     }
 
-    /// `None` where another endpoint may do.
+    /// Connects to `endpoint`. `None` means that it failed and another should be tried.
     async fn connect(&self, endpoint: &Endpoint, endpoints: &Endpoints) -> Result<Option<BoxIo>, Refusal> {
         let (shared, started_at) = (&self.connection.shared, Instant::now());
         let connect =
@@ -254,7 +254,7 @@ impl<'a> Forwarder<'a> {
                 endpoint.record_success();
                 return Ok(Some(io));
             }
-            // That says nothing of the endpoint, and holds for the others too.
+            // A policy denial says nothing about this endpoint's health, and applies to the others too.
             Ok(Err(_)) if endpoints.is_isolated && started_at.elapsed() > POLICY_REFUSAL_MIN => {
                 return Err(unreachable());
             }
@@ -267,7 +267,7 @@ impl<'a> Forwarder<'a> {
     }
 }
 
-/// The connections that one request has tried to make.
+/// The retry state of one request.
 #[derive(Default)]
 struct Attempts {
     failures: Failures,
@@ -276,7 +276,7 @@ struct Attempts {
 }
 
 impl Lease {
-    /// Gives the connection back.
+    /// Returns the connection to the pool.
     pub(super) fn release(&mut self, pool: &Arc<Pool>) {
         if let (Some(key), Some(sender)) = (self.pool_key, self.sender.take()) {
             pool.put(key, sender);
@@ -284,7 +284,7 @@ impl Lease {
     }
 }
 
-/// A connection to an endpoint for a stream of bytes, which counts as load until the second is dropped.
+/// Opens a raw stream to an endpoint. It counts as load until the returned guard is dropped.
 pub(crate) async fn connect_stream(
     connection: &Connection,
     upstream: &Upstream,
@@ -301,7 +301,7 @@ pub(crate) async fn connect_stream(
     }
 }
 
-/// Sends a copy of a request, and throws the answer away.
+/// Sends a copy of a request and discards the response.
 pub(super) fn mirror(connection: &Arc<Connection>, upstream: Arc<Upstream>, request: Request<RequestBody>) {
     let Ok(permit) = MIRRORS.try_acquire() else { return };
     let connection = Arc::clone(connection);

@@ -21,8 +21,8 @@ const X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port")
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-/// Refuses a body whose length another server might read otherwise. hyper lets `Transfer-Encoding` win over
-/// `Content-Length` and hides the latter, which is safe; but a proxy before this one may have decided the other way.
+/// Rejects ambiguous body framing (request smuggling). hyper safely prefers `Transfer-Encoding` and hides
+/// `Content-Length`, but a proxy in front of this one may have done the opposite.
 pub(super) fn check_framing(head: &Parts, connection: &Connection) -> Result<(), Refusal> {
     let mut codings = head.headers.get_all(TRANSFER_ENCODING).iter();
     let coding = codings.next();
@@ -45,17 +45,17 @@ fn has_content_length(raw: &[u8]) -> bool {
 
 pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
     let subtype = headers.get(CONTENT_TYPE).and_then(|it| it.as_bytes().strip_prefix(b"application/grpc"));
-    // gRPC-Web has its own way to tell errors.
+    // gRPC-Web reports errors differently.
     subtype.is_some_and(|rest| !rest.starts_with(b"-"))
 }
 
-/// Empty where there is none.
+/// The `User-Agent` header; empty if it is missing.
 pub(super) fn user_agent(headers: &HeaderMap) -> &str {
     headers.get(http::header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default()
 }
 
-/// Removes what is meant for this hop and tells who the client is. Answers the client's side of an upgrade, if it asks
-/// for one. `h2c` is never passed on: it would be a tunnel to the endpoint that no route sees into.
+/// Removes hop-by-hop headers and adds the forwarding ones. Returns the client's side of an upgrade, if one
+/// is requested. `h2c` is never forwarded: it would open a tunnel to the endpoint that bypasses routing.
 pub(super) fn prepare_request(
     head: &mut Parts,
     connection: &Connection,
@@ -83,7 +83,7 @@ pub(super) fn prepare_request(
 pub(super) fn prepare_response(response: &mut Response<Incoming>) {
     *response.version_mut() = Version::HTTP_11;
     if response.headers().contains_key(TRANSFER_ENCODING) {
-        // It was read by its chunks (RFC 9112, 6.3).
+        // `Transfer-Encoding` overrides the length (RFC 9112, 6.3).
         response.headers_mut().remove(CONTENT_LENGTH);
     }
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -91,7 +91,7 @@ pub(super) fn prepare_response(response: &mut Response<Incoming>) {
     }
 }
 
-/// Makes a request one of HTTP/1.1, which needs a `Host` and has all cookies in one header (RFC 9113, 8.2.3).
+/// Converts a request to HTTP/1.1, which needs a `Host` and a single `Cookie` header (RFC 9113, 8.2.3).
 pub(super) fn to_http1(head: &mut Parts, needs_chunks: bool, default_host: &str) {
     let headers = &mut head.headers;
     if needs_chunks {
@@ -107,7 +107,7 @@ pub(super) fn to_http1(head: &mut Parts, needs_chunks: bool, default_host: &str)
     head.version = Version::HTTP_11;
 }
 
-/// The endpoint that a client's cookie names.
+/// The endpoint id in the client's session cookie.
 pub(super) fn session(headers: &HeaderMap, cookie: &CookieAffinity) -> Option<u64> {
     let mut pairs =
         headers.get_all(COOKIE).iter().filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(';'));
@@ -122,7 +122,7 @@ pub(super) fn set_session(headers: &mut HeaderMap, cookie: &CookieAffinity, endp
     }
 }
 
-/// What a trusted proxy has said stays; all of others' is gone by now.
+/// Keeps the values from a trusted proxy; those from other clients were already removed.
 fn add_forwarded(headers: &mut HeaderMap, connection: &Connection, target: &Target) {
     let client = &connection.client_text;
     let is_relayed = connection.is_trusted && headers.contains_key(X_FORWARDED_FOR);
@@ -137,7 +137,7 @@ fn add_forwarded(headers: &mut HeaderMap, connection: &Connection, target: &Targ
     headers.entry(X_FORWARDED_PORT).or_insert_with(port);
 }
 
-/// Servers in the manner of CGI read `_` as `-`.
+/// Treats `_` as `-`, as CGI-style servers do.
 fn is_forwarding_header(name: &HeaderName) -> bool {
     let starts = |start: &str| {
         let mut given = name.as_str().bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
@@ -146,8 +146,8 @@ fn is_forwarding_header(name: &HeaderName) -> bool {
     *name == FORWARDED || starts("x-forwarded-") || starts("x-real-ip")
 }
 
-/// Those that always are, those that `Connection` names, and those that `also` accepts. A client cannot have the host
-/// or the length removed so, since the request was routed and framed by them.
+/// Removes the standard hop-by-hop headers, those listed in `Connection`, and those matching `also`. A client
+/// cannot remove `Host` or `Content-Length` this way, since routing and framing relied on them.
 fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&HeaderName) -> bool) {
     let is_hop_by_hop = |name: &HeaderName| {
         matches!(

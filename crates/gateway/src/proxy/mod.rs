@@ -1,5 +1,5 @@
-//! One request: it is checked, routed and filtered here, and `forward` takes it to an endpoint. Neither body is ever
-//! buffered.
+//! Request handling: validation, routing and filters, after which `forward` sends the request to an endpoint.
+//! Bodies are never buffered.
 
 mod connection;
 mod exchange;
@@ -27,7 +27,7 @@ use crate::refusal::Refusal;
 use crate::routing::{Filter, Listener, Origin, Route, Router, Verdict};
 use crate::upstream::Upstream;
 
-/// The answer to a request.
+/// Handles one request, turning errors into responses.
 pub(crate) async fn handle(
     connection: Arc<Connection>,
     request: Request<Incoming>,
@@ -76,7 +76,7 @@ async fn serve(
         return Ok(reply);
     }
     let (upstream, mirrors) = (backend.upstream()?, filters.mirrors);
-    // A long exchange must not keep a whole table that has been replaced.
+    // A long exchange must not keep a replaced routing table alive.
     drop(router);
 
     exchange.load = upstream.begin_load(
@@ -115,8 +115,8 @@ async fn serve(
     Ok(response.map(|body| Content::Endpoint(IncomingBody::new(body, version))))
 }
 
-/// The listener of a request. On a connection whose handshake was another's, the request would escape that listener's
-/// check of clients; it gets 421, and clients ask again on a connection of its own (RFC 9110, 15.5.20).
+/// Finds the request's listener. If the TLS handshake was for another listener, the request would bypass this
+/// one's client verification: it gets 421, and clients retry on a new connection (RFC 9110, 15.5.20).
 fn find_listener<'a>(
     router: &'a Router,
     connection: &Connection,
@@ -138,7 +138,7 @@ fn find_listener<'a>(
     }
 }
 
-/// The filters of a request's rule and backend, on its way in.
+/// Context for applying the request filters of a rule and its backend.
 struct Filters<'a> {
     route: &'a Route,
     connection: &'a Connection,
@@ -147,7 +147,7 @@ struct Filters<'a> {
 }
 
 impl Filters<'_> {
-    /// The answer of the first that has one.
+    /// Applies the filters in order, and stops at the first that produces a response.
     fn apply(&mut self, filters: &[Filter], head: &mut Parts) -> Result<Option<Response<Content>>, Refusal> {
         let Self { route, connection, target, mirrors } = self;
         for filter in filters {
@@ -167,7 +167,7 @@ impl Filters<'_> {
     }
 }
 
-/// A request in the form of its upstream's protocol.
+/// Converts a request to the upstream's HTTP version.
 fn upstream_request(
     mut head: Parts,
     body: RequestBody,

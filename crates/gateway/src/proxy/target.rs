@@ -1,5 +1,5 @@
-//! What a request asks for, in the one form that both the gateway and the backend will read: a request whose host or
-//! path can be read in two ways is refused, or is forwarded as it was routed.
+//! Normalises the request target, so that the gateway and the backend interpret it alike. An ambiguous host
+//! or path is either rejected, or forwarded in the form it was routed by.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,7 @@ use http::{HeaderValue, Method, StatusCode, Uri, Version};
 use crate::refusal::Refusal;
 use crate::routing::is_path_traversal;
 
-/// Bytes of the longest name in DNS, with its final dot. A lookup takes time by the square of it.
+/// Maximum length of a DNS name, with its trailing dot. Host lookup is quadratic in this length.
 const HOST_BYTES_MAX: usize = 254;
 
 /// The host of a request.
@@ -25,7 +25,7 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Checks a request's target, and leaves it in origin form with a normal path and one `Host`.
+    /// Validates the request target, and rewrites it to origin form with a normalised path and one `Host`.
     pub(super) fn from_request(head: &mut Parts) -> Result<Self, Refusal> {
         if head.method == Method::CONNECT {
             return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "this is no forward proxy"));
@@ -73,7 +73,7 @@ fn authority(head: &mut Parts) -> Result<HeaderValue, Refusal> {
     }
 }
 
-/// A name or an address, and a port. Users, paths and lists have no place in it.
+/// Splits an authority into host and port. Rejects userinfo, paths and lists.
 fn split_host_port(authority: &str) -> Option<(&str, Option<u16>)> {
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => (host, port),
@@ -111,7 +111,7 @@ fn normalize(path: &str) -> Option<Cow<'_, str>> {
     Some(Cow::Owned(format!("/{}", segments.join("/"))))
 }
 
-/// A `%` that begins no escape is escaped itself, or decoding would make a new one of `%%32%65`.
+/// A stray `%` is escaped; otherwise decoding `%%32%65` would create a new escape sequence.
 fn decode_unreserved(text: &str) -> String {
     let mut pieces = text.split('%');
     let mut decoded = pieces.next().unwrap_or_default().to_owned();

@@ -1,4 +1,4 @@
-//! Cross-origin resource sharing, as the Fetch standard and GEP-1767 have it.
+//! Cross-origin resource sharing, as specified by the Fetch standard and GEP-1767.
 
 use bytes::Bytes;
 use coracle_plan::gateway::table;
@@ -38,7 +38,8 @@ impl Cors {
         }
     }
 
-    /// The answer to a preflight request, which [`Self::allow`] completes. Other origins get one that allows nothing.
+    /// The response to a preflight request, which [`Self::allow`] completes. For a disallowed origin it
+    /// grants nothing.
     pub(super) fn preflight(&self, request: &Parts) -> Option<Response<Bytes>> {
         let origin = request.headers.get(ORIGIN).filter(|_| request.method == Method::OPTIONS)?;
         request.headers.get(ACCESS_CONTROL_REQUEST_METHOD)?;
@@ -51,7 +52,7 @@ impl Cors {
             (ACCESS_CONTROL_ALLOW_METHODS, &self.methods, ACCESS_CONTROL_REQUEST_METHOD),
             (ACCESS_CONTROL_ALLOW_HEADERS, &self.headers, ACCESS_CONTROL_REQUEST_HEADERS),
         ] {
-            // To requests with credentials a `*` means nothing.
+            // Echo the requested value, since `*` is not a wildcard for requests with credentials.
             let value = allowed
                 .as_ref()
                 .and_then(|it| if it == "*" { request.headers.get(requested) } else { Some(it) });
@@ -61,7 +62,7 @@ impl Cors {
         Some(response)
     }
 
-    /// Makes an answer readable by the page that has asked, if its origin is allowed.
+    /// Sets the CORS response headers if `origin` is allowed.
     pub(super) fn allow(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) {
         headers.append(VARY, HeaderValue::from_static("Origin"));
         headers.remove(ACCESS_CONTROL_ALLOW_ORIGIN);

@@ -1,4 +1,4 @@
-//! The filters of rules and backends: what they do to a request, and to its answer.
+//! The request and response filters of rules and backends.
 
 use std::sync::Arc;
 
@@ -37,21 +37,21 @@ pub(crate) struct HeaderChanges {
     remove: Vec<HeaderName>,
 }
 
-/// The URL that a client has asked for, without its path.
+/// The scheme, host and port that the client requested.
 pub(crate) struct Origin<'a> {
     pub(crate) has_tls: bool,
     /// Without a port.
     pub(crate) host: &'a str,
-    /// The listener's, as objects name it.
+    /// The listener's port, as in API objects.
     pub(crate) port: u16,
-    /// The port at which this client reaches one that objects name.
+    /// Maps a port in API objects to the one this client can reach.
     pub(crate) reachable_port: &'a dyn Fn(u16) -> u16,
 }
 
-/// What a filter makes of a request.
+/// The outcome of a request filter.
 pub(crate) enum Verdict<'a> {
     Continue,
-    /// It continues, and a copy goes there.
+    /// Continue, and send a copy to this upstream.
     Mirror(&'a Arc<Upstream>),
     Respond(Response<Bytes>),
 }
@@ -117,7 +117,7 @@ impl Filter {
         Ok(Verdict::Continue)
     }
 
-    /// Applies the filter to the answer to a request that had this `Origin` header.
+    /// Applies the filter to a response. `origin` is the request's `Origin` header.
     pub(crate) fn on_response(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) {
         match self {
             Self::ResponseHeaders(changes) => changes.apply(headers),
@@ -128,7 +128,7 @@ impl Filter {
 }
 
 impl HeaderChanges {
-    /// Names and values that cannot stand in a header are left out.
+    /// Invalid header names and values are skipped.
     fn new(changes: &table::HeaderChanges) -> Self {
         let name =
             |name: &String| name.parse::<HeaderName>().ok().filter(|it| !FRAMING.contains(&it.as_str()));
@@ -153,8 +153,8 @@ impl HeaderChanges {
     }
 }
 
-/// Cutting a path in the middle of a segment can make a `..` of a harmless `/static../secret`, which would lead out of
-/// what the rewrite has put before it.
+/// Rewrites the path, rejecting traversal: cutting `/static../secret` mid-segment leaves a `..` that would
+/// escape the new prefix.
 fn rewrite_uri(uri: &Uri, matcher: &Matcher, change: &PathChange) -> Result<Uri, Refusal> {
     let target = with_query(matcher.change_path(uri.path(), change), uri);
     let uri = Uri::try_from(target).ok().filter(|uri| !uri.path().split('/').any(is_path_traversal));

@@ -1,4 +1,4 @@
-//! Values by pattern of host names, found in as many lookups as a name has labels.
+//! A map keyed by hostname pattern. Matching a name takes about one lookup per label.
 
 use std::collections::HashMap;
 
@@ -29,7 +29,7 @@ fn after_dot(name: &str, skipped: usize) -> Option<&str> {
     name.get(skipped + at + 1..)
 }
 
-/// See the module.
+/// Values for exact, wildcard and catch-all host patterns.
 #[derive(Debug)]
 pub(super) struct HostMap<T> {
     exact: HashMap<String, Option<T>>,

@@ -1,4 +1,4 @@
-//! Whether a request has what a route asks for, and what its path becomes.
+//! Request matching and path rewriting.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use regex::Regex;
 /// A template is not expanded beyond this; no URI may be as long.
 const PATH_BYTES_MAX: usize = 64 << 10;
 
-/// Compiled expressions, kept from one table to the next.
+/// A cache of compiled regexes, kept across table rebuilds.
 #[derive(Debug, Default)]
 pub(crate) struct Regexes(HashMap<String, Arc<Regex>>);
 
@@ -32,7 +32,7 @@ impl Regexes {
 #[derive(Debug, Default)]
 pub(crate) struct Matcher {
     path: PathMatch,
-    /// That of `path`, if it is one.
+    /// The compiled `path`, if that is a regex.
     regex: Option<Arc<Regex>>,
     method: Option<Method>,
     headers: Vec<(HeaderName, Value)>,
@@ -46,7 +46,7 @@ enum Value {
 }
 
 impl Matcher {
-    /// `None` where a name or an expression is none.
+    /// Returns `None` if a header name, the method or a regex is invalid.
     pub(super) fn new(matcher: &table::Matcher, regexes: &mut Regexes) -> Option<Self> {
         let regex = if let PathMatch::Regex(text) = &matcher.path { Some(regexes.get(text)?) } else { None };
         let mut value = |value: &ValueMatch| match value {
@@ -90,8 +90,8 @@ impl Matcher {
         }
     }
 
-    /// What a path that has matched becomes. It begins with a slash, and is as percent-encoded as it came: nothing is
-    /// decoded, so nothing in it can end the request line.
+    /// Rewrites a matched path. The result starts with a slash and keeps its percent-encoding, so nothing in
+    /// it can terminate the request line.
     pub(super) fn change_path(&self, path: &str, change: &PathChange) -> String {
         let changed = match (change, &self.path) {
             (PathChange::Prefix(new), PathMatch::Prefix(old)) => {
@@ -103,7 +103,7 @@ impl Matcher {
         if changed.starts_with('/') { changed } else { format!("/{changed}") }
     }
 
-    /// As nginx reads a template: `$1x` is the first capture and an `x`.
+    /// Expands a template as nginx does: `$1x` is the first capture followed by `x`.
     fn expand(&self, path: &str, template: &str) -> String {
         let captures = self.regex.as_ref().and_then(|regex| regex.captures(path));
         let mut pieces = template.split('$');

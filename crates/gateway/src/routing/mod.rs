@@ -1,5 +1,5 @@
-//! The routing table, compiled for requests: hosts are hashed, names of headers parsed, expressions built, and
-//! Services are upstreams. It is built whole and replaced whole; a request keeps the rule that it began with.
+//! The compiled routing table: hosts are hashed, header names parsed, regexes compiled and Services resolved
+//! to upstreams. It is rebuilt and replaced as a whole; a request keeps the rule it started with.
 
 mod cors;
 mod filter;
@@ -22,7 +22,7 @@ pub(crate) use self::matcher::Regexes;
 pub(crate) use self::rule::{Backend, Rule};
 use crate::upstream::Upstream;
 
-/// An address, or the node's own, and a port as objects name it.
+/// A listen address (`None` for the node's own) and a port as in API objects.
 pub(crate) type Bind = (Option<IpAddr>, u16);
 
 /// Everything that is served at one address and port.
@@ -36,7 +36,7 @@ pub(crate) struct Router {
 /// See [`table::Listener`].
 #[derive(Debug)]
 pub(crate) struct Listener {
-    /// `None` without TLS, and where it is passed through.
+    /// `None` for plaintext and TLS passthrough.
     pub(crate) tls: Option<ServerTls>,
     /// Whether it carries byte streams instead of requests.
     pub(crate) is_stream: bool,
@@ -60,11 +60,11 @@ pub(crate) struct Route {
 pub(crate) struct Compiler<'a> {
     upstream: &'a mut dyn FnMut(&ServicePort) -> Arc<Upstream>,
     regexes: &'a mut Regexes,
-    /// By the address of their originals, which routes share.
+    /// Compiled rules, keyed by the pointer of the source rule, which routes may share.
     rules: HashMap<usize, Arc<Rule>>,
 }
 
-/// The router of each port that a table needs.
+/// Builds a router for each port in `table`.
 pub(crate) fn compile(
     table: &Table,
     regexes: &mut Regexes,
@@ -133,7 +133,7 @@ impl Compiler<'_> {
 }
 
 impl Router {
-    /// One without routes.
+    /// A router without routes.
     pub(crate) fn empty(has_tls: bool) -> Self {
         Self { has_tls, ..Self::default() }
     }
@@ -154,7 +154,8 @@ impl Router {
         patterns(host).find_map(|pattern| {
             let listener_routes = listener.and_then(|listener| listener.routes.get(pattern));
             let ingress_routes = ingresses.and_then(|ingresses| ingresses.routes.get(pattern));
-            // A host that an Ingress names is its own: its other paths do not go to somebody's wildcard.
+            // A host named by an Ingress is exclusive: unmatched paths do not fall through to a wildcard
+            // Ingress.
             ingresses.take_if(|_| ingress_routes.is_some());
             listener_routes
                 .into_iter()

@@ -1,4 +1,4 @@
-//! What is done with the requests of a route.
+//! A compiled rule: the filters, backends and limits for a route's requests.
 
 use std::sync::{Arc, OnceLock};
 
@@ -19,7 +19,7 @@ pub(crate) struct Rule {
     pub(crate) timeouts: Timeouts,
     pub(crate) body_bytes_max: u64,
     pub(crate) affinity: Option<CookieAffinity>,
-    /// Of requests that end before a backend is chosen; found with the first.
+    /// For requests that end before a backend is chosen. Initialised on first use.
     pub(crate) metrics: OnceLock<Arc<RouteMetrics>>,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Backend {
     weight: u64,
     target: Result<Arc<Upstream>, StatusCode>,
     pub(crate) filters: Vec<Filter>,
-    /// Found with its first request.
+    /// Initialised on first use.
     pub(crate) metrics: OnceLock<Arc<RouteMetrics>>,
 }
 
@@ -58,7 +58,7 @@ impl Rule {
         }
     }
 
-    /// The index of a backend, by chance and weight.
+    /// Picks a backend's index by weighted random choice.
     pub(crate) fn pick_backend(&self) -> Result<usize, Refusal> {
         let total: u64 = self.backends.iter().map(|backend| backend.weight).sum();
         let mut roll = if self.backends.len() > 1 && total > 0 { rand::random_range(0..total) } else { 0 };

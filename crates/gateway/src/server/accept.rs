@@ -1,4 +1,4 @@
-//! From an accepted socket to the protocol that it speaks: the PROXY protocol, TLS, and then HTTP or a stream.
+//! Accepts connections and runs their handshakes: the PROXY protocol, TLS, and then HTTP or a raw stream.
 
 use std::io;
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ use crate::upstream::Pool;
 
 /// How long the PROXY protocol and TLS may take together.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a failed accept, such as one for want of file descriptors.
+/// Delay after a failed accept, for example when out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Serves one port.
@@ -34,7 +34,7 @@ pub(super) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Hands connections to the threads in turn, until the port is closed.
+    /// Distributes connections round-robin to the workers until the port is closed.
     pub(super) async fn run(self: Arc<Self>, listener: TcpListener) {
         for worker in self.workers.iter().cycle() {
             let accept = async {
@@ -60,7 +60,7 @@ impl Acceptor {
         }
     }
 
-    /// What is large is boxed, so that an idle connection's task is small.
+    /// Large futures are boxed to keep an idle connection's task small.
     async fn serve(
         self: Arc<Self>,
         socket: std::net::TcpStream,
@@ -101,7 +101,7 @@ impl Acceptor {
     }
 }
 
-/// Carries a stream to a backend of its rule. Where there is none, the connection is closed.
+/// Proxies a stream to one of the rule's backends, or closes it if none is available.
 async fn relay(client: BoxIo, connection: &Connection, rule: &Rule) {
     let connect = async { connect_stream(connection, rule.backends[rule.pick_backend()?].upstream()?).await };
     match connect.await {

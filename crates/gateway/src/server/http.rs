@@ -1,6 +1,6 @@
-//! A client's connection of HTTP/1 or HTTP/2, with its limits. One timer for the connection looks at its activity each
-//! second, which is cheaper than timers for each request. An idle connection of HTTP/1 is taken from hyper, whose
-//! buffers are 16 KB, until its next byte comes.
+//! Serves a client's HTTP/1 or HTTP/2 connection and enforces its limits. One timer per connection checks its
+//! activity periodically, which is cheaper than per-request timers. An idle HTTP/1 connection is taken back
+//! from hyper until its next byte arrives, to free 16 KB of buffers.
 
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
@@ -21,20 +21,20 @@ use tokio_util::sync::CancellationToken;
 use crate::io::{BoxIo, Observed, rewind};
 use crate::proxy::{Connection, ResponseBody, handle};
 
-/// Bytes of a request's head; beyond them the answer is 431. Cookies of single sign-on need more than nginx's 8 KB.
+/// Maximum size of a request head; larger ones get 431. Single sign-on cookies need more than nginx's 8 KB.
 const HEAD_BYTES_MAX: u32 = 60 << 10;
-/// How long a head may take from its first byte, and a new connection until then; beyond it the answer is 408.
+/// Timeout for a new connection's first byte, and for a head once it has started. A late head gets 408.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long an idle connection is kept. Longer than the 60 s of most load balancers, so that it is they who close.
+/// How long an idle connection is kept. Longer than most load balancers' 60 s, so that they close first.
 const KEEP_ALIVE: Duration = Duration::from_secs(75);
-/// Requests at once on a connection of HTTP/2.
+/// Maximum concurrent streams per HTTP/2 connection.
 const STREAMS_MAX: u32 = 128;
-/// Streams that a client may reset before they were even taken up; beyond it the connection ends (CVE-2023-44487).
+/// Streams that a client may reset before they are accepted; more close the connection (CVE-2023-44487).
 const EARLY_RESETS_MAX: usize = 32;
-/// Bytes that wait in each direction of a connection of HTTP/1, and of a stream of HTTP/2.
+/// Buffer size per direction of an HTTP/1 connection, and per HTTP/2 stream.
 const BUFFER_BYTES: u32 = 128 << 10;
 const TICK: Duration = Duration::from_secs(1);
-/// How HTTP/2 begins, with TLS and without.
+/// The start of the HTTP/2 connection preface, with or without TLS.
 const PREFACE: &[u8] = b"PRI ";
 const TIMED_OUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
@@ -53,8 +53,8 @@ pub(super) async fn serve(mut io: BoxIo, connection: Arc<Connection>, stop: Canc
     }
 }
 
-/// At least `count` bytes, unless the client closes or takes longer than `wait_max`. A request that is there already
-/// is served even after `stop`.
+/// Reads at least `count` bytes; `None` if the client closes or takes longer than `wait_max`. A request that
+/// has already arrived is served even after `stop`.
 async fn first_bytes(
     io: &mut BoxIo,
     count: usize,
@@ -76,7 +76,8 @@ async fn first_bytes(
     Some(Bytes::copy_from_slice(&buffer[..filled]))
 }
 
-/// Serves requests until the connection ends, or is idle: then it is given back with what was read of the next.
+/// Serves requests until the connection closes or goes idle. An idle one is returned with any bytes of the
+/// next request.
 async fn serve_http1(
     io: BoxIo,
     unread: Bytes,
@@ -109,11 +110,11 @@ async fn serve_http1(
     let Observed { mut io, unread, .. } = parts.io.into_inner();
     connection.activity.release_head();
     if is_late && !parts.read_buf.is_empty() {
-        // The connection ends whether or not the client takes this.
+        // Best effort: the connection is closed either way.
         let _ = timeout(TICK, async { io.write_all(TIMED_OUT).await.and(io.shutdown().await) }).await;
         return None;
     }
-    // A copy, since a part of hyper's buffer keeps all of it.
+    // Copy, since a slice of hyper's buffer would keep all of it alive.
     Some((io, [parts.read_buf, unread].concat().trim_ascii_start().to_vec().into()))
 }
 
@@ -133,7 +134,7 @@ async fn serve_http2(io: BoxIo, connection: Arc<Connection>, stop: &Cancellation
             () = &mut tick => {
                 match watchdog.check() {
                     State::Stalled => return,
-                    // It has not answered the GOAWAY.
+                    // The client has not reacted to the GOAWAY.
                     State::Idle(time) if time >= KEEP_ALIVE + HEAD_TIMEOUT => return,
                     State::Idle(time) if time >= KEEP_ALIVE => serving.as_mut().graceful_shutdown(),
                     State::Busy | State::Idle(_) => {}
@@ -144,7 +145,7 @@ async fn serve_http2(io: BoxIo, connection: Arc<Connection>, stop: &Cancellation
     }
 }
 
-/// Tells from look to look how a connection does.
+/// Classifies a connection by its activity between checks.
 struct Watchdog<'a> {
     connection: &'a Connection,
     last_progress: Instant,
@@ -152,9 +153,10 @@ struct Watchdog<'a> {
 
 enum State {
     Busy,
-    /// Nothing has been in flight for so long.
+    /// Nothing has been in flight for this long.
     Idle(Duration),
-    /// Requests are in flight and nothing moves, for longer than they would wait themselves: the client does not read.
+    /// In-flight requests have made no progress for longer than their own timeouts: the client is not
+    /// reading.
     Stalled,
 }
 
@@ -177,7 +179,7 @@ impl<'a> Watchdog<'a> {
     }
 }
 
-/// The requests of one connection, for hyper.
+/// The hyper service for one connection.
 struct Proxy(Arc<Connection>);
 
 impl Service<Request<Incoming>> for Proxy {

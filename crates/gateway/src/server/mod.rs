@@ -1,5 +1,5 @@
-//! The ports that routers need, and the threads that serve them. Both come with the first route. Each connection stays
-//! on one thread with the connections to its endpoints, as in nginx: waking another costs more than a request.
+//! The listening ports and their worker threads, both started with the first route. As in nginx, a connection
+//! and its upstream connections stay on one thread: a cross-thread wake-up costs more than a request.
 
 mod accept;
 mod http;
@@ -31,25 +31,25 @@ use self::workers::Workers;
 use crate::proxy::{Port, Shared};
 use crate::routing::{Bind, Router};
 
-/// Clients' connections at once, unless that is more than half of the files that the process may have open. Further
-/// ones wait in the kernel's backlog.
+/// Maximum concurrent client connections, capped at half the process's file descriptor limit. Further ones
+/// wait in the kernel's backlog.
 const CONNECTIONS_MAX: u32 = 100_000;
 const BACKLOG: u32 = 4096;
-/// How long requests may take to end at shutdown; the whole program has four seconds.
+/// How long in-flight requests may take at shutdown; the whole process has four seconds.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Ports that need a privilege, and those that stand for them where they cannot be opened.
+/// Privileged ports, each with its fallback if it cannot be bound.
 const FALLBACK_PORTS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
 
-/// See the module.
+/// Opens and closes ports to match the routers.
 pub(crate) struct Server {
     shared: Arc<Shared>,
-    /// The node's own.
+    /// The default bind address.
     address: IpAddr,
     /// A port is closed, and its connections drain, when its guard is dropped.
     open: BTreeMap<Bind, (Arc<Port>, DropGuard)>,
-    /// Those that could not be opened.
+    /// Routers whose ports are not open yet.
     closed: BTreeMap<Bind, Router>,
-    /// The tasks that own the sockets of ports. One outlives its port by a moment.
+    /// The tasks that own the listening sockets. Each briefly outlives its port.
     acceptors: BTreeMap<Bind, JoinHandle<()>>,
     connections: Arc<Semaphore>,
     connections_max: u32,
@@ -57,7 +57,7 @@ pub(crate) struct Server {
     tls: Arc<tls::Terminator>,
 }
 
-/// Something about a port that the node's administrator should hear of.
+/// A port problem to report to the node's administrator.
 #[derive(Debug)]
 pub(crate) struct PortProblem {
     pub(crate) reason: &'static str,
@@ -81,7 +81,8 @@ impl Server {
         }
     }
 
-    /// Serves these from now on. Ports that stay keep their connections; new ones wait for [`Self::open_ports`].
+    /// Replaces the routers. Remaining ports keep their connections; new ones are opened by
+    /// [`Self::open_ports`].
     pub(crate) fn set_routers(&mut self, mut routers: BTreeMap<Bind, Router>) {
         self.open.retain(|bind, (port, _)| match routers.entry(*bind) {
             Entry::Occupied(router) if router.get().has_tls == port.router.load().has_tls => {
@@ -93,12 +94,13 @@ impl Server {
         self.closed = routers;
     }
 
-    /// Tries to open those that are not open.
+    /// Tries to open the ports that are still closed.
     pub(crate) fn open_ports(&mut self) -> Vec<PortProblem> {
         let mut problems = Vec::new();
         self.acceptors.retain(|_, acceptor| !acceptor.is_finished());
         for (bind, router) in std::mem::take(&mut self.closed) {
-            // The socket that is still closing would be taken for a stranger's, and a stand-in opened for good.
+            // Our own closing socket would look like a conflict, and the fallback port would be used
+            // permanently.
             if self.acceptors.contains_key(&bind) {
                 self.closed.insert(bind, router);
                 continue;
@@ -106,7 +108,7 @@ impl Server {
             match self.listen(bind, &mut problems) {
                 Ok((listener, workers)) => self.serve(bind, router, listener, workers),
                 Err(error) => {
-                    // The address of a Gateway is another node's.
+                    // Do not report a Gateway address that belongs to another node.
                     if bind.0.is_none() || error.kind() != io::ErrorKind::AddrNotAvailable {
                         let message = format!("the gateway cannot serve port {}: {error}", bind.1);
                         problems.push(PortProblem { reason: "GatewayPortUnavailable", message });
@@ -132,7 +134,7 @@ impl Server {
     /// Closes all ports, and waits for their connections to end.
     pub(crate) async fn drain(mut self) {
         self.open.clear();
-        // Those that are left end with the threads.
+        // Remaining connections are dropped with the worker threads.
         let _ =
             tokio::time::timeout(DRAIN_TIMEOUT, self.connections.acquire_many(self.connections_max)).await;
     }
@@ -146,7 +148,8 @@ impl Server {
             Some(workers) => Arc::clone(workers),
             None => Arc::clone(self.workers.insert(Arc::new(Workers::start()?))),
         };
-        // Another node of this machine serves a Gateway's address. The stand-in may be a listener's port there.
+        // Another node on this machine serves the Gateway's address. Do not take the fallback port: one of
+        // its listeners may need it.
         let is_served = |error: &io::Error| address.is_some() && error.kind() == io::ErrorKind::AddrInUse;
         let (address, settings) = (address.unwrap_or(self.address), &self.shared.settings);
         let bind = |port| workers.in_runtime(|| bind(SocketAddr::new(address, port)));
@@ -154,7 +157,7 @@ impl Server {
             [(80, settings.http_port), (443, settings.https_port)].into_iter().find(|it| it.0 == number);
         let fallback = FALLBACK_PORTS.into_iter().find(|it| it.0 == number);
         let listener = match (configured.and_then(|it| it.1), fallback) {
-            // The node tells one port for all of its addresses, so the first choice holds for later ones.
+            // The node announces one port for all its addresses, so reuse the first one chosen.
             (Some(0), _) => {
                 let chosen = self.open.values().find(|(port, _)| port.number == number);
                 bind(chosen.map_or(0, |(port, _)| port.bound_port))

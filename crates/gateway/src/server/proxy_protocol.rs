@@ -1,4 +1,4 @@
-//! The header with which a load balancer tells whom a connection is from (HAProxy's PROXY protocol, 1 and 2).
+//! HAProxy's PROXY protocol, versions 1 and 2, with which a load balancer passes on the client's address.
 
 use std::io;
 use std::net::IpAddr;
@@ -9,10 +9,11 @@ use tokio::io::AsyncReadExt as _;
 
 use crate::io::BoxIo;
 
-/// Bytes of a header with all its extensions.
+/// Maximum header size, including extensions.
 const HEADER_BYTES_MAX: usize = 4096;
 
-/// The client, unless the balancer speaks for itself, and what was read beyond the header.
+/// Reads the header. Returns the client's address (`None` for the balancer's own connections) and any bytes
+/// read past it.
 pub(super) async fn read(io: &mut BoxIo) -> io::Result<(Option<IpAddr>, Bytes)> {
     let mut buffer = BytesMut::with_capacity(512);
     while buffer.len() < HEADER_BYTES_MAX && io.read_buf(&mut buffer).await? > 0 {
@@ -26,7 +27,7 @@ pub(super) async fn read(io: &mut BoxIo) -> io::Result<(Option<IpAddr>, Bytes)> 
 
 /// The source and the header's length; `None` while it is incomplete.
 fn parse(bytes: &[u8]) -> io::Result<Option<(Option<IpAddr>, usize)>> {
-    // The parser finds fault with a line that ends in the middle of a field.
+    // The parser rejects a partial line that ends in the middle of a field.
     if b"PROXY ".starts_with(&bytes[..bytes.len().min(6)]) && !bytes.contains(&b'\n') {
         return Ok(None);
     }

@@ -1,17 +1,18 @@
-//! Short time slices for the gateway's threads. Linux runs the thread with the earliest deadline, and a shorter slice gives
-//! an earlier one: a request waits less behind a guest that computes, while the share of the processor stays the same.
-//! It needs no privilege (sched_setattr(2)); kernels before 6.12 ignore it.
+//! Short time slices for the gateway's threads. Linux runs the thread with the earliest deadline, and a
+//! shorter slice gives an earlier one: requests wait less behind CPU-bound guests, at the same CPU share.
+//! This needs no privilege (sched_setattr(2)); kernels before 6.12 ignore it.
 
 use std::io;
 
 use libc::{SCHED_OTHER, SYS_sched_getattr, SYS_sched_setattr, c_long, sched_attr, syscall};
 
-/// Enough for some ten requests. The kernel's own is 0.7 to 3 ms, by the number of processors.
+/// Enough for about ten requests. The kernel's default is 0.7 to 3 ms, depending on the CPU count.
 const SLICE_NS: u64 = 300_000;
 const THIS_THREAD: c_long = 0;
 const NO_FLAGS: c_long = 0;
 
-/// Shortens that of the calling thread. Its nice value stays, and so does any policy that an operator has chosen.
+/// Shortens the calling thread's time slice. Keeps its nice value and any scheduling policy that an operator
+/// has set.
 #[expect(unsafe_code, reason = "neither std nor rustix has this call")]
 pub(super) fn shorten() -> io::Result<()> {
     let short = sched_attr { sched_runtime: SLICE_NS, ..attributes()? };

@@ -1,4 +1,4 @@
-//! TLS of clients: the server name decides whether it is passed through or ends here, and with which certificate.
+//! Client TLS: the SNI name selects passthrough or termination, and the certificate.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -23,20 +23,20 @@ use crate::io::{BoxIo, rewind};
 use crate::proxy::{Connection, TlsSession};
 use crate::routing::{Router, Rule};
 
-/// Bytes that a ClientHello may take on the wire.
+/// Maximum size of a ClientHello on the wire.
 const HELLO_BYTES_MAX: usize = 64 << 10;
-/// Name of the certificate for server names that have no other.
+/// The name in the self-signed fallback certificate.
 const SELF_SIGNED_NAME: &str = "gateway.coracle.invalid";
 
 /// What a connection carries.
 pub(super) enum Handshake {
     Http(BoxIo),
     Stream(BoxIo, Arc<Rule>),
-    /// Nothing: the handshake was the answer to TLS-ALPN-01.
+    /// Nothing: the handshake answered a TLS-ALPN-01 challenge.
     Challenge,
 }
 
-/// What handshakes share; made by the first.
+/// Lazily initialised state shared by all handshakes.
 #[derive(Default)]
 pub(super) struct Terminator {
     self_signed: OnceLock<Option<Arc<CertifiedKey>>>,
@@ -44,7 +44,8 @@ pub(super) struct Terminator {
 }
 
 impl Terminator {
-    /// Reads a ClientHello and does what its listener says; `connection` learns the outcome.
+    /// Reads the ClientHello, then terminates TLS or passes it through as its listener specifies. Records the
+    /// session in `connection`.
     pub(super) async fn accept(&self, mut io: BoxIo, connection: &mut Connection) -> io::Result<Handshake> {
         let (hello, raw) = read_hello(&mut io).await?;
         let server_name = hello.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
@@ -85,8 +86,8 @@ impl Terminator {
         })
     }
 
-    /// One of the listener that is valid for the name, or that of an Ingress, or the listener's first. Ingresses are
-    /// served without any, as by ingress-nginx, so that `curl -k` works before a certificate is issued.
+    /// Prefers a listener certificate valid for `name`, then an Ingress's, then the listener's first. Like
+    /// ingress-nginx, Ingresses fall back to a self-signed one, so that `curl -k` works before issuance.
     fn select_certificate(
         &self,
         router: &Router,
@@ -126,7 +127,8 @@ impl Terminator {
         };
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        // A session that is resumed skips the check of the client, which may have begun it at another listener.
+        // No tickets with client verification: resumption skips it, and the session may come from another
+        // listener.
         if let (None, Some(ticketer)) =
             (verified, self.ticketer.get_or_init(|| rustls::crypto::ring::Ticketer::new().ok()))
         {
@@ -172,7 +174,7 @@ fn self_signed() -> Option<Arc<CertifiedKey>> {
     coracle_pki::tls::certified(&credential).ok().map(Arc::new)
 }
 
-/// Asks clients for a certificate, and serves them whatever they show.
+/// Requests a client certificate, but accepts any or none.
 #[derive(Debug)]
 struct AcceptAnyClientCert(Arc<dyn ClientCertVerifier>);
 

@@ -1,5 +1,5 @@
-//! The gateway's threads, each with a runtime and a pool of its own. They are apart from the control plane's, which a
-//! flood of requests must not starve, and end when this is dropped.
+//! The gateway's worker threads, each with its own runtime and connection pool. They are separate from the
+//! control plane's, which a flood of requests must not starve.
 
 use std::io;
 use std::num::NonZeroUsize;
@@ -10,10 +10,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::upstream::Pool;
 
-/// One for each processor, up to this many: guests need the others.
+/// One thread per CPU up to this limit, leaving the rest to guests.
 const THREADS_MAX: usize = 8;
 
-/// See the module.
+/// The worker threads. They stop when this is dropped.
 pub(super) struct Workers {
     first: Worker,
     others: Vec<Worker>,
@@ -52,7 +52,7 @@ impl Workers {
         })
     }
 
-    /// Runs `work` so that its sockets and tasks are the first thread's.
+    /// Runs `f` in the first worker's runtime context, which then owns its sockets and tasks.
     pub(super) fn in_runtime<T>(&self, f: impl FnOnce() -> T) -> T {
         let _entered = self.first.runtime.enter();
         f()

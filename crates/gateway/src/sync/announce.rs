@@ -1,4 +1,4 @@
-//! Tells controllers, by an annotation of the Node, that a gateway runs here and which ports it has open.
+//! Annotates the Node, so that controllers know that a gateway runs here and which ports are open.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use tokio::sync::watch;
 
 use crate::Clients;
 
-/// Pause after a patch has failed.
+/// Delay after a failed patch.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Keeps the annotation as `ports` says, where `None` removes it, until the informer ends.
+/// Keeps the annotation in sync with `ports` until the informer ends. `None` removes it.
 pub(super) async fn run(node_name: &str, clients: &Clients, mut ports: watch::Receiver<Option<OpenPorts>>) {
     let name = node_name.to_owned();
     let nodes = clients.informers.get::<Node>().filtered(move |node| object::name(&node.metadata) == name);

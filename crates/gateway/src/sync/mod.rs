@@ -1,6 +1,6 @@
-//! Keeps the gateway in step with the cluster. A change of endpoints or of a certificate counts at once, and touches
-//! only what it is about. A change of routes builds the whole table anew; those that come during a pause after that go
-//! together into the next, so that a large cluster in motion costs a bounded share of a core.
+//! Keeps the gateway in sync with the cluster. Endpoint and certificate changes apply immediately and
+//! incrementally. Route changes rebuild the whole table; rebuilds are rate-limited and batch their changes,
+//! so churn in a large cluster costs a bounded share of a core.
 
 mod announce;
 mod services;
@@ -36,13 +36,13 @@ use crate::server::Server;
 use crate::settings::Config;
 use crate::telemetry::Telemetry;
 
-/// After a table is built, the next waits this many times as long as that took, and a second at most.
+/// The next rebuild waits this multiple of the last one's duration, up to a second.
 const REBUILD_DELAY_FACTOR: u32 = 4;
 const REBUILD_DELAY_MAX: Duration = Duration::from_secs(1);
-/// Pauses after a port could not be opened, doubling. One that has just been closed is free in a moment.
+/// Exponential backoff for ports that failed to open. A port that was just closed is free again shortly.
 const PORT_RETRY_MIN: Duration = Duration::from_millis(50);
 const PORT_RETRY_MAX: Duration = Duration::from_secs(10);
-/// How long ports wait for certificates at the start.
+/// How long opening ports waits for certificates at startup.
 const SECRETS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Reported as the source of events.
 const COMPONENT: &str = "gateway";
@@ -101,14 +101,14 @@ struct Sync {
     ingresses: Informer<Ingress>,
     classes: Informer<IngressClass>,
     services: Services,
-    /// From when there is a Gateway of ours.
+    /// Set once there is a Gateway for this controller.
     gateway_api: Option<GatewayApi>,
     gateway_api_changes: BoxStream<'static, GatewayApi>,
-    /// Copies of certificates, and challenges, from when their namespace may be read: it is made for the first.
+    /// Certificate copies and challenges. Set once their namespace, which is created on demand, is readable.
     secrets: Option<Subscription<Secret>>,
     regexes: Regexes,
     ports: watch::Sender<Option<OpenPorts>>,
-    /// What was last said about ports.
+    /// The port problems reported last.
     reported: Vec<String>,
 }
 
@@ -162,7 +162,7 @@ impl Sync {
                 }
                 change = next_change(&mut self.secrets) => is_stale |= self.apply_secret(change?),
                 () = sleep_until(next_build), if is_stale => {
-                    // The table is made of the stores, which have all these.
+                    // The table is built from the informer caches, which already include these changes.
                     while ingresses.try_next().is_some() {}
                     let started_at = Instant::now();
                     self.build(server);
@@ -178,7 +178,8 @@ impl Sync {
         }
     }
 
-    /// Before ports open: after a restart the first clients would get a self-signed certificate otherwise.
+    /// Runs before ports open; otherwise the first clients after a restart would get a self-signed
+    /// certificate.
     async fn load_secrets(&mut self) {
         let namespaces = self.informers.get::<Namespace>().filtered(copies::is_readable);
         let load = async {
@@ -195,7 +196,8 @@ impl Sync {
         self.secrets = Some(secrets);
     }
 
-    /// Says whether the change can bear on the table: listeners need their certificates, and challenges their ports.
+    /// Applies a Secret change and returns whether the table may need a rebuild: listeners need their
+    /// certificates, and challenges their ports.
     fn apply_secret(&self, change: Change<Secret>) -> bool {
         let Shared { certificates, challenges, .. } = &*self.shared;
         let had_challenges = !challenges.is_empty();
@@ -249,7 +251,7 @@ impl Sync {
         self.open_ports(server);
     }
 
-    /// A problem is reported when it appears, not with every try that meets it again.
+    /// Each problem is reported when it first appears, not on every retry.
     fn open_ports(&mut self, server: &mut Server) {
         let problems = server.open_ports();
         let name = Some(self.node_name.clone());
@@ -268,7 +270,7 @@ impl Sync {
     }
 }
 
-/// A new status does not.
+/// Whether the change affects routing; a status update does not.
 fn changes_routes(change: &Change<Ingress>) -> bool {
     match change {
         Change::Updated { old, new } => {

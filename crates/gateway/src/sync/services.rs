@@ -1,4 +1,4 @@
-//! Gives upstreams the endpoints of their Services, one Service at a time.
+//! Keeps each upstream's endpoints in sync with its Service, incrementally.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 
 use crate::upstream::{Endpoints, Upstream, Upstreams};
 
-/// See the module.
+/// The upstreams and the watches that update them.
 pub(super) struct Services {
     stores: Stores,
     upstreams: Upstreams,
@@ -60,8 +60,8 @@ impl Services {
         self.upstreams.prune();
     }
 
-    /// Applies the next change, and says whether it can change the table; `None` when an informer has ended.
-    /// Cancel-safe.
+    /// Applies the next change and returns whether it may affect the table; `None` when an informer has
+    /// ended. Cancel-safe.
     pub(super) async fn next(&mut self) -> Option<bool> {
         let refresh = |upstream: Arc<Upstream>| upstream.set_endpoints(self.stores.endpoints(&upstream.port));
         tokio::select! {
@@ -96,7 +96,7 @@ impl Stores {
         let Some(service) = self.services.get_key(&key) else { return Endpoints::default() };
         let slices = self.slices.by_index(SERVICE_NAME, &key.to_string());
         let Some(routed) = service_routing(&service, &slices) else { return Endpoints::default() };
-        // Without a selector it may lead to pods of any namespace.
+        // Without a selector, its endpoints may be pods in any namespace.
         let has_selector = routed.external_name.is_empty()
             && service.spec.as_ref().is_some_and(|spec| spec.selector.is_some());
         let is_isolated = if has_selector {

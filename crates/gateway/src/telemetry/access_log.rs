@@ -1,5 +1,5 @@
-//! The access log: a line of JSON for each request, written by a thread of its own. Queries are left out, since they
-//! carry tokens.
+//! The access log: one JSON line per request, written by a dedicated thread. Query strings are omitted, since
+//! they can carry tokens.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -11,12 +11,12 @@ use serde_json::json;
 
 use super::{Outcome, RequestSummary, text};
 
-/// Lines that wait for the disk; further ones are lost, since requests go first.
+/// Maximum queued lines; further ones are dropped rather than delay requests.
 const LINES_MAX: usize = 8192;
-/// Lines that are written at once.
+/// Maximum queued lines added to one write.
 const BATCH_LINES_MAX: usize = 256;
 
-/// See the module.
+/// A handle to the writer thread.
 #[derive(Debug)]
 pub(crate) struct AccessLog(SyncSender<String>);
 

@@ -1,5 +1,6 @@
-//! Requests, their times and sizes by route and backend, under the names and labels of ingress-nginx, which
-//! dashboards and alerts know. No label comes from a request but its status, so clients cannot make them grow.
+//! Request counts, durations and sizes by route and backend. Names and labels are those of ingress-nginx, so
+//! existing dashboards and alerts work. Only the status label depends on the request, so clients cannot
+//! inflate cardinality.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
@@ -12,21 +13,21 @@ use parking_lot::Mutex;
 use super::Outcome;
 
 const PREFIX: &str = "nginx_ingress_controller";
-/// Upper bounds in seconds: those of Prometheus' clients, and two for what is faster.
+/// Histogram bounds in seconds: the Prometheus defaults plus two smaller ones.
 const BUCKETS_S: [f64; 13] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// The metrics of one gateway.
 #[derive(Debug)]
 pub(crate) struct Metrics {
-    /// Those that all series have.
+    /// The labels common to all series.
     node_labels: String,
-    /// By their other labels.
+    /// Keyed by the remaining labels.
     routes: Mutex<BTreeMap<String, Arc<RouteMetrics>>>,
-    /// Of requests without a route.
+    /// For requests that match no route.
     pub(crate) unrouted: Arc<RouteMetrics>,
 }
 
-/// Of one object's requests to one Service, by status.
+/// The series for one object and one Service, by status code.
 #[derive(Debug, Default)]
 pub(crate) struct RouteMetrics(Mutex<Vec<(u16, Series)>>);
 
@@ -54,7 +55,7 @@ impl Metrics {
         Arc::clone(self.routes.lock().entry(labels(source, service)).or_default())
     }
 
-    /// Forgets the series of all objects but these.
+    /// Drops the series of all objects except `sources`.
     pub(crate) fn retain(&self, sources: &mut dyn Iterator<Item = &Source>) {
         let mut routes = self.routes.lock();
         let mut before = std::mem::take(&mut *routes);

@@ -1,5 +1,5 @@
-//! What is told of each request: metrics always, a line of the access log and a span where they are configured.
-//! None of them ever makes a request wait.
+//! Per-request telemetry: metrics always, and an access log line and a span if configured. None of them
+//! delays a request.
 
 mod access_log;
 mod metrics;
@@ -16,7 +16,7 @@ pub(crate) use self::metrics::{Metrics, RouteMetrics};
 pub(crate) use self::spans::{Exporter, SpanContext};
 use crate::settings::Config;
 
-/// See the module.
+/// A gateway's metrics, access log and span exporter.
 #[derive(Debug)]
 pub(crate) struct Telemetry {
     pub(crate) metrics: Metrics,
@@ -24,7 +24,7 @@ pub(crate) struct Telemetry {
     pub(crate) exporter: Option<Exporter>,
 }
 
-/// A request as it came.
+/// A request as received, before any rewriting.
 #[derive(Debug)]
 pub(crate) struct RequestSummary {
     pub(crate) time: SystemTime,
@@ -37,16 +37,16 @@ pub(crate) struct RequestSummary {
     pub(crate) span: Option<SpanContext>,
 }
 
-/// What came of a request.
+/// The outcome of a request.
 #[derive(Debug)]
 pub(crate) struct Outcome<'a> {
     pub(crate) source: Option<&'a Source>,
     /// Empty where none was chosen.
     pub(crate) service: &'a str,
     pub(crate) endpoint: Option<(&'a str, u16)>,
-    /// 499 where the client has gone before the answer, as nginx has it.
+    /// 499 if the client disconnected before the response, as in nginx.
     pub(crate) status: u16,
-    /// Why the gateway answered itself, or broke off.
+    /// Why the gateway returned an error itself, or aborted the response.
     pub(crate) error: Option<&'a str>,
     pub(crate) duration: Duration,
     pub(crate) bytes_received: u64,
@@ -58,7 +58,7 @@ impl Telemetry {
         Self { metrics: Metrics::new(&config.node_name), access_log, exporter: Exporter::new(config) }
     }
 
-    /// Whether anybody needs a [`RequestSummary`].
+    /// Whether the access log or the exporter needs a [`RequestSummary`].
     pub(crate) fn wants_summaries(&self) -> bool {
         self.access_log.is_some() || self.exporter.is_some()
     }

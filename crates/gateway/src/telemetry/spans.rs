@@ -21,19 +21,19 @@ use crate::network::Network;
 use crate::settings::Config;
 
 const TRACEPARENT: &str = "traceparent";
-/// Spans that wait for the collector; further ones are lost.
+/// Maximum queued spans; further ones are dropped.
 const SPANS_MAX: usize = 2048;
-/// How long a span waits for others, unless this many are there.
+/// A batch is sent after this delay, or once it has `BATCH_SPANS` spans.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
 const BATCH_SPANS: usize = 512;
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// Samples requests and exports their spans.
 #[derive(Debug)]
 pub(crate) struct Exporter {
     collector: Collector,
     traces_per_million: u32,
-    /// Its task starts with the first span.
+    /// The export task starts with the first span.
     queue: OnceLock<mpsc::Sender<Value>>,
 }
 
@@ -68,7 +68,8 @@ impl Exporter {
         })
     }
 
-    /// Begins a span if the request's trace is sampled, or its own trace is, and names it as the backend's parent.
+    /// Starts a span if the incoming trace, or else a new one, is sampled. Sets `traceparent` to make it the
+    /// backend's parent.
     pub(crate) fn start_span(&self, headers: &mut HeaderMap) -> Option<SpanContext> {
         let (trace_id, parent_id) = match text(headers.get(TRACEPARENT)).and_then(parse) {
             Some((trace_id, parent_id, is_sampled)) => is_sampled.then_some((trace_id, Some(parent_id)))?,
@@ -97,7 +98,7 @@ impl Exporter {
     }
 }
 
-/// The trace, the parent, and whether they are sampled.
+/// Returns the trace id, the parent span id and the sampled flag.
 fn parse(traceparent: &str) -> Option<(u128, u64, bool)> {
     let mut fields = traceparent.split('-');
     let mut field = |digits: usize| {
@@ -155,7 +156,7 @@ impl Collector {
             let gather = async {
                 while spans.len() < BATCH_SPANS && queue.recv_many(&mut spans, BATCH_SPANS).await > 0 {}
             };
-            // What has come by then is sent.
+            // On timeout, send the partial batch.
             let _ = tokio::time::timeout(BATCH_DELAY, gather).await;
             let posted = tokio::time::timeout(EXPORT_TIMEOUT, self.post(spans)).await;
             let posted = posted.unwrap_or_else(|elapsed| Err(elapsed.into()));
@@ -187,7 +188,7 @@ impl Collector {
         }
     }
 
-    /// A Service's name leads into the cluster; all others are the host's.
+    /// Service names are dialled through the cluster network, all others through the host's.
     async fn connect(&self) -> io::Result<BoxIo> {
         let (host, has_tls) = (self.url.host().unwrap_or_default(), self.url.scheme_str() == Some("https"));
         let port = self.url.port_u16().unwrap_or(if has_tls { 443 } else { 80 });

@@ -1,6 +1,6 @@
-//! The endpoints of a Service's port, and which of them takes a request. The rules are kube-proxy's: the ready ones;
-//! where none is, those that still serve while they terminate; with a Local traffic policy, those of this node.
-//! Besides, an endpoint that could not be reached is avoided for a while: the cluster takes 40 s to notice a dead node.
+//! Load balancing over a Service port's endpoints, by kube-proxy's rules: use ready endpoints; if there are
+//! none, terminating ones that are still serving; with a Local traffic policy, only this node's. An
+//! unreachable endpoint is also ejected for a while, since the cluster takes 40 s to notice a dead node.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -14,20 +14,20 @@ use parking_lot::Mutex;
 
 use super::AffinityKey;
 
-/// How long an endpoint is avoided after a first failure: a program that has just started listens soon. It doubles
-/// with each further one, and is never less than four times what the failure took.
+/// Ejection time after a first failure; short, since a new pod soon starts listening. It doubles with each
+/// further failure and is at least four times the failed attempt's duration, up to the maximum.
 const EJECTION_MIN: Duration = Duration::from_millis(5);
 const EJECTION_MAX: Duration = Duration::from_secs(30);
 
-/// Where the requests for one port may go.
+/// The endpoints of one Service port.
 #[derive(Debug, Default)]
 pub(crate) struct Endpoints {
     pub(crate) usable: Vec<Arc<Endpoint>>,
     /// `sessionAffinity: ClientIP`.
     pub(super) has_client_affinity: bool,
-    /// The namespace has NetworkPolicies. They judge each client, so no connection serves a second request.
+    /// The namespace has NetworkPolicies. They are evaluated per client, so connections are not reused.
     pub(crate) is_isolated: bool,
-    /// Where the Service scales to zero.
+    /// Set if the Service scales to zero.
     pub(crate) activation: Option<Activation>,
 }
 
@@ -37,18 +37,18 @@ pub(crate) struct Endpoint {
     /// An IP address, or the name of an ExternalName.
     pub(crate) host: String,
     pub(crate) port: u16,
-    /// Empty where it is none of a pod.
+    /// Empty if the endpoint is not a pod.
     node: String,
-    /// The same on all nodes.
+    /// A hash of host and port, so it is the same on all nodes.
     pub(crate) id: u64,
-    /// Spares the lock while all is well.
+    /// Avoids taking the lock while the endpoint is healthy.
     has_failed: AtomicBool,
-    /// Until when it is avoided, and for how long that was.
+    /// The end and duration of the last ejection.
     ejection: Mutex<Option<(Instant, Duration)>>,
 }
 
 impl Endpoints {
-    /// Those of the TCP port `number` of a Service, as the node `node_name` sees them.
+    /// The endpoints of a Service's TCP port `number`, as seen from the node `node_name`.
     pub(crate) fn from_service(
         service: &services::Service,
         number: u16,
@@ -104,8 +104,8 @@ impl Endpoints {
         cursor.checked_rem(healthy.clone().count()).and_then(|index| healthy.nth(index)).or(Some(next))
     }
 
-    /// The best for a request that has met `failures`: none that has refused it, and if possible one of another node,
-    /// since a node's endpoints die together.
+    /// Picks an endpoint for a retry: never one that refused this request, and preferably on another node,
+    /// since a node's endpoints fail together.
     pub(super) fn pick_for_retry(&self, failures: &Failures, cursor: usize) -> Option<&Arc<Endpoint>> {
         let (before, after) = self.usable.split_at(cursor.checked_rem(self.usable.len())?);
         let candidates = after.iter().chain(before).filter(|it| !failures.has_refused(it));
@@ -117,12 +117,12 @@ impl Endpoints {
     }
 }
 
-/// The endpoints that have failed one request.
+/// The endpoints on which one request has failed.
 #[derive(Debug, Default)]
 pub(crate) struct Failures {
-    /// No connection was made.
+    /// Connecting failed.
     pub(crate) refused: Vec<Arc<Endpoint>>,
-    /// A connection ended without an answer, which an idle one may do at any time.
+    /// The connection closed without a response, which can happen to any idle connection.
     pub(crate) broken: Vec<Arc<Endpoint>>,
 }
 
@@ -146,7 +146,7 @@ impl Endpoint {
         })
     }
 
-    /// How much longer it is avoided, if it is.
+    /// The remaining ejection time, if the endpoint is ejected.
     pub(crate) fn ejected_for(&self) -> Option<Duration> {
         if !self.has_failed.load(Ordering::Relaxed) {
             return None;
@@ -154,7 +154,7 @@ impl Endpoint {
         self.ejection.lock().and_then(|(until, _)| until.checked_duration_since(Instant::now()))
     }
 
-    /// A connection was not made, which took so long to find out.
+    /// Ejects the endpoint after a connection attempt that failed after `elapsed`.
     pub(crate) fn record_failure(&self, elapsed: Duration) {
         let (now, mut ejection) = (Instant::now(), self.ejection.lock());
         let backoff = match *ejection {
@@ -181,7 +181,7 @@ mod tests {
 
     use super::*;
 
-    /// Endpoints as last byte of the address, node, and whether they are ready or only serve.
+    /// Each endpoint is its address's last byte, its node, and whether it is ready or only serving.
     fn service(endpoints: &[(u8, &str, bool)]) -> services::Service {
         let endpoint = |&(byte, node, ready): &(u8, &str, bool)| services::Endpoint {
             address: [10, 0, 0, byte].into(),

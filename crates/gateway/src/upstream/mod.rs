@@ -1,5 +1,6 @@
-//! The ports of Services that routes lead to. Their endpoints change apart from the routing table, one Service at a
-//! time, so that a pod which becomes Ready is used at once however many routes there are.
+//! Upstreams: the Service ports that routes forward to. Their endpoints are updated per Service,
+//! independently of the routing table, so a pod that becomes Ready is used immediately however many routes
+//! there are.
 
 mod endpoints;
 mod pool;
@@ -23,25 +24,25 @@ use crate::certificates::Certificates;
 use crate::io::BoxIo;
 use crate::network::Network;
 
-/// How often a request is sent to the endpoint of its session, which may have closed several idle connections at once.
+/// Maximum send attempts to a session's endpoint, which may have closed several idle connections at once.
 const STICKY_SENDS_MAX: usize = 3;
 
 /// Requests that one node holds for one port while a pod starts; further ones get 503.
 const WAITING_MAX: usize = 10_000;
 
-/// One port of a Service, spoken to in one way.
+/// One Service port with one set of protocol and TLS settings.
 #[derive(Debug)]
 pub(crate) struct Upstream {
     pub(crate) port: ServicePort,
-    /// Never that of another in this process.
+    /// Unique within this process.
     id: u64,
     endpoints: ArcSwap<Endpoints>,
     changed: Notify,
     cursor: AtomicUsize,
     tls: tls::Connector,
-    /// Of a Service that scales to zero, from its first request on.
+    /// The load gauge of a scale-to-zero Service, created on its first request.
     gauge: OnceLock<Gauge>,
-    /// Places for requests that wait for a pod.
+    /// Limits the requests that wait for a pod.
     pub(crate) waiting: Semaphore,
 }
 
@@ -51,7 +52,7 @@ pub(crate) struct Upstreams {
     by_service: HashMap<ObjectKey, Vec<Weak<Upstream>>>,
 }
 
-/// Whom a client should reach, if it is there.
+/// The inputs to session affinity.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AffinityKey {
     pub(crate) client: IpAddr,
@@ -90,7 +91,7 @@ impl Upstreams {
         self.by_service.values().flatten().filter_map(Weak::upgrade)
     }
 
-    /// Forgets those that no rule holds any more.
+    /// Removes upstreams that no rule references any more.
     pub(crate) fn prune(&mut self) {
         self.by_service.retain(|_, all| {
             all.retain(|upstream| upstream.strong_count() > 0);
@@ -119,20 +120,20 @@ impl Upstream {
         )
     }
 
-    /// What is known of the failures of endpoints that stay is kept.
+    /// Replaces the endpoints. Those that remain keep their ejection state.
     pub(crate) fn set_endpoints(&self, mut endpoints: Endpoints) {
         endpoints.inherit_health(&self.endpoints.load());
         self.endpoints.store(Arc::new(endpoints));
         self.changed.notify_waiters();
     }
 
-    /// Ends at the first change of the endpoints after this call.
+    /// Completes at the first change of the endpoints after this call.
     pub(crate) fn changed(&self) -> impl Future<Output = ()> {
         self.changed.notified()
     }
 
-    /// The endpoint whose turn it is, or the one that the client belongs to. One that has just failed is chosen
-    /// only if all have.
+    /// Picks an endpoint by session affinity, or else round-robin. An ejected one is chosen only as a last
+    /// resort.
     pub(crate) fn pick(
         &self,
         endpoints: &Endpoints,
@@ -149,13 +150,13 @@ impl Upstream {
         usual.or_else(|| endpoints.pick_for_retry(failures, cursor())).cloned()
     }
 
-    /// Under which connections to an endpoint are kept. Those made with other certificates have another.
+    /// The pool key for an endpoint. With TLS, it changes whenever the certificates do.
     pub(crate) fn pool_key(&self, endpoint: &Endpoint, certificates: &Certificates) -> PoolKey {
         let certificates = if self.port.tls.is_some() { certificates.generation() } else { 0 };
         PoolKey { upstream: self.id, endpoint: endpoint.id, certificates }
     }
 
-    /// A connection to an endpoint for a client, with TLS where the port has it.
+    /// Connects to an endpoint on behalf of `client`, with TLS if the port uses it.
     pub(crate) async fn connect(
         &self,
         endpoint: &Endpoint,

@@ -15,19 +15,20 @@ use parking_lot::Mutex;
 use crate::body::RequestBody;
 use crate::io::BoxIo;
 
-/// Connections are closed that were not used for this long to twice as long. Many servers close theirs after five
-/// seconds, and a request that is sent in that moment is lost unless it may be repeated.
+/// Connections are closed after one to two of these periods unused. Many servers close theirs after five
+/// seconds, and a request that races with that fails unless it can be retried.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Idle connections of one thread to one endpoint; further ones are closed.
+/// Maximum idle connections per thread and endpoint; further ones are closed.
 const IDLE_MAX: usize = 256;
-/// Requests at once on a connection of HTTP/2: what servers should allow at least (RFC 9113, 6.5.2).
+/// Concurrent streams per HTTP/2 connection: the minimum that servers should allow (RFC 9113, 6.5.2).
 const STREAMS_MAX: usize = 100;
-/// Bytes of an answer that wait for its client.
+/// Response bytes buffered for a slow client.
 const BUFFER_BYTES: u32 = 256 << 10;
-/// How often a silent endpoint of HTTP/2 is pinged while it owes answers: gRPC servers hang up on more.
+/// HTTP/2 keepalive interval while responses are pending. gRPC servers disconnect clients that ping more
+/// often.
 const PING_PERIOD: Duration = Duration::from_secs(300);
 
-/// Connections that can stand for each other.
+/// Identifies interchangeable connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PoolKey {
     pub(super) upstream: u64,
@@ -35,15 +36,15 @@ pub(crate) struct PoolKey {
     pub(super) certificates: u64,
 }
 
-/// A connection to an endpoint. It is closed when this is dropped and its answers have ended.
+/// A connection to an endpoint. It closes once this is dropped and its responses have ended.
 #[derive(Debug)]
 pub(crate) enum Sender {
     Http1(http1::SendRequest<RequestBody>),
-    /// Each request under way has a clone of the `Arc`, and so has the pool.
+    /// The `Arc` counts users: the pool and each in-flight request.
     Http2(http2::SendRequest<RequestBody>, Arc<()>),
 }
 
-/// See the module.
+/// One thread's connection pool.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     state: Mutex<State>,
@@ -51,7 +52,7 @@ pub(crate) struct Pool {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The one that was used last is at the end.
+    /// Most recently used last.
     idle: BTreeMap<PoolKey, Vec<Idle>>,
     has_sweeper: bool,
 }
@@ -64,7 +65,7 @@ struct Idle {
 }
 
 impl Pool {
-    /// A connection that can take a request now. One of HTTP/2 stays here for others.
+    /// Takes a ready connection. An HTTP/2 one is shared and stays in the pool.
     pub(crate) fn take(&self, key: PoolKey) -> Option<Sender> {
         let mut state = self.state.lock();
         let idle = state.idle.get_mut(&key)?;
@@ -76,7 +77,7 @@ impl Pool {
         Some(idle.remove(index).sender)
     }
 
-    /// Keeps a connection. One whose exchange was broken off never becomes ready again, and is swept.
+    /// Adds a connection. One whose exchange was aborted never becomes ready again, and is swept.
     pub(crate) fn put(self: &Arc<Self>, key: PoolKey, sender: Sender) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let mut state = self.state.lock();
@@ -108,13 +109,14 @@ async fn sweep(pool: Weak<Pool>) {
 }
 
 impl Sender {
-    /// Begins HTTP on a connection, whose task runs on this thread.
+    /// Performs the HTTP handshake, and spawns the connection's task on this thread.
     pub(crate) async fn handshake(io: BoxIo, is_http2: bool) -> io::Result<Self> {
         let io = TokioIo::new(io);
         if is_http2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             builder.timer(TokioTimer::new()).keep_alive_interval(PING_PERIOD);
-            // Larger than those of all streams together, so that clients who do not read hold up nobody else.
+            // The connection window exceeds the sum of the stream windows, so a stalled client blocks no
+            // others.
             builder.initial_stream_window_size(BUFFER_BYTES).initial_connection_window_size(1 << 30);
             let (sender, connection) = builder.handshake(io).await.map_err(io::Error::other)?;
             tokio::spawn(connection);
@@ -130,7 +132,7 @@ impl Sender {
         }
     }
 
-    /// The error has the request if nothing of it was sent.
+    /// The error carries the request if none of it was sent.
     pub(crate) fn send(
         &mut self,
         request: Request<RequestBody>,
@@ -141,7 +143,7 @@ impl Sender {
         }
     }
 
-    /// The same connection for another request, if it takes several at once.
+    /// Clones the handle if the connection is multiplexed (HTTP/2).
     pub(crate) fn share(&self) -> Option<Self> {
         match self {
             Self::Http1(_) => None,

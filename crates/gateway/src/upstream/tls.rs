@@ -18,7 +18,7 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 use crate::certificates::{Certificates, provider};
 use crate::io::BoxIo;
 
-/// Keeps the settings of one upstream, with the generation of certificates that they were made of.
+/// Caches one upstream's client configuration, with the certificate generation it was built from.
 #[derive(Debug, Default)]
 pub(super) struct Connector(Mutex<Option<(u64, Arc<ClientConfig>)>>);
 
@@ -67,12 +67,12 @@ fn config(tls: &BackendTls, is_http2: bool, certificates: &Certificates) -> io::
     Ok(config)
 }
 
-/// rustls' own verifier knows only the name that was asked for.
+/// Verifies against configured subject alternative names; rustls' own verifier checks only the server name.
 #[derive(Debug)]
 struct Verifier {
     /// `None` accepts every certificate.
     roots: Option<RootCertStore>,
-    /// Empty: the server name.
+    /// The accepted subject alternative names. If empty, the server name is checked.
     names: Vec<String>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -124,7 +124,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Whether a certificate has this URI, or this name with a wildcard.
+/// Whether the certificate has exactly this URI or (wildcard) DNS name as a subject alternative name.
 fn has_exact_san(certificate: &CertificateDer<'_>, expected: &str) -> bool {
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return false };
     let Ok(Some(names)) = parsed.subject_alternative_name() else { return false };

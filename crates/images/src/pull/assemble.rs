@@ -1,5 +1,4 @@
-//! From a manifest whose blobs can be had to an image in its place: layers that are modules are
-//! checked, layers of files unpacked.
+//! Turns a manifest into a stored image: fetches its blobs, validates module layers and unpacks tar layers.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -20,10 +19,10 @@ use crate::{Digest, DiskError, ImageInfo, Reference, disk};
 const IMAGE_BYTES_MAX: u64 = 2 << 30;
 /// Blobs of one image that are fetched at a time.
 const FETCHES_MAX: usize = 3;
-/// What a layer that is one file is called.
+/// The annotation with the file name of a single-file layer.
 const TITLE: &str = "org.opencontainers.image.title";
 
-/// Fetches what the manifest `body` names, and puts the image in place under `names`.
+/// Fetches the blobs of the manifest `body`, and commits the image under `names`.
 pub(crate) async fn assemble(
     fetcher: &Fetcher<'_>,
     body: Bytes,
@@ -65,7 +64,7 @@ pub(crate) async fn assemble(
         let _ = std::fs::remove_dir_all(&scratch);
         if done.is_ok() {
             for blob in manifest.blobs() {
-                // Its bytes have their place among the blobs now.
+                // The blob is in the store now.
                 disk::remove(&ingest.join(blob.digest.to_hex()))?;
             }
         }
@@ -93,11 +92,11 @@ fn read_blob(inner: &Inner, digest: &Digest) -> Result<Vec<u8>, PullError> {
     Ok(bytes)
 }
 
-/// What can be done once everything is here.
+/// The inputs for building an image once all its blobs are fetched.
 struct Assembly<'a> {
     manifest: &'a Manifest,
     config: &'a [u8],
-    /// Of the layers.
+    /// The path of each layer's blob.
     paths: &'a [PathBuf],
     scratch: &'a Path,
     is_local: bool,
@@ -105,7 +104,7 @@ struct Assembly<'a> {
 }
 
 impl Assembly<'_> {
-    /// The image, and the unpacker whose files it names.
+    /// Builds the image. The returned unpacker owns staged files and must outlive the commit.
     fn build(
         &self,
         body: &[u8],
@@ -177,7 +176,7 @@ impl Assembly<'_> {
         for (order, index) in layers.iter().enumerate() {
             let path = &self.paths[*index];
             let tar = unpacker.apply_layer(crate::unpack::open(path)?)?;
-            // Only where the configuration speaks of these layers and no others.
+            // Verify the diff id only if the configuration lists exactly one per tar layer.
             let diff_id = config.rootfs.diff_ids.get(order);
             if let Some(diff_id) = diff_id.filter(|_| config.rootfs.diff_ids.len() == layers.len())
                 && *diff_id != tar.to_string()

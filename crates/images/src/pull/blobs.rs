@@ -1,5 +1,5 @@
-//! Fetching blobs: one at a time for each digest, going on where an earlier attempt broke off, in this
-//! process or one before it, and believed only when size and digest are those of the manifest.
+//! Blob downloads: serialised per digest, resumable even across processes, and verified against the
+//! manifest's size and digest.
 
 use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
@@ -23,16 +23,16 @@ use crate::oci::Descriptor;
 use crate::registry::{RegistryError, Session};
 use crate::{Digest, DiskError};
 
-/// How long a server may pause while it sends a blob; then it is asked for the rest.
+/// How long a download may stall before it is resumed with a new request.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Attempts that get nothing further before a blob is given up.
+/// Consecutive attempts without progress before a download fails.
 const ATTEMPTS_MAX: u32 = 5;
-/// The pause after the first such attempt; it doubles.
+/// The initial retry delay, which doubles with each such attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// How old half a blob may become before it is removed.
+/// Partial downloads older than this are deleted.
 const LEFTOVER_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Who is fetching which blob.
+/// Per-digest download locks.
 #[derive(Default)]
 pub(crate) struct Locks(Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<()>>>>);
 
@@ -49,17 +49,17 @@ impl Locks {
     }
 }
 
-/// Brings blobs to this machine.
+/// Downloads blobs into the ingest directory.
 pub(crate) struct Fetcher<'a> {
     pub(crate) inner: &'a Inner,
-    /// Without one, everything must be here.
+    /// `None` for archives, whose blobs must already be present.
     pub(crate) session: Option<&'a Session>,
     pub(crate) progress: &'a Progress,
     pub(crate) purpose: Purpose,
 }
 
 impl Fetcher<'_> {
-    /// Makes sure that a blob is here; [`open`] then finds it.
+    /// Downloads a blob unless it is already present; [`open`] then finds it.
     pub(crate) async fn fetch(&self, descriptor: &Descriptor) -> Result<(), PullError> {
         let store = &self.inner.store;
         let ingest = store.ingest_dir()?;
@@ -86,7 +86,7 @@ impl Fetcher<'_> {
         fetched
     }
 
-    /// Fetches what is missing of a file that may have a beginning.
+    /// Downloads the rest of a possibly partial file, with retries, and verifies it.
     async fn download(
         &self,
         session: &Session,
@@ -136,7 +136,7 @@ impl Fetcher<'_> {
     }
 }
 
-/// One request for the rest.
+/// Makes one request for the remaining bytes.
 async fn receive(
     session: &Session,
     descriptor: &Descriptor,
@@ -152,7 +152,7 @@ async fn receive(
             .and_then(|range| range.to_str().ok())
             .is_none_or(|range| range.trim_start_matches("bytes ").starts_with(&format!("{received}-")));
     if *received > 0 && !is_resumed {
-        // It begins again, and so do we.
+        // The server did not honour the range: start over.
         progress.subtract_bytes(*received);
         (*received, *hasher) = (0, Hasher::default());
         file.set_len(0).await.map_err(DiskError::new("write", path))?;
@@ -181,7 +181,7 @@ async fn receive(
     }
 }
 
-/// Fetches a blob into a file that is there, in one attempt.
+/// Downloads a blob into an existing file, without retries or digest verification.
 pub(crate) async fn download_to(
     session: &Session,
     descriptor: &Descriptor,
@@ -195,7 +195,7 @@ pub(crate) async fn download_to(
     Ok(())
 }
 
-/// Opens a blob that was fetched, wherever it is by now: another pull may have put it in place.
+/// Opens a fetched blob in the ingest directory or the store, where a concurrent pull may have moved it.
 pub(crate) fn open(inner: &Inner, digest: &Digest) -> Result<(File, PathBuf), PullError> {
     let fetched = inner.store.ingest_dir()?.join(digest.to_hex());
     let candidates = [Some(fetched.clone()), inner.store.blob(digest), Some(fetched)];
@@ -204,7 +204,7 @@ pub(crate) fn open(inner: &Inner, digest: &Digest) -> Result<(File, PathBuf), Pu
     opened.ok_or(PullError::Removed)
 }
 
-/// The file for a blob that is being fetched; one of its own when another process has that one.
+/// Opens and locks a blob's `.part` file, or a private one if another process holds the lock.
 fn open_partial(ingest: &Path, digest: &Digest) -> Result<(PathBuf, File), DiskError> {
     let name = digest.to_hex();
     let names = [format!("{name}.part"), format!("{name}.{:016x}.part", rand::random::<u64>())];
@@ -223,7 +223,7 @@ fn open_partial(ingest: &Path, digest: &Digest) -> Result<(PathBuf, File), DiskE
     opened.ok_or_else(|| DiskError::new("write", ingest)(std::io::ErrorKind::Other.into()))
 }
 
-/// What is there of a file, ready to be gone on with.
+/// Hashes a partial file to resume from; also returns its length.
 fn hash_partial(mut file: File) -> std::io::Result<(File, Hasher, u64)> {
     let (mut hasher, mut length, mut chunk) = (Hasher::default(), 0, vec![0; 64 << 10]);
     loop {
@@ -237,7 +237,7 @@ fn hash_partial(mut file: File) -> std::io::Result<(File, Hasher, u64)> {
     }
 }
 
-/// Removes what broken pulls left behind long ago.
+/// Deletes old leftovers of interrupted pulls.
 pub(crate) fn sweep(ingest: &Path) {
     for entry in fs::read_dir(ingest).into_iter().flatten().flatten() {
         let age = entry.metadata().and_then(|meta| meta.modified()).ok().and_then(|at| at.elapsed().ok());

@@ -1,4 +1,4 @@
-//! Why an image was not pulled, as pod events say it.
+//! Pull errors, worded for pod events.
 
 use crate::form::FormatError;
 use crate::oci::ManifestError;
@@ -12,63 +12,63 @@ use crate::{DiskError, InvalidReference, OpenError};
 /// An image was not pulled.
 #[derive(Debug, thiserror::Error)]
 pub enum PullError {
-    /// Its name is none.
+    /// The image reference is invalid.
     #[error(transparent)]
     Name(#[from] InvalidReference),
     /// The configuration of its registry is wrong.
     #[error(transparent)]
     Hosts(#[from] HostsError),
-    /// No server that may be asked for it is configured.
+    /// No configured server has the required capability.
     #[error("no server is configured for images of {0}")]
     NoServer(String),
-    /// Its registry does not give it.
+    /// A registry request failed.
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    /// Its manifest is not one.
+    /// The manifest is invalid.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// It is not for sandboxes.
+    /// The image is not a WebAssembly image.
     #[error(transparent)]
     Format(#[from] FormatError),
     /// It has files, and no module among them.
     #[error("none of its files is a WebAssembly module")]
     NoModule,
-    /// A layer that should be a module is none.
+    /// A module layer is not valid WebAssembly.
     #[error("a layer is not a WebAssembly module that can run: {0}")]
     NotWasm(String),
-    /// It is larger than an image may be.
+    /// The image exceeds a size limit.
     #[error("its {what} have {bytes} bytes, more than {max}")]
     TooLarge {
-        /// Of what.
+        /// The part that is too large.
         what: &'static str,
-        /// How many there are.
+        /// Its size in bytes.
         bytes: u64,
-        /// How many there may be.
+        /// The limit in bytes.
         max: u64,
     },
-    /// Some bytes are not those that their digest promises.
+    /// Content does not match its digest.
     #[error("what {from} gives for {expected} is something else: {found}")]
     Corrupt {
-        /// Who gave them.
+        /// Where the content came from.
         from: String,
-        /// What was asked for.
+        /// The expected digest.
         expected: String,
-        /// What came.
+        /// What was received instead.
         found: String,
     },
     /// Its files cannot be unpacked.
     #[error(transparent)]
     Unpack(#[from] UnpackError),
-    /// The policy wants a signature that it does not have.
+    /// The signature policy rejects the image.
     #[error(transparent)]
     Signature(#[from] SignatureError),
-    /// The store cannot keep it.
+    /// The store cannot be written.
     #[error(transparent)]
     Store(#[from] OpenError),
     /// It was removed while it was pulled.
     #[error("parts of it were removed meanwhile; pull it again")]
     Removed,
-    /// The process stops, or a part of it failed.
+    /// The pull's task was cancelled at shutdown, or panicked.
     #[error("the pull was given up: {0}")]
     Aborted(String),
 }

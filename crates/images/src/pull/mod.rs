@@ -1,8 +1,7 @@
 //! Pulling: from a name to an image in the store.
 //!
-//! Each step is a module: [`blobs`] fetches, resumes and checks bytes; [`assemble`] makes an image of
-//! them. Callers who ask for the same image with the same credentials at the same time share one pull;
-//! it ends early when all of them have gone.
+//! [`blobs`] downloads, resumes and verifies; [`assemble`] builds the image. Concurrent requests for the same
+//! image with the same credentials share one pull, which is cancelled when all of them are dropped.
 
 pub(crate) mod assemble;
 pub(crate) mod blobs;
@@ -34,30 +33,31 @@ pub use signatures::SignatureError;
 /// The registry that the cluster's masters serve.
 pub const CLUSTER_REGISTRY: &str = "coracle.local";
 
-/// What pulls are told.
+/// Configuration for pulls.
 #[derive(Clone, Default)]
 pub struct PullConfig {
-    /// Folders with the `hosts.toml` of registries; the first that has one for a registry counts.
+    /// Directories with registries' `hosts.toml` files; the first match wins.
     pub hosts: Vec<PathBuf>,
-    /// Where the file may be that says whose signature an image needs; the first that is there counts.
-    /// Where there is none, every image is taken.
+    /// Candidate paths of the signature policy; the first that exists is used. Without one, every image is
+    /// accepted.
     pub policies: Vec<PathBuf>,
 }
 
-/// How a master's part of the cluster's registry is reached.
+/// Connection settings for the cluster registry on one master.
 #[derive(Clone)]
 pub struct ClusterRegistry {
     /// URL of a master, such as `https://10.0.0.1:6443`.
     pub url: String,
-    /// Whom it is believed by, and how we prove ourselves.
+    /// The trusted CAs and the client certificate.
     pub tls: rustls::ClientConfig,
 }
 
 impl ClusterRegistry {
-    /// Fetches a blob into the file `to`. `header` is sent along, and says what the caller is.
+    /// Downloads a blob into the existing file `to`. `header` is sent with the value `1`, to identify the
+    /// kind of caller.
     ///
     /// # Errors
-    /// When the master does not have it, or breaks off.
+    /// If the master lacks the blob or the transfer fails.
     pub async fn download(
         &self,
         repository: &str,
@@ -81,7 +81,7 @@ impl ClusterRegistry {
     }
 }
 
-/// How far a pull or push is.
+/// The progress of a pull or push.
 #[derive(Debug, Default)]
 pub struct Progress {
     total: AtomicU64,
@@ -89,7 +89,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Bytes that are there, and bytes that will be; 0 as long as that is unknown.
+    /// Returns the completed and total bytes; the total is 0 until known.
     #[must_use]
     pub fn bytes(&self) -> (u64, u64) {
         (self.done.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed))
@@ -103,7 +103,7 @@ impl Progress {
         self.done.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// What was counted has to be fetched again.
+    /// Rolls back progress for bytes that must be downloaded again.
     pub(crate) fn subtract_bytes(&self, bytes: u64) {
         self.done.fetch_sub(bytes, Ordering::Relaxed);
     }
@@ -115,12 +115,12 @@ type PullFuture = Shared<BoxFuture<'static, Outcome>>;
 /// A pull that others may share.
 pub struct Pull {
     running: PullFuture,
-    /// How far it is.
+    /// The pull's progress.
     pub progress: Arc<Progress>,
 }
 
 impl Pull {
-    /// Waits for its end. Where everybody who waits goes, the pull ends too.
+    /// Waits for the result. The pull is cancelled when all waiters are dropped.
     ///
     /// # Errors
     /// See [`PullError`].
@@ -129,7 +129,7 @@ impl Pull {
     }
 }
 
-/// A pull that ends when nobody waits for it, and how far it is.
+/// A weak handle to a running pull, and its progress.
 type SharedPull = (WeakShared<BoxFuture<'static, Outcome>>, Arc<Progress>);
 
 /// What two callers must have in common to share a pull.
@@ -148,7 +148,7 @@ pub(crate) struct Inner {
     pub(crate) store: Store,
     pub(crate) config: PullConfig,
     cluster: OnceLock<(MasterUrls, HttpClient)>,
-    /// For servers of which no file says whom they are believed by.
+    /// The shared client for servers with default TLS settings.
     default_http: OnceLock<HttpClient>,
     pulls: Mutex<HashMap<Key, SharedPull>>,
     pub(crate) blob_locks: blobs::Locks,
@@ -175,8 +175,8 @@ impl Puller {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Says where images of [`CLUSTER_REGISTRY`] are: `masters` gives the URLs of the masters, in the order in
-    /// which they are to be asked. The first word counts: nodes of one process share what they pull.
+    /// Configures how [`CLUSTER_REGISTRY`] is reached: `masters` returns their URLs in the order to try. Only
+    /// the first call has an effect, since the nodes of a process share their pulls.
     pub fn set_cluster_registry(
         &self,
         dialer: coracle_uplink::Dialer,
@@ -196,8 +196,8 @@ impl Puller {
         &self.inner
     }
 
-    /// Pulls an image, or joins those who do. A module that was loaded under this name, or is built
-    /// in, is taken as it is: no registry has it. Must be called inside a tokio runtime.
+    /// Starts a pull, or joins one in progress. Locally loaded and built-in images are returned without
+    /// contacting a registry. Must be called inside a tokio runtime.
     #[must_use]
     pub fn start(&self, name: &str, credentials: &Credentials) -> Pull {
         self.start_for(name, credentials, Purpose::Run)
@@ -232,7 +232,7 @@ impl Puller {
         Pull { running, progress }
     }
 
-    /// As [`Puller::start`], waiting for its end.
+    /// Like [`Puller::start`], but waits for the result.
     ///
     /// # Errors
     /// See [`PullError`].
@@ -240,7 +240,7 @@ impl Puller {
         self.pull_for(name, credentials, Purpose::Run).await
     }
 
-    /// As [`Puller::pull`], of an image that is wanted for `purpose`.
+    /// Like [`Puller::pull`], for the given `purpose`.
     ///
     /// # Errors
     /// See [`PullError`].
@@ -250,7 +250,7 @@ impl Puller {
 }
 
 impl Inner {
-    /// The servers to ask for what is needed, each with its connections, in order.
+    /// Returns a session for each server that has `capability`, in the order to try.
     pub(crate) fn sessions(
         &self,
         name: &Reference,
@@ -275,7 +275,7 @@ impl Inner {
             let http = self.http(&endpoint.tls);
             let http =
                 http.map_err(|problem| RegistryError::Invalid { host: endpoint.base.clone(), problem })?;
-            // They are for the registry; a mirror has its own, in its headers.
+            // The credentials are for the registry; a mirror's are in its configured headers.
             let credentials =
                 if endpoint.mirror_of.is_some() { Credentials::default() } else { credentials.clone() };
             sessions.push(Session::new(endpoint, http, credentials, name.path(), pushes));
@@ -285,7 +285,7 @@ impl Inner {
 }
 
 impl Inner {
-    /// Connections by a trust; those by the usual one are shared.
+    /// Returns an HTTP client for these TLS settings. The default one is shared.
     fn http(&self, tls: &TlsSettings) -> Result<HttpClient, String> {
         if *tls != TlsSettings::default() {
             return HttpClient::new(tls);
@@ -308,7 +308,7 @@ async fn run_pull(
     let last = sessions.len() - 1;
     for (index, session) in sessions.iter().enumerate() {
         match pull_from(&inner, session, &reference, purpose, &progress).await {
-            // What one server does not have, or garbles, the next may give.
+            // On a registry error or corrupt data, try the next server.
             Err(error @ (PullError::Registry(_) | PullError::Corrupt { .. })) if index < last => {
                 tracing::info!(%name, %error, "a mirror does not give the image");
             }
@@ -328,7 +328,7 @@ async fn pull_from(
     let store = &inner.store;
     let requested = name.digest().map(|digest| digest.to_string());
     let requested = requested.as_deref().or(name.tag()).unwrap_or("latest");
-    // Asking for the digest alone is cheap, and not counted by registries that ration pulls.
+    // A HEAD request is cheap, and does not count against registries' pull rate limits.
     if name.digest().is_none()
         && let Some(existing) = store.resolve(&name.to_string())
         && let Some(digest) = session.manifest_digest(requested).await?
@@ -356,8 +356,7 @@ async fn pull_from(
     assemble::assemble(&fetcher, body, id, names).await
 }
 
-/// Everything that leads to the image from now on: its tag, and the digests by which others may ask
-/// for it.
+/// The references to store an image under: its tag, and its manifest and index digests.
 pub(crate) fn names(name: &Reference, top_digest: Digest, id: Digest) -> Vec<Reference> {
     let mut names = vec![name.with_digest(id), name.with_digest(top_digest)];
     names.dedup();

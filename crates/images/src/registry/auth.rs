@@ -1,6 +1,5 @@
-//! How a registry is told who asks: basic authentication, or a token that another server gives for
-//! it (the "token authentication" of the distribution project, as Docker Hub, GitHub and most
-//! others have it).
+//! Registry authentication: basic, or a bearer token from a token server (the distribution project's "token
+//! authentication", used by Docker Hub, GitHub and most others).
 
 use std::fmt;
 
@@ -10,10 +9,10 @@ use http::HeaderValue;
 use http::header::{HeaderMap, WWW_AUTHENTICATE};
 use serde::Deserialize;
 
-/// Who asks. Empty means anybody.
+/// Registry credentials. Empty means anonymous.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Credentials {
-    /// Name for basic authentication, and towards token servers.
+    /// User name for basic authentication and for token servers.
     pub username: String,
     /// Its password, or an access token that stands for one.
     pub password: String,
@@ -53,14 +52,14 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// A value for `Authorization`; none when the secret holds what no header may.
+/// Builds an `Authorization` value; `None` if the secret is not valid in a header.
 pub(super) fn authorization_header(scheme: &str, secret: &str) -> Option<HeaderValue> {
     let mut value = HeaderValue::try_from(format!("{scheme} {secret}")).ok()?;
     value.set_sensitive(true);
     Some(value)
 }
 
-/// What a registry asks for.
+/// A `WWW-Authenticate` challenge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Challenge {
     /// Name and password.
@@ -70,7 +69,7 @@ pub(crate) enum Challenge {
 }
 
 impl Challenge {
-    /// The strongest thing that an answer of 401 asks for; none when it says nothing known.
+    /// Parses the strongest supported challenge of a 401 response, if any.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let mut basic = None;
         for value in headers.get_all(WWW_AUTHENTICATE) {
@@ -109,7 +108,7 @@ fn parameter(text: &str, name: &str) -> Option<String> {
     None
 }
 
-/// A quoted string without its first quote, and what follows it.
+/// Parses a quoted string after its opening quote. Returns the value and the remaining text.
 fn unquote(text: &str) -> (String, &str) {
     let mut value = String::new();
     let mut chars = text.char_indices();
@@ -123,7 +122,7 @@ fn unquote(text: &str) -> (String, &str) {
     (value, "")
 }
 
-/// What a token server answers.
+/// A token server's response.
 #[derive(Deserialize)]
 pub(super) struct TokenResponse {
     #[serde(default)]

@@ -1,5 +1,5 @@
-//! Where images of a registry are fetched: mirrors, plain HTTP, own authorities. Said in the files
-//! that containerd reads, so that an existing folder serves both:
+//! Registry host configuration: mirrors, plain HTTP and custom CAs. Uses containerd's format, so one
+//! directory can serve both:
 //!
 //! ```text
 //! <folder>/<registry>/hosts.toml       for example docker.io/ or registry.example:5000/
@@ -19,8 +19,8 @@
 //! x-team = "boats"
 //! ```
 //!
-//! Files are read at each pull: a change needs no restart. What is not known here is an error, not
-//! ignored. A registry on this machine's loopback is asked by plain HTTP unless a file says otherwise.
+//! The files are read on every pull, so changes need no restart. Unknown keys are errors. Loopback registries
+//! use plain HTTP unless configured otherwise.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,7 +31,7 @@ use std::path::{Path, PathBuf};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use serde::Deserialize;
 
-/// Where Docker's own registry answers.
+/// Docker Hub's API host.
 const DOCKER_HUB: &str = "registry-1.docker.io";
 
 /// A configuration file cannot be used.
@@ -44,7 +44,7 @@ pub struct HostsError {
     pub problem: String,
 }
 
-/// What a server is asked for.
+/// An operation that a server may be used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Capability {
     /// The manifest of a tag.
@@ -59,7 +59,7 @@ pub(crate) enum Capability {
 pub(crate) struct Endpoint {
     /// Scheme, host and path up to the repository's name, without a slash at its end.
     pub(crate) base: String,
-    /// The registry that it stands in for, if it is another.
+    /// The upstream registry, if this is a mirror.
     pub(crate) mirror_of: Option<String>,
     pub(crate) resolve: bool,
     pub(crate) pull: bool,
@@ -68,10 +68,10 @@ pub(crate) struct Endpoint {
     pub(crate) tls: TlsSettings,
 }
 
-/// Whom a server is believed by, and how we prove ourselves.
+/// TLS settings for a server: trusted CAs and the client certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct TlsSettings {
-    /// PEM of further authorities; empty for those of this machine alone.
+    /// PEM of the CAs to trust instead of the system's; empty to use the system's.
     pub(crate) ca_pem: String,
     /// PEM of a certificate and its key.
     pub(crate) client: Option<(String, String)>,
@@ -79,7 +79,7 @@ pub(crate) struct TlsSettings {
 }
 
 impl Endpoint {
-    /// The registry itself, of which no file speaks.
+    /// The default endpoint of an unconfigured registry.
     fn default_for(registry: &str) -> Self {
         let host = if registry == "docker.io" { DOCKER_HUB } else { registry };
         let scheme = if is_loopback(registry) { "http" } else { "https" };
@@ -108,7 +108,7 @@ impl Endpoint {
     }
 }
 
-/// What can be said of a server; beside `server`, it is said of that.
+/// Per-host settings. At the top level of the file they apply to `server`.
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields)]
 struct Settings {
@@ -146,7 +146,7 @@ enum ClientFiles {
     Pairs(Vec<OneOrMore>),
 }
 
-/// The servers to ask for images of `registry`, in order; `folders` are looked through for its file.
+/// Returns the endpoints for `registry` in the order to try, from the first matching file in `folders`.
 ///
 /// # Errors
 /// When there is a file that cannot be used.
@@ -267,7 +267,7 @@ fn load_tls(
     Ok(TlsSettings { ca_pem, client, skip_verify })
 }
 
-/// Whether a registry is on this machine's loopback, which nobody else can listen to.
+/// Whether a registry is on loopback, where traffic cannot be intercepted.
 fn is_loopback(registry: &str) -> bool {
     let host = registry.rsplit_once(':').map_or(registry, |(host, _)| host);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())

@@ -1,5 +1,5 @@
-//! Connections to registries: TLS by the trust of an endpoint, through a proxy where the environment
-//! names one (`HTTPS_PROXY`, `NO_PROXY` and their kin, for `https` alone), and redirects.
+//! The HTTP client for registries: per-endpoint TLS, proxies from the environment (`HTTPS_PROXY`, `NO_PROXY`
+//! and variants, for `https` only), and redirects.
 
 use std::io;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use tokio_util::io::ReaderStream;
 
 use super::hosts::TlsSettings;
 
-/// How long a server may take to begin its answer.
+/// Timeout for the response headers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an unused connection is kept.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Redirects that are followed for one request.
 const REDIRECTS_MAX: usize = 5;
 
-/// What a request carries; it can be sent more than once.
+/// A request body that can be sent more than once.
 #[derive(Clone, Debug)]
 pub(crate) enum Payload {
     Empty,
@@ -53,13 +53,13 @@ impl Payload {
     }
 }
 
-/// Sends requests to servers that one trust is for. Clones share connections.
+/// An HTTP client with one TLS configuration. Clones share connections.
 #[derive(Clone)]
 pub(crate) struct HttpClient(Client<HttpsConnector<Dialer>, BoxBody<Bytes, io::Error>>);
 
 impl HttpClient {
     /// # Errors
-    /// When certificates cannot be used, or this machine trusts nobody.
+    /// If the configured certificates are unusable, or required system CAs are missing.
     pub(crate) fn new(settings: &TlsSettings) -> Result<Self, String> {
         let identity = match &settings.client {
             Some((certificate, key)) => {
@@ -74,7 +74,7 @@ impl HttpClient {
             (false, false) => tls::third_party_client(identity, &settings.ca_pem),
             (false, true) => tls::public_client(identity),
         };
-        // A machine without authorities can still ask by plain HTTP; `https` then fails by itself.
+        // Without system CAs, plain HTTP still works; only `https` requests fail.
         match config {
             Err(_) if settings.ca_pem.is_empty() && identity.is_none() => {
                 Ok(Self::with_tls(config_without_roots()?))
@@ -83,12 +83,12 @@ impl HttpClient {
         }
     }
 
-    /// With TLS settings of the caller's.
+    /// Creates a client with the given TLS configuration.
     pub(crate) fn with_tls(config: rustls::ClientConfig) -> Self {
         Self::with_dialer(Dialer::default(), config)
     }
 
-    /// With TLS settings and connections of the caller's.
+    /// Creates a client with the given dialer and TLS configuration.
     pub(crate) fn with_dialer(dialer: Dialer, mut config: rustls::ClientConfig) -> Self {
         config.alpn_protocols.clear();
         let https = HttpsConnectorBuilder::new().with_tls_config(config).https_or_http().enable_http1();
@@ -97,10 +97,10 @@ impl HttpClient {
         Self(builder.build(https.wrap_connector(dialer)))
     }
 
-    /// Sends a request and follows redirects. What authorises it stays with the host it is for.
+    /// Sends a request and follows redirects. `Authorization` is not forwarded to other hosts.
     ///
     /// # Errors
-    /// Why there is no answer.
+    /// If the connection fails or times out, or a redirect is unacceptable.
     pub(crate) async fn send(
         &self,
         method: &Method,
@@ -149,7 +149,7 @@ impl HttpClient {
         }
         let request = request.body(body).map_err(|error| error.to_string())?;
         let sending = self.0.request(request);
-        // A large payload takes its time; the server's silence after it is what is bounded.
+        // Extend the timeout for uploads, by a second per 64 KiB.
         let timeout = RESPONSE_TIMEOUT + Duration::from_secs(length >> 16);
         match tokio::time::timeout(timeout, sending).await {
             Ok(response) => response.map_err(|error| root_cause(&error)),
@@ -165,7 +165,7 @@ fn config_without_roots() -> Result<rustls::ClientConfig, String> {
     Ok(builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth())
 }
 
-/// Where a redirect or an upload goes on: an absolute URL, or a path of the same server.
+/// Resolves a `Location` header: an absolute URL, or a path on the same server.
 pub(crate) fn resolve_location(base: &Uri, location: &str) -> Result<Uri, String> {
     let text = if location.starts_with('/') && !location.starts_with("//") {
         let scheme = base.scheme_str().unwrap_or("https");
@@ -180,7 +180,7 @@ pub(crate) fn resolve_location(base: &Uri, location: &str) -> Result<Uri, String
     }
 }
 
-/// The cause that says most.
+/// The message of an error's innermost source.
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut error = error;
     while let Some(source) = error.source() {

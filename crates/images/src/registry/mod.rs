@@ -1,11 +1,10 @@
 //! A client of registries: the OCI distribution API 1.1, as far as pulling and pushing need it.
 //!
-//! A [`Session`] is one repository at one server. It authenticates when asked to, bounds what it
-//! reads, and checks what it can; blobs are checked by whoever stores them.
+//! A [`Session`] is one repository on one server. It answers authentication challenges, bounds response sizes
+//! and verifies manifests; streamed blobs are verified by the caller.
 //!
-//! It is our own, since `oci-client` 0.18 cannot show a client certificate (which is how a node proves
-//! itself to the cluster's registry), reads manifests without a bound, and panics on machines that have
-//! no certificate authorities.
+//! We do not use `oci-client` 0.18: it cannot present a client certificate (which nodes need for the
+//! cluster's registry), reads manifests without a size limit, and panics on machines without CAs.
 
 pub(crate) mod auth;
 pub(crate) mod hosts;
@@ -28,15 +27,15 @@ use auth::{Challenge, Credentials, TokenResponse};
 use hosts::Endpoint;
 use http::{HttpClient, Payload, resolve_location};
 
-/// Largest answer that is read for what it says about an error or a token, in bytes.
+/// Maximum size of an error body, token response or small blob.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
-/// How long a server may take over a manifest once it has begun.
+/// Timeout for reading a manifest or other buffered response body.
 const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A registry did not do what it was asked.
+/// A registry request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
-    /// There is no connection, or it broke.
+    /// The connection failed or was interrupted.
     #[error("cannot reach {host}: {reason}")]
     Unreachable {
         /// The server.
@@ -44,17 +43,17 @@ pub enum RegistryError {
         /// What went wrong.
         reason: String,
     },
-    /// The credentials, or their absence, are not enough.
+    /// Credentials are missing or insufficient.
     #[error("{host} refuses access to {repository}: {reason}")]
     Unauthorized {
         /// The server.
         host: String,
-        /// What was asked for.
+        /// The requested repository.
         repository: String,
-        /// What it says.
+        /// The server's error message.
         reason: String,
     },
-    /// There is no such thing.
+    /// The server returned 404.
     #[error("{what} is not found at {host}")]
     NotFound {
         /// The server.
@@ -62,17 +61,17 @@ pub enum RegistryError {
         /// What was asked for.
         what: String,
     },
-    /// It answered with an error.
+    /// The server returned another unexpected status.
     #[error("{host} answered {code}: {reason}")]
     Refused {
         /// The server.
         host: String,
         /// The status code.
         code: u16,
-        /// What it says.
+        /// The server's error message.
         reason: String,
     },
-    /// Its answer cannot be used.
+    /// The response is invalid.
     #[error("the answer of {host} cannot be used: {problem}")]
     Invalid {
         /// The server.
@@ -83,7 +82,7 @@ pub enum RegistryError {
 }
 
 impl RegistryError {
-    /// Whether the same request may well work in a moment.
+    /// Whether a retry may succeed.
     pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
@@ -101,7 +100,7 @@ pub(crate) struct Session {
     repository: String,
     /// `pull`, or `pull,push`.
     actions: &'static str,
-    /// What authorises requests, once the server has asked for it.
+    /// The `Authorization` header: a configured token, or the response to a challenge.
     authorization: Mutex<Option<HeaderValue>>,
 }
 
@@ -126,13 +125,13 @@ impl Session {
         }
     }
 
-    /// The server's name, as people know it.
+    /// The server's host and port, for messages.
     pub(crate) fn host(&self) -> String {
         let rest = self.endpoint.base.split_once("://").map_or(self.endpoint.base.as_str(), |(_, rest)| rest);
         rest.split('/').next().unwrap_or(rest).to_owned()
     }
 
-    /// The manifest that a tag or digest leads to.
+    /// Fetches the manifest for a tag or digest, and verifies its digest.
     pub(crate) async fn manifest(&self, reference: &str) -> Result<(Bytes, Digest), RegistryError> {
         let response = self.request_manifest(Method::GET, reference).await?;
         let reported = content_digest(&response);
@@ -145,7 +144,7 @@ impl Session {
         Ok((body, digest))
     }
 
-    /// The digest that a tag leads to, where the server tells it without the manifest.
+    /// Resolves a tag with a HEAD request; `None` if the server reports no digest.
     pub(crate) async fn manifest_digest(&self, reference: &str) -> Result<Option<Digest>, RegistryError> {
         Ok(content_digest(&self.request_manifest(Method::HEAD, reference).await?))
     }
@@ -164,7 +163,7 @@ impl Session {
         self.expect_status(response, &[StatusCode::OK], &format!("{}:{reference}", self.repository)).await
     }
 
-    /// A blob's bytes from `offset` on. The server may begin at 0 all the same, and then answers 200.
+    /// Requests a blob from `offset` on. A server that ignores the range returns 200 and the whole blob.
     pub(crate) async fn blob(
         &self,
         digest: &Digest,
@@ -181,7 +180,7 @@ impl Session {
         self.expect_status(response, &accepted, &format!("blob {digest} of {}", self.repository)).await
     }
 
-    /// The bytes of a small blob, checked.
+    /// Fetches a small blob into memory and verifies its digest.
     pub(crate) async fn small_blob(&self, digest: &Digest) -> Result<Bytes, RegistryError> {
         let response = self.blob(digest, 0).await?;
         let body = self.read_body(response, RESPONSE_BYTES_MAX).await?;
@@ -239,7 +238,7 @@ impl Session {
         uri.parse().map_err(|error| self.invalid(format!("{uri:?} is no URL: {error}")))
     }
 
-    /// Sends a request; where the server asks who we are, tells it and sends again.
+    /// Sends a request. On a 401 challenge, authenticates and retries once.
     async fn send(
         &self,
         method: &Method,
@@ -271,7 +270,7 @@ impl Session {
         }
     }
 
-    /// What answers a challenge; none where we have nothing to say.
+    /// Returns the `Authorization` header for a challenge; `None` for basic auth without credentials.
     async fn authenticate(&self, challenge: Challenge) -> Result<Option<HeaderValue>, RegistryError> {
         let (realm, service) = match challenge {
             Challenge::Basic => return Ok(self.credentials.basic_header()),
@@ -310,7 +309,7 @@ impl Session {
         token.header().map(Some).ok_or_else(|| self.invalid("its token server gives no token"))
     }
 
-    /// The answer if it has one of these codes, else what it says went wrong.
+    /// Returns the response if its status is in `codes`, else converts it to an error.
     async fn expect_status(
         &self,
         response: Response<Incoming>,
@@ -342,7 +341,7 @@ impl Session {
         RegistryError::Unauthorized { host: self.host(), repository: self.repository.clone(), reason }
     }
 
-    /// What the body of an error says.
+    /// Extracts the message from an error response.
     async fn error_message(&self, response: Response<Incoming>) -> String {
         #[derive(Deserialize)]
         struct Errors {
@@ -391,7 +390,7 @@ impl Session {
     }
 }
 
-/// The digest of its content that an answer names.
+/// The response's `Docker-Content-Digest` header.
 fn content_digest(response: &Response<Incoming>) -> Option<Digest> {
     response.headers().get("docker-content-digest")?.to_str().ok()?.parse().ok()
 }

@@ -38,8 +38,8 @@ fn status(code: StatusCode) -> TestResponse {
     answer
 }
 
-/// A registry with one image, whose answers `odd` may replace. Gives its address, and notes what was
-/// asked for, by whom, and from where on.
+/// Serves a registry with one image, whose responses `intercept` may override. Returns its address and a log
+/// of each request, its credentials and its range.
 async fn serve(intercept: fn(&str, &Request<Incoming>) -> Option<TestResponse>) -> (String, RequestLog) {
     let parts = OciImage::of_module(Bytes::from_static(MODULE));
     let mut files = HashMap::from([("/v2/app/manifests/v1".to_owned(), parts.manifest)]);

@@ -1,9 +1,9 @@
-//! Images with a manifest: what registries and archives give. Their blobs lie beside loaded modules;
-//! their files are unpacked once, and every container has them as its root.
+//! Images with a manifest, from registries and archives. Their blobs are stored with loaded modules; their
+//! files are unpacked once and shared as every container's root.
 //!
-//! Nothing half done is ever in place: what is fetched lies in `ingest/` until [`Store::commit`]
-//! moves it, under the lock of writers. Removing an image drops what no other one needs. Files that
-//! a running container still has open as its root stay until it ends and another image is removed.
+//! Partial images are never visible: downloads stay in `ingest/` until [`Store::commit`] installs them under
+//! the write lock. Removing an image deletes what no other image needs. A root still used by a container is
+//! kept until that exits and another image is removed.
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -35,24 +35,24 @@ pub struct Module {
 pub struct Image {
     /// Its id.
     pub id: Digest,
-    /// At least one.
+    /// Its modules; at least one, unless it was pulled only for its files.
     pub modules: Vec<Module>,
-    /// How the image says that its program starts.
+    /// The image's defaults for running a container.
     pub run: RunConfig,
-    /// For which machines it says it is.
+    /// Its declared platform.
     pub platform: Platform,
     /// Its files, if it has any besides modules that are layers.
     pub root: Option<Root>,
 }
 
-/// The unpacked files of an image: to be read, never written. They stay while anybody has this.
+/// An image's unpacked, read-only files. They are not deleted while a handle exists.
 #[derive(Debug, Clone)]
 pub struct Root {
     path: Arc<PathBuf>,
     _lock: Arc<File>,
 }
 
-/// The same files are the same root.
+/// Roots are compared by path.
 impl PartialEq for Root {
     fn eq(&self, other: &Self) -> bool {
         self.path == other.path
@@ -69,11 +69,11 @@ impl Root {
     }
 }
 
-/// What the store remembers of an image with a manifest.
+/// The stored metadata of an image with a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Record {
-    /// Of the manifest.
+    /// The manifest's media type.
     pub(crate) media_type: String,
     /// Configuration and layers, as far as they were fetched.
     pub(crate) blobs: Vec<Digest>,
@@ -85,25 +85,25 @@ pub(crate) struct Record {
     pub(crate) run: RunConfig,
 }
 
-/// An image that is complete but not yet in place.
+/// A fully fetched image, ready to commit.
 pub(crate) struct NewImage {
     pub(crate) id: Digest,
     pub(crate) record: Record,
     pub(crate) size: u64,
-    /// What leads to it from now on.
+    /// The references to store it under.
     pub(crate) names: Vec<Reference>,
-    /// Whether a user brought it, so that no registry is asked for it.
+    /// Whether it was loaded locally, in which case it is never pulled.
     pub(crate) is_local: bool,
-    /// Files with the bytes of blobs and modules. They are left where they are.
+    /// Files with the content of blobs and modules. They are linked or copied, not moved.
     pub(crate) staged: Vec<(Digest, PathBuf)>,
     /// The directory of its files; it is moved.
     pub(crate) root: Option<PathBuf>,
 }
 
-/// An image was not put in place.
+/// An image could not be committed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommitError {
-    /// What was there when the pull began has been removed meanwhile: begin again.
+    /// A blob was removed during the pull, which must be retried.
     #[error("{0} was removed meanwhile")]
     MissingBlob(Digest),
     #[error(transparent)]
@@ -134,10 +134,10 @@ fn read_record(dir: &Path, id: &Digest) -> Result<Record, ReadError> {
 }
 
 impl Store {
-    /// What containers of an image start from.
+    /// Loads an image's modules, configuration and root.
     ///
     /// # Errors
-    /// See [`ReadError`]. A module without a manifest that is gone by now is missed when it is read.
+    /// See [`ReadError`]. The removal of an image without a manifest is only noticed when its module is read.
     pub fn image(&self, info: &ImageInfo) -> Result<Image, ReadError> {
         let id = &info.id;
         if !info.has_manifest {
@@ -162,24 +162,24 @@ impl Store {
         read_record(&self.inner.existing_dir()?, id).ok()
     }
 
-    /// Where a blob's bytes are, if they are here.
+    /// The path of a blob, if it is in the store.
     pub(crate) fn blob(&self, digest: &Digest) -> Option<PathBuf> {
         Some(blob_path(&self.inner.existing_dir()?, digest)).filter(|path| path.exists())
     }
 
-    /// The directory for what is being fetched.
+    /// Returns the directory for downloads in progress, creating it if needed.
     pub(crate) fn ingest_dir(&self) -> Result<PathBuf, DiskError> {
         let dir = self.inner.content_dir()?.join("ingest");
         disk::create_dir(&dir)?;
         Ok(dir)
     }
 
-    /// Puts an image in place, or gives more names to one that is.
+    /// Adds an image to the store, or more references to an existing one.
     pub(crate) fn commit(&self, image: NewImage) -> Result<ImageInfo, CommitError> {
         let NewImage { id, record, size, names, is_local, staged, root } = image;
         let dir = self.inner.content_dir()?;
         if self.inner.dir.is_some() && !staged.is_empty() {
-            // Thousands of small files: one call for all, and before anybody has to wait for the lock.
+            // One sync for thousands of small files, before taking the lock.
             sync_file_system(&dir).map_err(DiskError::new("sync", &dir))?;
         }
         let mut loaded = self.inner.loaded.lock();
@@ -197,7 +197,7 @@ impl Store {
         }
         if let Some(root) = root {
             let target = root_path(&dir, &id);
-            // One that a container still had when its image was removed is as good.
+            // Reuse a root that a container kept alive after its image was removed.
             if !target.exists() {
                 fs::rename(&root, &target).map_err(DiskError::new("write", &target))?;
             }
@@ -224,7 +224,7 @@ impl Store {
     }
 }
 
-/// Opens the files of an image, so that they stay.
+/// Opens an image's root with a shared lock, which prevents its deletion.
 fn open_root(path: PathBuf) -> Result<Root, ReadError> {
     let lock = File::open(&path).map_err(DiskError::new("read", &path))?;
     flock(&lock, FlockOperation::LockShared).map_err(Into::into).map_err(DiskError::new("lock", &path))?;
@@ -232,7 +232,7 @@ fn open_root(path: PathBuf) -> Result<Root, ReadError> {
 }
 
 impl Inner {
-    /// The directory of blobs, where there is one yet.
+    /// The store's directory, if it has one yet.
     pub(super) fn existing_dir(&self) -> Option<PathBuf> {
         match &self.dir {
             Some(dir) => Some(dir.clone()),
@@ -240,7 +240,7 @@ impl Inner {
         }
     }
 
-    /// The directory of blobs, with places for images; made when absent.
+    /// Returns the store's directory, creating it and its subdirectories if needed.
     fn content_dir(&self) -> Result<PathBuf, DiskError> {
         let dir = match &self.dir {
             Some(dir) => dir.clone(),
@@ -262,7 +262,7 @@ impl Inner {
         Ok(dir)
     }
 
-    /// Drops what an image has, once no name leads to it, except what others have as well.
+    /// Deletes an unreferenced image's content, except what other images share.
     pub(super) fn release(&self, loaded: &mut Loaded, image: &Entry) -> Result<(), DiskError> {
         let id = image.digest;
         if loaded.images.values().any(|entry| entry.digest == id) {
@@ -295,7 +295,7 @@ impl Inner {
     }
 }
 
-/// Removes the files of images that are gone, except those that containers still have.
+/// Deletes the roots of removed images, unless a container still uses them.
 fn sweep_roots(dir: &Path) {
     for entry in fs::read_dir(dir.join("roots")).into_iter().flatten().flatten() {
         let path = entry.path();

@@ -1,5 +1,4 @@
-//! What a layer's bytes are compressed with, told by the bytes themselves: media types are often
-//! wrong.
+//! Layer decompression. The format is detected from magic bytes, since media types are often wrong.
 
 use std::io::{self, BufRead, BufReader, Read};
 
@@ -9,12 +8,12 @@ use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
 const GZIP: &[u8] = &[0x1f, 0x8b];
 const ZSTD: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
-/// Skippable frames of zstd begin with this, the first byte's low half aside.
+/// Bytes 1 to 3 of the magic of a zstd skippable frame; the first byte varies.
 const ZSTD_SKIPPABLE: &[u8] = &[0x2a, 0x4d, 0x18];
 /// Bytes that are decoded at a time.
 const CHUNK_BYTES: usize = 128 << 10;
 
-/// The bytes of `source` as they were before they were compressed, by gzip, zstd or not at all.
+/// Returns a reader that decompresses gzip or zstd, and passes anything else through.
 ///
 /// # Errors
 /// When `source` cannot be read.
@@ -30,7 +29,7 @@ pub(crate) fn decompress<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read 
     Ok(Box::new(source))
 }
 
-/// All frames of a zstd stream; those to be skipped are.
+/// Decodes a multi-frame zstd stream, ignoring skippable frames.
 struct Zstd<R> {
     source: BufReader<R>,
     decoder: FrameDecoder,

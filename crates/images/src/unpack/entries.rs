@@ -12,22 +12,22 @@ use super::tree::PATH_BYTES_MAX;
 /// are skipped, may take some tens of KiB.
 const EXTENSION_BYTES_MAX: u64 = 1 << 20;
 
-/// Permissions and the sticky bit. Those bits that change who runs a program mean nothing to a guest.
+/// Permissions and the sticky bit. Setuid and setgid are meaningless to a guest.
 const MODE_BITS: u32 = 0o1777;
 
-/// The mode of a member that names none.
+/// The mode of a member without a valid one.
 const MODE_DEFAULT: u32 = 0o755;
 
-/// What one member is.
+/// A tar member's metadata.
 pub(crate) struct Member {
     pub(crate) name: Vec<u8>,
     pub(crate) link: Vec<u8>,
     pub(crate) kind: EntryType,
-    /// Who may do what with it, as chmod(2) has it, with the sticky bit.
+    /// The permission bits and the sticky bit.
     pub(crate) mode: u32,
 }
 
-/// What extensions say about the member after them.
+/// Overrides from extension headers, for the next member.
 #[derive(Default)]
 struct Extension {
     name: Option<Vec<u8>>,
@@ -35,7 +35,7 @@ struct Extension {
     size: Option<u64>,
 }
 
-/// Hands every member to `each`, with its content.
+/// Calls `visit` with each member and its content.
 pub(crate) fn for_each_member(
     source: impl Read,
     mut visit: impl FnMut(Member, &mut dyn Read) -> Result<(), UnpackError>,
@@ -52,7 +52,8 @@ pub(crate) fn for_each_member(
             EntryType::XGlobalHeader => {}
             _ => {
                 let Extension { name, link, size } = std::mem::take(&mut extension);
-                // Only files of 8 GiB and more need it; otherwise two readers would see two archives.
+                // Only files of 8 GiB or more need a pax size. A mismatch would make tar readers disagree on
+                // the contents.
                 if size.is_some_and(|size| size != entry.size()) {
                     return Err(UnpackError::Archive("a member has two sizes".to_owned()));
                 }
@@ -78,7 +79,7 @@ fn damaged(error: io::Error) -> UnpackError {
     UnpackError::from_read_error(error)
 }
 
-/// A name that ends at its first zero byte.
+/// Reads a NUL-terminated name.
 fn read_name(entry: &mut impl Read) -> Result<Vec<u8>, UnpackError> {
     let mut text = read_bounded(entry)?;
     text.truncate(text.iter().position(|b| *b == 0).unwrap_or(text.len()));

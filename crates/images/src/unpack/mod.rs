@@ -1,9 +1,9 @@
-//! Layers of files, unpacked into one directory that containers share.
+//! Unpacks tar layers into one directory that containers share.
 //!
-//! A layer is untrusted: it may name files outside, link there, or be a gigabyte of zeros in a few
-//! kilobytes. So the layers are first laid on each other as a value ([`tree`]), their contents in
-//! numbered files aside, and only the result is written, link by link, into an empty directory.
-//! Owners, times, devices and sockets are left out: to a guest its image belongs to root.
+//! Layers are untrusted: they may contain path traversal, escaping links or decompression bombs. So they are
+//! first merged in memory ([`tree`]), with contents in numbered scratch files, and only the result is
+//! hard-linked into an empty directory. Owners, times, devices and sockets are dropped; the runtime assigns
+//! one owner to all of an image's files.
 
 mod compression;
 mod entries;
@@ -29,16 +29,16 @@ use tree::{Tree, TreeEntry};
 /// Largest module that the store takes, in bytes: compiling takes tens of times as much
 /// memory. A larger one is refused.
 pub const MODULE_BYTES_MAX: usize = 128 << 20;
-/// What begins the name of a file that takes away another of a lower layer.
+/// The name prefix of a whiteout, which deletes a file of a lower layer.
 const WHITEOUT: &[u8] = b".wh.";
-/// What takes away everything that lower layers have in its directory.
+/// The opaque whiteout, which deletes all lower-layer entries of its directory.
 const OPAQUE: &[u8] = b".wh..wh..opq";
-/// How every module and component begins.
+/// The magic of modules and components.
 const WASM_MAGIC: &[u8] = b"\0asm";
-/// Characters of a foreign text that an error repeats.
+/// Maximum characters of untrusted text quoted in an error.
 const QUOTE_CHARS_MAX: usize = 200;
-/// What this process, to which an image's files belong on the disk, must be able to do with a file of any mode, and with a
-/// directory. Others do not get as far: the store's directory is closed to them.
+/// Owner bits always set on files and directories, so that this process can use them whatever their mode.
+/// Other users cannot enter the store's directory at all.
 const OWNER_FILE_BITS: u32 = 0o400;
 const OWNER_DIRECTORY_BITS: u32 = 0o700;
 /// Bytes that are copied at a time.
@@ -62,7 +62,7 @@ impl Default for Limits {
 /// An image could not be unpacked.
 #[derive(Debug, thiserror::Error)]
 pub enum UnpackError {
-    /// It names a file where none can be.
+    /// A member has an invalid path.
     #[error("a layer holds {name:?}: {problem}")]
     Name {
         /// The file, as the layer names it.
@@ -70,34 +70,34 @@ pub enum UnpackError {
         /// What is wrong with that.
         problem: String,
     },
-    /// It is larger than an image may be.
+    /// The image exceeds a size limit.
     #[error("its files are more than {max} {unit}")]
     TooLarge {
-        /// How many it may have.
+        /// The limit.
         max: u64,
-        /// Of what.
+        /// The limit's unit.
         unit: &'static str,
     },
-    /// A layer is not the archive that it should be.
+    /// A layer is not a valid archive.
     #[error("a layer is damaged: {0}")]
     Archive(String),
-    /// The disk refuses.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
 }
 
 impl UnpackError {
-    /// An error that came while reading a layer: its own, or that of the [`Meter`].
+    /// Converts an error from reading a layer, including the [`Meter`]'s size limit.
     fn from_read_error(error: io::Error) -> Self {
         match error.get_ref().and_then(|inner| inner.downcast_ref::<Exceeded>()) {
             Some(Exceeded(max)) => Self::TooLarge { max: *max, unit: "bytes" },
-            // It may quote the archive, which may be anything: terminals get no control characters.
+            // The message may quote the archive: keep control characters away from terminals.
             None => Self::Archive(printable(&error.to_string())),
         }
     }
 }
 
-/// The beginning of a text, with a question mark for each character that cannot be read.
+/// Truncates `text` and replaces unprintable characters with `?`.
 fn printable(text: &str) -> String {
     let is_readable = |c: &char| !c.is_control() && *c != char::REPLACEMENT_CHARACTER;
     text.chars().map(|c| if is_readable(&c) { c } else { '?' }).take(QUOTE_CHARS_MAX).collect()
@@ -113,12 +113,12 @@ pub(crate) struct FoundModule {
     pub(crate) content: PathBuf,
 }
 
-/// Lays layers on each other.
+/// Merges layers into one file tree.
 pub(crate) struct Unpacker {
-    /// A directory of its own, where contents lie until the end.
+    /// A private directory that holds file contents until the unpacker is dropped.
     scratch: PathBuf,
     tree: Tree,
-    /// Of every content, the digest if it is a module.
+    /// For each content file, its digest if it is a module.
     contents: Vec<Option<Digest>>,
     limits: Limits,
     bytes: u64,
@@ -132,14 +132,14 @@ impl Unpacker {
         Ok(Self { scratch, tree: Tree::default(), contents: Vec::new(), limits, bytes: 0, members: 0 })
     }
 
-    /// Lays a layer on those before it; the digest of its tar file.
+    /// Applies a layer on top of the previous ones. Returns the digest of its uncompressed tar.
     pub(crate) fn apply_layer(&mut self, source: impl Read) -> Result<Digest, UnpackError> {
         self.tree.next_layer();
         let tar = decompress(source).map_err(UnpackError::from_read_error)?;
         let max = self.limits.bytes;
         let mut meter = Meter { source: tar, hasher: Hasher::default(), read: self.bytes, max };
         entries::for_each_member(&mut meter, |member, content| self.apply_member(&member, content))?;
-        // What stands behind the last member belongs to the digest.
+        // Trailing bytes after the last member are part of the digest.
         io::copy(&mut meter, &mut io::sink()).map_err(UnpackError::from_read_error)?;
         self.bytes = meter.read;
         Ok(meter.hasher.finish())
@@ -159,7 +159,7 @@ impl Unpacker {
         let done = if last == OPAQUE {
             self.tree.white_out_opaque(parent)
         } else if let Some(hidden) = last.strip_prefix(WHITEOUT) {
-            // Two of these begin the notes of an old union file system.
+            // A double prefix marks AUFS metadata.
             if hidden.starts_with(WHITEOUT) {
                 return Ok(());
             }
@@ -169,7 +169,7 @@ impl Unpacker {
                 self.tree.white_out(&[parent, hidden].join(&b'/'))
             }
         } else {
-            // Before 1988 a slash was all that told directories.
+            // Pre-POSIX tar marks directories only by a trailing slash.
             let is_directory = member.kind == EntryType::Directory || member.name.ends_with(b"/");
             match member.kind {
                 _ if is_directory => self.tree.put(name, TreeEntry::Directory(member.mode)),
@@ -194,7 +194,7 @@ impl Unpacker {
         })
     }
 
-    /// Writes a file's content aside; its number.
+    /// Writes a file's content to the scratch directory and returns its index.
     fn stage_content(&mut self, content: &mut dyn Read, mode: u32) -> Result<usize, UnpackError> {
         let index = self.contents.len();
         let path = self.content_path(index);
@@ -222,20 +222,20 @@ impl Unpacker {
         }
         file.set_permissions(Permissions::from_mode(mode | OWNER_FILE_BITS))
             .map_err(DiskError::new("write", &path))?;
-        // One that is too large to run is a file like others.
+        // A module too large to run is treated as an ordinary file.
         self.contents.push(hasher.filter(|_| size <= MODULE_BYTES_MAX).map(Hasher::finish));
         Ok(index)
     }
 
-    /// Writes everything into `root`, which must not exist; the modules among it. The contents are
-    /// removed when the unpacker is dropped, the files in `root` stay.
+    /// Writes the tree to `root`, which must not exist, and returns the modules in it. `root` outlives the
+    /// unpacker's scratch files.
     pub(crate) fn write(&self, root: &Path) -> Result<Vec<FoundModule>, UnpackError> {
         make_dir(root)?;
         let mut found = Vec::new();
         for (path, node) in self.tree.iter() {
             let target = root.join(OsStr::from_bytes(path));
             let written = match node {
-                // Not by its maker, who would take the umask away.
+                // Set the mode separately: `mkdir` would apply the umask.
                 TreeEntry::Directory(mode) => fs::create_dir(&target).and_then(|()| {
                     fs::set_permissions(&target, Permissions::from_mode(mode | OWNER_DIRECTORY_BITS))
                 }),
@@ -268,7 +268,7 @@ impl Drop for Unpacker {
     }
 }
 
-/// Another name of a file, or a copy where the file system has no such names.
+/// Hard-links a file, falling back to a copy.
 pub(crate) fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     match fs::hard_link(from, to) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => {
@@ -297,7 +297,7 @@ fn read_full(source: &mut dyn Read, buffer: &mut [u8]) -> io::Result<usize> {
     Ok(length)
 }
 
-/// Counts and hashes what passes, and fails beyond a bound.
+/// A reader that counts and hashes its data, and fails beyond `max` bytes.
 struct Meter<R> {
     source: R,
     hasher: Hasher,
@@ -318,7 +318,7 @@ impl<R: Read> Read for Meter<R> {
     }
 }
 
-/// Writes what is read into a new file; its digest.
+/// Writes `content` to a new file and returns its digest.
 pub(crate) fn write_hashed(content: &mut dyn Read, path: &Path) -> Result<Digest, UnpackError> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let mut file = file.map_err(DiskError::new("write", path))?;
@@ -334,7 +334,7 @@ pub(crate) fn write_hashed(content: &mut dyn Read, path: &Path) -> Result<Digest
     }
 }
 
-/// Reads a layer from a file.
+/// Opens a layer or archive file.
 pub(crate) fn open(path: &Path) -> Result<File, DiskError> {
     File::open(path).map_err(DiskError::new("read", path))
 }

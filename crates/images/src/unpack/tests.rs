@@ -15,7 +15,7 @@ impl Tar {
 
     fn add(mut self, kind: EntryType, name: &str, link: &str, content: &[u8]) -> Self {
         let mut header = Header::new_gnu();
-        // As it is: the builder's own setters refuse what a hostile image says.
+        // Write the raw fields: the builder's setters reject hostile paths.
         header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
         header.as_old_mut().linkname[..link.len()].copy_from_slice(link.as_bytes());
         header.set_entry_type(kind);

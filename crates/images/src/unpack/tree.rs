@@ -1,9 +1,8 @@
-//! The files of an image, while its layers are laid on each other: a value, no files yet.
+//! An image's file tree in memory, while its layers are merged.
 //!
-//! Whatever a layer says, a path here never leaves the image: `..` in a name is refused, links on the
-//! way to a name are followed within the tree, and links are written so that they lead to where they
-//! led in the image, or to its root. What is written to disk from it meets only directories that the
-//! tree knows as such.
+//! No path escapes the image: `..` in a name is rejected, intermediate symlinks are resolved within the tree,
+//! and symlink targets are rewritten to be relative and lexically within the root. Writing the tree to disk
+//! traverses only real directories.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,15 +10,15 @@ use std::collections::{BTreeMap, VecDeque};
 pub(super) const PATH_BYTES_MAX: usize = 4096;
 /// Longest name of one file, in bytes (NAME_MAX of Linux).
 const NAME_BYTES_MAX: usize = 255;
-/// Most directories in each other.
+/// Maximum directory depth.
 const DEPTH_MAX: usize = 128;
 /// Links followed on the way to one file (MAXSYMLINKS of Linux).
 const LINKS_MAX: usize = 40;
 
-/// The mode of directories that no layer names, but files in them.
+/// The mode of implicitly created parent directories.
 const DIRECTORY_MODE: u32 = 0o755;
 
-/// What a name cannot be.
+/// Why a member's path is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PathError {
     #[error("it leads out of the image")]
@@ -37,11 +36,11 @@ pub(crate) enum PathError {
 /// A file of the image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum TreeEntry {
-    /// With its mode.
+    /// A directory and its mode.
     Directory(u32),
-    /// By the number of its content.
+    /// A file, by the index of its content.
     File(usize),
-    /// Where it leads, as written.
+    /// A symlink and its original target.
     Link(Vec<u8>),
 }
 
@@ -58,8 +57,7 @@ struct Entry {
     layer: usize,
 }
 
-/// Paths without a slash at their begin or end, in an order that has directories before what is in
-/// them.
+/// Entries by path, without leading or trailing slashes. Directories sort before their contents.
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
     entries: BTreeMap<Vec<u8>, Entry>,
@@ -67,17 +65,17 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    /// From now on everything belongs to the next layer.
+    /// Starts the next layer.
     pub(super) fn next_layer(&mut self) {
         self.layer += 1;
     }
 
-    /// Every path and what is there.
+    /// Iterates over all entries, parents first.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &TreeEntry)> {
         self.entries.iter().map(|(path, entry)| (path.as_slice(), &entry.node))
     }
 
-    /// Puts something at `name`, in place of what was there. A directory keeps what is in it.
+    /// Inserts or replaces the entry at `name`. A directory that replaces another keeps its contents.
     pub(super) fn put(&mut self, name: &[u8], node: TreeEntry) -> Result<(), PathError> {
         let path = self.resolve(name)?;
         if path.is_empty() {
@@ -93,7 +91,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Makes `name` another name of the file at `target`.
+    /// Adds `name` as a hard link to `target`.
     pub(super) fn hard_link(&mut self, name: &[u8], target: &[u8]) -> Result<(), PathError> {
         let target = self.resolve(target)?;
         let node = self.entries.get(&target).map(|entry| entry.node.clone());
@@ -103,7 +101,7 @@ impl Tree {
         }
     }
 
-    /// Takes away what lower layers have at `name` and below.
+    /// Applies a whiteout: removes lower layers' entries at and below `name`.
     pub(super) fn white_out(&mut self, name: &[u8]) -> Result<(), PathError> {
         let path = self.resolve(name)?;
         self.remove_below(&path, self.layer);
@@ -111,20 +109,20 @@ impl Tree {
         Ok(())
     }
 
-    /// Takes away what lower layers have in the directory `name`.
+    /// Applies an opaque whiteout: removes lower layers' entries in the directory `name`.
     pub(super) fn white_out_opaque(&mut self, name: &[u8]) -> Result<(), PathError> {
         let path = self.resolve(name)?;
         self.remove_below(&path, self.layer);
         Ok(())
     }
 
-    /// What is at `name` once every link is followed; none where they lead to nothing.
+    /// Returns the entry at `name`, following all symlinks; `None` if it is dangling.
     pub(super) fn follow(&self, name: &[u8]) -> Option<&TreeEntry> {
         let path = self.walk(split(name).ok()?).ok()?;
         self.entries.get(&path).map(|entry| &entry.node)
     }
 
-    /// The path that `name` means: links on the way to it are followed, one at its end is not.
+    /// Resolves `name`, following symlinks in all but the last component.
     fn resolve(&self, name: &[u8]) -> Result<Vec<u8>, PathError> {
         let mut parts = split(name)?;
         if parts.iter().any(|part| part == b"..") {
@@ -146,7 +144,7 @@ impl Tree {
         let (mut current, mut rest, mut links) = (Vec::new(), parts, 0);
         while let Some(part) = rest.pop_front() {
             if part == b".." {
-                // As in a container: above the root is the root.
+                // As in a container, `..` of the root is the root.
                 current.truncate(current.iter().rposition(|b| *b == b'/').unwrap_or(0));
                 continue;
             }
@@ -186,14 +184,13 @@ impl Tree {
     /// Removes what is below `path` and older than `layer`; the root's path is empty.
     fn remove_below(&mut self, path: &[u8], layer: usize) {
         let below: Vec<Vec<u8>> = self.descendants(path).map(<[u8]>::to_vec).collect();
-        // What is in a directory goes before it.
+        // Remove children before their parents.
         for path in below.iter().rev() {
             self.remove_if_empty(path, layer);
         }
     }
 
-    /// Removes what is older than `layer`, unless it is a directory into which a newer one has put
-    /// something.
+    /// Removes an entry older than `layer`, unless it still has children from a newer layer.
     fn remove_if_empty(&mut self, path: &[u8], layer: usize) {
         let is_old = self.entries.get(path).is_some_and(|entry| entry.layer < layer);
         if is_old && self.descendants(path).next().is_none() {
@@ -208,8 +205,8 @@ impl Tree {
     }
 }
 
-/// A link's target, written so that it means within any directory what it meant in the image:
-/// relative, and never above the root. One that is so already stays as it is.
+/// Rewrites a symlink target to be relative and lexically within the root, so that it works wherever the
+/// image is unpacked. A target that already qualifies is unchanged.
 pub(super) fn confine_target(path: &[u8], target: &[u8]) -> Vec<u8> {
     let depth = path.iter().filter(|b| **b == b'/').count();
     let mut escapes = target.starts_with(b"/");

@@ -1,4 +1,4 @@
-//! Fake nodes: this kubelet over a runtime that only pretends, thousands of times in one process.
+//! Fake nodes: the real kubelet over a simulated runtime, thousands of them in one process.
 //!
 //! Registration, Lease, admission of pods, pod workers, probes and statuses are those of any node. Whatever needs
 //! a machine is left out: volumes, logs, eviction, the node API. A fake node must own no socket, file, thread or
@@ -28,22 +28,22 @@ use crate::informers::NodeInformers;
 use crate::service::Service;
 use runtime::FakeRuntime;
 
-/// The most fake nodes of a cluster: so many ranges of 256 addresses has [`POD_ADDRESSES`].
+/// Maximum number of fake nodes: the number of /24 subnets in [`POD_ADDRESSES`].
 pub const FAKE_NODES_MAX: u16 = 1 << 14;
-/// Where the ranges of pods begin: `100.64.0.0/10`, apart from those of real nodes.
+/// Base of the pod CIDRs: `100.64.0.0/10`, disjoint from those of real nodes.
 const POD_ADDRESSES: Ipv4Addr = Ipv4Addr::new(100, 64, 0, 0);
-/// Where the addresses of nodes begin: `198.18.0.0/15` is reserved for benchmarks (RFC 2544).
+/// First node address: `198.18.0.0/15` is reserved for benchmarks (RFC 2544).
 const NODE_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
-/// Nodes renew their Leases in so many batches per period. A batch shares its wake-ups and its commit.
+/// Batches of Lease renewals per period. A batch shares its wake-ups and its commit.
 const HEARTBEAT_BATCHES: u16 = 40;
-/// So many nodes in a row are in one batch: their Leases are close in the store and in every cache.
+/// Consecutive nodes placed in the same batch: their Leases are adjacent in the store and in every cache.
 const HEARTBEAT_NEIGHBOURS: u16 = 125;
-/// The time between two batches: together they are a Lease's period.
+/// Interval between batches; all batches together span one renewal period.
 const HEARTBEAT_STEP: Duration = Duration::from_millis(250);
-/// Pod workers of all nodes that may be about to begin; see [`FakeNode::give_way`].
+/// How many pod workers, across all nodes, may be in [`FakeNode::throttle`] at once.
 const THROTTLE_PERMITS: usize = 2;
 
-/// Makes the kubelets of a cluster's fake nodes.
+/// Builds the kubelets of a cluster's fake nodes.
 pub struct FakeNodes {
     groups: Vec<Arc<NodeGroup>>,
     zones: Vec<String>,
@@ -58,11 +58,11 @@ pub struct FakeNodes {
 }
 
 impl FakeNodes {
-    /// `client` acts for all of them, and so needs the rights of every node. Must be called inside a tokio
-    /// runtime.
+    /// All fake nodes share `client`, so it needs the permissions of every node. Must be called inside a
+    /// tokio runtime.
     #[must_use]
     pub fn new(spec: FakeSpec, client: Client, informers: Informers, clock: Clock) -> Self {
-        // Nothing can be made below a file, should any code try.
+        // A path below a file, so that any attempt to create something there fails.
         let nowhere = PathBuf::from("/dev/null/fake");
         let groups = spec.nodes.into_iter().map(Arc::new);
         Self {
@@ -79,19 +79,19 @@ impl FakeNodes {
         }
     }
 
-    /// The name of a node, counted from 0.
+    /// The name of the node with this zero-based index.
     #[must_use]
     pub fn name(index: u16) -> String {
         format!("fake-{}", u32::from(index) + 1)
     }
 
-    /// The kubelet of a node below [`FAKE_NODES_MAX`], over a runtime that has no container yet.
+    /// Builds the kubelet of node `index` (below [`FAKE_NODES_MAX`]) over an empty runtime.
     #[must_use]
     pub fn kubelet(&self, index: u16) -> Service {
         let (node_name, at) = (Self::name(index), usize::from(index));
         let group =
             at.checked_rem(self.groups.len()).map_or_else(Arc::default, |at| Arc::clone(&self.groups[at]));
-        // By rounds, so that every group is in every zone.
+        // The zone advances once per round of groups, so that every group is in every zone.
         let zone =
             (at / self.groups.len().max(1)).checked_rem(self.zones.len()).map(|at| self.zones[at].clone());
         let mut config = self.template.clone();

@@ -1,7 +1,7 @@
-//! A container runtime that runs nothing: sandboxes and containers are records, which change as their stages say.
+//! A simulated container runtime: sandboxes and containers are records, driven by their stages.
 //!
-//! It has no task. A container that is due exits while its kubelet waits for the next event. Like any runtime
-//! it reports the machine's time; stages go by the cluster's clock.
+//! There is no background task: containers exit while the kubelet polls the event stream. Like any runtime it
+//! reports system time; stages follow the cluster's clock.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::Ipv4Addr;
@@ -23,7 +23,7 @@ use tonic::Status;
 use crate::convert::{self, uid_of, uid_selector};
 use crate::fake_spec;
 
-/// Images that a node remembers; beyond, the oldest is pulled again when it is needed.
+/// Maximum images per node; the oldest is dropped and pulled again when needed.
 const IMAGES_MAX: usize = 50;
 /// The exit code of a container that was killed.
 const KILLED: i32 = 137;
@@ -35,24 +35,24 @@ type Result<T> = std::result::Result<T, Status>;
 pub(super) struct FakeRuntime(Arc<Shared>);
 
 struct Shared {
-    /// CRI does not say what kind a container is, nor who owns its pod.
+    /// Needed because CRI carries neither a container's type nor its pod's owner.
     pods: Informer<Pod>,
     stages: Arc<[Stage]>,
     /// The first address of the node's /24.
     pod_range: Ipv4Addr,
     clock: Clock,
     state: Mutex<State>,
-    /// A container has started that will exit.
+    /// Notified when a container starts, so that its exit gets scheduled.
     started: Notify,
 }
 
-/// Lists, not maps: a node has few pods, and most have none.
+/// Uses vectors rather than maps: a node has few pods, and most have none.
 #[derive(Default)]
 struct State {
     sandboxes: Vec<Sandbox>,
     containers: Vec<Container>,
     images: VecDeque<String>,
-    /// The last byte of the address that was given last.
+    /// Last octet of the most recently allocated address.
     last_host: u8,
 }
 
@@ -60,7 +60,7 @@ struct Sandbox {
     id: String,
     metadata: cri::PodSandboxMetadata,
     created_at: i64,
-    /// The last byte of its address; none once it is stopped.
+    /// Last octet of its address; `None` once stopped.
     host: Option<u8>,
 }
 
@@ -74,7 +74,7 @@ struct Container {
     stage: Box<Stage>,
     created_at: i64,
     started_at: Option<Timestamp>,
-    /// When it exited, with which code and why.
+    /// Exit time, exit code and reason.
     termination: Option<(i64, i32, String)>,
 }
 
@@ -125,7 +125,7 @@ impl FakeRuntime {
         })
     }
 
-    /// All sandboxes, or those of the pod that the labels name.
+    /// Lists all sandboxes, or those of the pod selected by `labels`.
     pub(super) fn sandboxes(&self, labels: &HashMap<String, String>) -> Vec<cri::PodSandbox> {
         let state = self.0.state.lock();
         let selected =
@@ -202,7 +202,7 @@ impl FakeRuntime {
         })
     }
 
-    /// All containers, or those of the pod that the labels name.
+    /// Lists all containers, or those of the pod selected by `labels`.
     pub(super) fn containers(&self, labels: &HashMap<String, String>) -> Vec<cri::Container> {
         let state = self.0.state.lock();
         let selected = state.containers.iter().filter(|it| uid_of(labels).is_none_or(|uid| uid == it.uid));
@@ -216,7 +216,7 @@ impl FakeRuntime {
         listed.collect()
     }
 
-    /// The exit code of a command. The title of a kind of probe asks that probe; all others succeed.
+    /// Returns a command's exit code. A probe kind's title simulates that probe; other commands succeed.
     pub(super) fn exec(&self, id: &str, command: &[String]) -> Result<i32> {
         let Some(probe) = ProbeKind::ALL.into_iter().find(|kind| command == [kind.title()]) else {
             return Ok(0);
@@ -228,7 +228,7 @@ impl FakeRuntime {
         })
     }
 
-    /// Waits until a container exits by itself; its id and its pod's uid.
+    /// Waits until a container exits on its own. Returns its ID and its pod's UID.
     pub(super) async fn next_exit(&self) -> (String, String) {
         let Shared { clock, state, started, .. } = &*self.0;
         loop {
@@ -255,7 +255,7 @@ impl FakeRuntime {
         let pod = self.pod(sandbox_metadata)?;
         let containers = pod.spec.iter().flat_map(coracle_plan::kubelet::containers);
         for (_, container) in containers.filter(|(_, it)| it.image.as_deref() == Some(image)) {
-            // A mistake in the annotation is reported when the container is created.
+            // An invalid annotation is reported when the container is created.
             if let Some(message) =
                 self.stage(&pod, &container.name, 0).ok().and_then(|stage| stage.pull_error)
             {

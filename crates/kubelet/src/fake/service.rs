@@ -1,4 +1,4 @@
-//! The fake runtime as the services of CRI. What the kubelet of a fake node never asks is unimplemented.
+//! CRI services of the fake runtime. Calls that a fake node's kubelet never makes are unimplemented.
 
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::runtime::v1::image_service_server::ImageService;
@@ -10,8 +10,8 @@ use super::runtime::FakeRuntime;
 
 type Reply<T> = Result<Response<T>, Status>;
 
-/// Implements a service: methods by an expression of the runtime and the request, then those that are
-/// unimplemented, then the unimplemented streams, then anything else.
+/// Implements a service from four sections: methods given as an expression over the runtime and the request,
+/// unimplemented methods, unimplemented streams, and verbatim items.
 macro_rules! serve {
     (
         $service:ident for $runtime:ident, $asked:ident
@@ -141,7 +141,7 @@ serve! {
     }
 }
 
-/// The answer to a call that has nothing to tell.
+/// An empty response.
 fn empty<T: Default>((): ()) -> T {
     T::default()
 }

@@ -1,5 +1,5 @@
-//! Where logs are on disk, `<root>/<namespace>_<pod>_<uid>/<container>/<attempt>.log`, and their
-//! end: a log goes with its container, the directory with its pod.
+//! Clean-up of log files (`<root>/<namespace>_<pod>_<uid>/<container>/<attempt>.log`): a log is deleted with
+//! its container, the directory with its pod.
 
 use std::collections::HashSet;
 use std::fs;
@@ -34,8 +34,7 @@ pub(crate) fn remove_pod(pod_dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes the logs of pods whose uid is not in `known`; the first failure is told after all
-/// have been tried.
+/// Removes the logs of pods whose UID is not in `known`. Tries all, then returns the first error.
 pub(crate) fn remove_orphaned(root: &Path, known: &HashSet<String>) -> io::Result<()> {
     let mut outcome = Ok(());
     for entry in fs::read_dir(root)?.flatten() {

@@ -1,4 +1,4 @@
-//! Copies a log to a reader, as it is or as it grows.
+//! Streams a container log to a client, optionally following it.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,22 +13,21 @@ use super::line::LogLine;
 use super::tail::tail_offset;
 use super::{LogOptions, LogSource};
 
-/// Where the copy goes: a bounded queue, so that a slow reader slows the copy and nothing
-/// else.
+/// A bounded channel to the client, so that a slow reader slows only its own stream.
 pub(super) type LogSink = mpsc::Sender<io::Result<Bytes>>;
 
-/// The longest entry that is read as one, in bytes; longer ones are cut.
+/// Maximum size of one entry; longer ones are truncated.
 const LINE_BYTES_MAX: u64 = 1 << 20;
-/// Bytes collected before they are handed to the reader.
+/// Bytes buffered before a chunk is sent.
 const CHUNK_BYTES: usize = 32 << 10;
-/// The pause at the end of a growing log: from the first to the longest.
+/// Initial and maximum poll interval at the end of a followed log.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
 
-/// Copies the log until its end or, when following, until the container's. An error ends up
-/// in the sink; a reader that has gone away ends the copy.
+/// Copies the log until EOF or, when following, until the container exits. Errors are sent to the sink; the
+/// copy stops if the reader disconnects.
 pub(crate) async fn copy<F: Fn() -> bool>(source: LogSource<F>, options: LogOptions, sink: LogSink) {
     if let Err(error) = try_copy(source, &options, &sink).await {
-        // Nobody is left to tell if this fails.
+        // Fails only if the reader has disconnected.
         let _ = sink.send(Err(error)).await;
     }
 }
@@ -49,13 +48,13 @@ async fn try_copy<F: Fn() -> bool>(
     if options.follow {
         follow(&source, file, out, sink).await
     } else {
-        // What the container writes from now on is for followers only.
+        // Without `follow`, stop at the current end of the file.
         copy_existing(file.take(end.saturating_sub(start)), out, sink).await
     }
 }
 
-/// Copies what a log has, and nothing that comes later. A last entry without its newline is told as far as
-/// it goes: the container may have been killed while the runtime wrote it.
+/// Copies the log's current content. A final entry without a newline is included: the container may have been
+/// killed while the runtime was writing it.
 async fn copy_existing(
     log: impl AsyncRead + Unpin,
     mut out: LogWriter<'_>,
@@ -67,7 +66,7 @@ async fn copy_existing(
     Ok(())
 }
 
-/// Copies a log as it grows, until its container ends.
+/// Copies a log as it grows, until its container exits.
 async fn follow<F: Fn() -> bool>(
     source: &LogSource<F>,
     file: File,
@@ -77,14 +76,14 @@ async fn follow<F: Fn() -> bool>(
     let mut reader = BufReader::new(file);
     let mut delay = POLL_INTERVAL.0;
     loop {
-        // Asked before reading: what the container wrote last is then read for certain.
+        // Checked before reading, so that the container's final output is never missed.
         let running = (source.running)();
         let progressed = drain(&mut reader, &mut out, sink).await?;
         if !out.flush(sink).await || out.limit_reached() {
             return Ok(());
         }
         if let Some(next) = open_if_rotated(source, &reader).await {
-            // What was written between the last look and the rotation.
+            // Pick up what was written between the last read and the rotation.
             drain(&mut reader, &mut out, sink).await?;
             out.entry.clear();
             reader = BufReader::new(next);
@@ -120,7 +119,7 @@ async fn open_first<F: Fn() -> bool>(
     }
 }
 
-/// Copies what is there now; whether there was anything.
+/// Copies all complete entries available. Returns whether it made progress.
 async fn drain<R: AsyncRead + Unpin>(
     reader: &mut BufReader<R>,
     out: &mut LogWriter<'_>,
@@ -132,7 +131,7 @@ async fn drain<R: AsyncRead + Unpin>(
         let count = (&mut *reader).take(remaining).read_until(b'\n', &mut out.entry).await?;
         let complete = out.entry.ends_with(b"\n");
         if !complete && (count as u64) < remaining {
-            // The end for now; the rest of the entry may still come.
+            // EOF for now; the rest of the entry may follow.
             return Ok(progressed);
         }
         progressed = true;
@@ -144,7 +143,7 @@ async fn drain<R: AsyncRead + Unpin>(
     Ok(progressed)
 }
 
-/// The file that has taken the place of the one being read, if there is one.
+/// Opens the new log file, if the one being read has been rotated.
 async fn open_if_rotated<F>(source: &LogSource<F>, reader: &BufReader<File>) -> Option<File> {
     let ours = reader.get_ref().metadata().await.ok()?;
     let now = tokio::fs::metadata(&source.path).await.ok()?;
@@ -154,14 +153,14 @@ async fn open_if_rotated<F>(source: &LogSource<F>, reader: &BufReader<File>) -> 
     File::open(&source.path).await.ok()
 }
 
-/// What is on its way to the reader.
+/// Filters, formats and buffers entries for the reader.
 struct LogWriter<'a> {
     options: &'a LogOptions,
     /// The entry being read.
     entry: Vec<u8>,
     chunk: Vec<u8>,
     remaining_bytes: u64,
-    /// How many entries may still come: a tail has no more than were asked for.
+    /// Remaining entries allowed by `tailLines`.
     remaining_entries: u64,
     /// The last entry was partial: the next one continues its line.
     continued: bool,
@@ -184,7 +183,7 @@ impl<'a> LogWriter<'a> {
         self.remaining_bytes == 0 || self.remaining_entries == 0
     }
 
-    /// Adds the entry just read, if it is wanted.
+    /// Appends the entry just read, unless it is filtered out.
     fn write_entry(&mut self) {
         let entry = std::mem::take(&mut self.entry);
         let text = entry.strip_suffix(b"\n").unwrap_or(&entry);
@@ -196,7 +195,7 @@ impl<'a> LogWriter<'a> {
         self.entry.clear();
     }
 
-    /// Adds what there is of an entry that lacks its end.
+    /// Appends a final entry that lacks its newline.
     fn write_partial(&mut self) {
         let entry = std::mem::take(&mut self.entry);
         if let Some(line) = LogLine::parse(&entry).filter(|_| !self.limit_reached()) {
@@ -227,7 +226,7 @@ impl<'a> LogWriter<'a> {
         self.remaining_bytes -= count as u64;
     }
 
-    /// Hands over what has been collected; false when the reader has gone away.
+    /// Sends the buffered chunk. Returns `false` if the reader has disconnected.
     async fn flush(&mut self, sink: &LogSink) -> bool {
         if self.chunk.is_empty() {
             return true;

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 /// An entry of a log file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct LogLine<'a> {
-    /// When it was written, as the runtime spelled it.
+    /// The timestamp, exactly as the runtime wrote it.
     pub(super) time: &'a str,
     /// Whether the next entry continues it.
     pub(super) partial: bool,
@@ -14,7 +14,7 @@ pub(super) struct LogLine<'a> {
 }
 
 impl<'a> LogLine<'a> {
-    /// Parses an entry without its final newline; `None` when it is none.
+    /// Parses an entry without its final newline; `None` if it is malformed.
     pub(super) fn parse(entry: &'a [u8]) -> Option<Self> {
         let mut parts = entry.splitn(4, |byte| *byte == b' ');
         let time = std::str::from_utf8(parts.next()?).ok()?;

@@ -14,18 +14,18 @@ use jiff::Timestamp;
 
 pub(crate) use follow::copy;
 
-/// What a reader of a log wants.
+/// Options of a log request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LogOptions {
-    /// Go on as the log grows, until the container ends.
+    /// Keep streaming until the container exits.
     pub(crate) follow: bool,
-    /// Only the last so many lines.
+    /// Return only this many lines from the end.
     pub(crate) tail_lines: Option<u64>,
-    /// Stop after so many bytes.
+    /// Stop after this many bytes.
     pub(crate) limit_bytes: Option<u64>,
-    /// Only what was written from this time on.
+    /// Skip entries older than this.
     pub(crate) since: Option<Timestamp>,
-    /// Begin each line with its time.
+    /// Prefix each line with its timestamp.
     pub(crate) timestamps: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Rotates the logs of running containers, whatever the runtime is: CRI leaves that to the kubelet.
-//! What stays is decided by `plan::kubelet::log_rotation`.
+//! Rotates the logs of running containers, which CRI leaves to the kubelet. Retention is decided by
+//! `plan::kubelet::log_rotation`.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,10 +17,10 @@ use crate::convert::log_path;
 use crate::cri::Runtime;
 use crate::pods::PodManager;
 
-/// How often sizes are looked at (the kubelet's `containerLogMonitorInterval`).
+/// How often log sizes are checked (upstream's `containerLogMonitorInterval`).
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// Looks after the logs of all pods; never ends.
+/// Rotates the logs of all pods periodically; never returns.
 pub(crate) async fn run(config: &Config, runtime: &Runtime, pods: &PodManager) {
     let policy = config.settings.log_rotation;
     loop {
@@ -42,7 +42,7 @@ async fn rotate_if_needed(runtime: &Runtime, policy: Policy, container: &str, pa
     let reopen = async || runtime.reopen_log(container).await.map_err(io::Error::other);
     let size = match tokio::fs::metadata(path).await {
         Ok(meta) => meta.len(),
-        // An earlier rotation was left half done.
+        // An earlier rotation was interrupted.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return reopen().await,
         Err(error) => return Err(error),
     };
@@ -53,14 +53,14 @@ async fn rotate_if_needed(runtime: &Runtime, policy: Policy, container: &str, pa
     let task = tokio::task::spawn_blocking(move || rotate(&owned, policy));
     let rotated = task.await.map_err(io::Error::other)??;
     if let Err(error) = reopen().await {
-        // The runtime still writes to the old file: readers find it under its name.
+        // The runtime still writes to the old file, so restore its name for readers.
         tokio::fs::rename(rotated, path).await?;
         return Err(error);
     }
     Ok(())
 }
 
-/// Makes room among the rotated logs and gives the current one a name with its time; that name.
+/// Prunes and compresses rotated logs, then renames the current one with a timestamp. Returns the new path.
 fn rotate(path: &Path, policy: Policy) -> io::Result<PathBuf> {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -76,7 +76,7 @@ fn rotate(path: &Path, policy: Policy) -> io::Result<PathBuf> {
         fs::remove_file(dir.join(name))?;
     }
     for name in cleanup.compress {
-        // On a full disk, say. It stays as it is, and the next rotation tries again.
+        // May fail on a full disk. The file is kept, and the next rotation retries.
         if let Err(error) = compress(&dir.join(name)) {
             tracing::warn!(name, %error, "a rotated log is not compressed");
         }
@@ -94,7 +94,7 @@ fn compress(path: &Path) -> io::Result<()> {
     };
     let unfinished = with_suffix(UNFINISHED);
     if let Err(error) = write_compressed(path, &unfinished) {
-        // On a full disk, its part of the space is what the running container needs.
+        // Free the partial file: on a full disk, the running container needs the space.
         _ = fs::remove_file(&unfinished);
         return Err(error);
     }

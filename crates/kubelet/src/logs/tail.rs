@@ -1,15 +1,15 @@
-//! Where the last lines of a file begin, found from its end.
+//! Finds the last lines of a file by scanning backwards.
 
 use std::io;
 
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, SeekFrom};
 
-/// Bytes read at a time on the way back.
+/// Block size of the backward scan.
 const BLOCK_BYTES: u64 = 64 << 10;
 
-/// The offset at which the last `lines` lines before `end` begin. As for Kubernetes' kubelet, a last line
-/// that lacks its newline does not count, and follows them.
+/// The offset of the last `lines` lines before `end`. As upstream, a final line without a newline is included
+/// but not counted.
 pub(super) async fn tail_offset(file: &mut File, end: u64, lines: u64) -> io::Result<u64> {
     let mut at = end;
     let mut newlines = 0;
@@ -20,7 +20,7 @@ pub(super) async fn tail_offset(file: &mut File, end: u64, lines: u64) -> io::Re
         block.clear();
         (&mut *file).take(at - begin).read_to_end(&mut block).await?;
         for (index, _) in block.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
-            // Before the lines that are wanted, there is the newline of the one before.
+            // The requested lines start after the newline of the line before them.
             if newlines == lines {
                 return Ok(begin + index as u64 + 1);
             }

@@ -1,4 +1,4 @@
-//! What the machine has: processors, memory, disk, and what its kernel calls itself.
+//! The machine's capacity (CPU, memory, disk) and system information.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,7 +13,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use crate::config::{Reserved, Settings};
 use crate::fake_spec::NodeGroup;
 
-/// What a node can hold.
+/// A node's resource capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Capacity {
     pub(super) cpu_milli: u64,
@@ -23,10 +23,10 @@ pub(super) struct Capacity {
 }
 
 impl Capacity {
-    /// What this process may use of the machine: a container or a systemd unit that it runs in
-    /// may allow less than there is. The disk is the one that holds `state_dir`.
+    /// Detects the capacity available to this process, which a container or systemd unit may limit. The disk
+    /// is the one that holds `state_dir`.
     pub(super) fn detect(state_dir: &Path, pods: u32) -> Self {
-        // Knows of affinities and cgroups' quotas.
+        // Respects CPU affinity and cgroup quotas.
         let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
         let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let allowed = cgroup_memory_bytes(&cgroups, Path::new("/sys/fs/cgroup"));
@@ -39,7 +39,7 @@ impl Capacity {
         }
     }
 
-    /// What a fake node is said to have; that of a large server unless stated.
+    /// The capacity of a fake node; defaults to that of a large server.
     pub(super) fn from_group(group: &NodeGroup) -> Self {
         let amount = |name: &str, read: fn(&Quantity) -> Option<i128>| {
             u64::try_from(read(group.capacity.get(name)?)?).ok()
@@ -52,7 +52,7 @@ impl Capacity {
         }
     }
 
-    /// What is left for pods beside what is reserved, and what the node ends pods to keep free.
+    /// The capacity minus reservations and hard eviction thresholds.
     pub(super) fn allocatable(self, settings: &Settings) -> Self {
         let kept = |signal: Signal, capacity: u64| {
             let hard =
@@ -70,7 +70,7 @@ impl Capacity {
         }
     }
 
-    /// As the Node's status lists it.
+    /// The resource list for the Node's status.
     pub(super) fn resources(self) -> BTreeMap<String, Quantity> {
         let cpu = match self.cpu_milli % 1000 {
             0 => (self.cpu_milli / 1000).to_string(),
@@ -88,7 +88,7 @@ impl Capacity {
     }
 }
 
-/// `kubernetes.io/arch` of this machine, in Go's words.
+/// `kubernetes.io/arch` of this machine, as a `GOARCH` name.
 pub(super) fn arch() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -98,7 +98,7 @@ pub(super) fn arch() -> &'static str {
     }
 }
 
-/// What the Node says of its machine and software.
+/// The Node's `status.nodeInfo`.
 pub(super) fn system_info(container_runtime_version: String) -> NodeSystemInfo {
     static OF_MACHINE: LazyLock<NodeSystemInfo> = LazyLock::new(read_system_info);
     NodeSystemInfo { container_runtime_version, ..OF_MACHINE.clone() }

@@ -17,24 +17,23 @@ use tokio::time::Instant;
 use crate::config::Config;
 
 const NAMESPACE: &str = "kube-node-lease";
-/// How long the Lease is good for, in seconds.
+/// The Lease's `leaseDurationSeconds`.
 const DURATION_S: i32 = 40;
-/// How often it is renewed: a quarter of that.
+/// Renewal interval: a quarter of the duration.
 const RENEW_PERIOD: Duration = Duration::from_secs(10);
-/// The pause after a failed renewal: several fit into the Lease's duration.
+/// Delay after a failed renewal: several retries fit into the Lease's duration.
 const RETRY_PERIOD: Duration = Duration::from_secs(2);
-/// Limit of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Renews the Lease of `node` for ever. It belongs to the Node of the latest `uid`, with which it
-/// goes away; of an earlier one it would be collected again and again.
+/// Renews the node's Lease forever. Its owner is the Node with the latest `uid`, so it is deleted with the
+/// Node; with a stale owner it would be garbage collected repeatedly.
 pub(super) async fn renew_loop(client: Client, config: Arc<Config>, mut uid: watch::Receiver<String>) {
     let (mut is_failing, mut is_claimed) = (false, false);
     loop {
         let owner = uid.borrow_and_update().clone();
         let renewal = Box::pin(async {
             let (node, now) = (&config.node_name, config.clock.now());
-            // Of a Lease that names this Node only the time changes, which costs the API server less.
+            // Once the Lease names this Node, patch only `renewTime`, which is cheaper for the API server.
             if is_claimed
                 && patch(&client, node, json!({"spec": {"renewTime": MicroTime(now)}})).await.is_ok()
             {
@@ -46,7 +45,7 @@ pub(super) async fn renew_loop(client: Client, config: Arc<Config>, mut uid: wat
             Ok(renewed) => renewed.err().map(|error| api_message(&error)),
             Err(_) => Some("no answer".to_owned()),
         };
-        // Once for each outage: a device may be without its link for days.
+        // Log once per outage: a device may be offline for days.
         if let Some(message) = failure.as_ref().filter(|_| !is_failing) {
             tracing::warn!(%message, "the node's lease cannot be renewed");
         }
@@ -70,7 +69,8 @@ pub(super) async fn renew_loop(client: Client, config: Arc<Config>, mut uid: wat
     }
 }
 
-/// The time until a whole number of periods has passed since `origin`, which may be less than one ahead.
+/// The time until the next multiple of the period after `origin`, which may lie up to one period in the
+/// future.
 fn until_next_renewal(origin: Instant) -> Duration {
     let since_ms =
         (Instant::now() + RENEW_PERIOD).duration_since(origin).as_millis() % RENEW_PERIOD.as_millis();
@@ -80,7 +80,7 @@ fn until_next_renewal(origin: Instant) -> Duration {
 /// Renews the Lease of the Node with this name and uid, or creates it.
 ///
 /// # Errors
-/// Those of the API server.
+/// The API error, if the patch or the creation fails.
 pub async fn renew_lease(client: &Client, node: &str, uid: &str, now: Timestamp) -> Result<(), kube::Error> {
     let now = MicroTime(now);
     let claim = json!({
@@ -100,7 +100,7 @@ pub async fn renew_lease(client: &Client, node: &str, uid: &str, now: Timestamp)
     }
 }
 
-/// A merge patch whose answer is not decoded.
+/// Sends a merge patch without decoding the response.
 async fn patch(client: &Client, node: &str, patch: Value) -> Result<(), kube::Error> {
     let leases = kube::core::Request::new(Lease::url_path(&(), Some(NAMESPACE)));
     let request = leases.patch(node, &PatchParams::default(), &Patch::Merge(patch));

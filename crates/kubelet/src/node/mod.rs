@@ -1,9 +1,9 @@
 //! The Node object: registered at once, Ready as soon as runtime and network are, and kept
 //! alive by a Lease.
 //!
-//! Nothing here waits on a clock to become Ready: the Node's own watch delivers its pod
-//! CIDR, the runtime is configured with it, and its answer decides. After that the runtime
-//! is asked every few seconds, and a change is written at once.
+//! Becoming Ready is event-driven: the Node's watch delivers the pod CIDR, the runtime is configured with it,
+//! and its status decides. After that the runtime is polled every few seconds, and changes are written
+//! immediately.
 
 mod capacity;
 mod lease;
@@ -31,21 +31,22 @@ use crate::node_state::NodeState;
 pub use lease::renew_lease;
 use object::{Health, Images};
 
-/// The system that a Node names. Guests find the same on any host, and manifests select by this word.
+/// The OS that every Node reports. Guests see the same system on any host, and manifests select on this
+/// value.
 const OS: &str = "linux";
-/// How often the runtime is asked how it is.
+/// Interval between runtime health checks.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
-/// How long the runtime may take to say how it is before it counts as hung.
+/// Timeout of a health check, after which the runtime counts as hung.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the list of images is refreshed.
 const IMAGES_PERIOD: Duration = Duration::from_secs(60);
 /// How often the status is written although nothing changed. A node with an uplink never does: its link may be
 /// metered, and every other node would get the write.
 const REPORT_PERIOD: Duration = Duration::from_secs(300);
-/// The pause after a failed request: from the first to the longest.
+/// Initial and maximum back-off after a failed request.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(10));
 
-/// Registers the node and keeps its object true.
+/// Registers the Node and keeps its status up to date.
 pub(crate) struct NodeReporter {
     config: Arc<Config>,
     client: Client,
@@ -83,7 +84,7 @@ impl NodeReporter {
         Api::all(self.client.clone())
     }
 
-    /// Works until shutdown. Boxed, since an async function has room for its arguments twice.
+    /// Runs until shutdown. `self` is boxed because an async function stores its arguments twice.
     pub(crate) async fn run(self: Box<Self>, nodes: Informer<Node>, shutdown: CancellationToken) {
         let work = async {
             let mut state = Box::<State>::default();
@@ -103,7 +104,7 @@ impl NodeReporter {
         }
     }
 
-    /// Creates the Node, or brings an older one's metadata up to date, and notes its uid.
+    /// Creates the Node, or updates an existing one's metadata, and publishes its UID.
     async fn register(&self, known: &mut State) {
         let (mut delay, mut state, mut logged) = (BACKOFF.0, State::default(), None);
         known.report = None;
@@ -114,7 +115,7 @@ impl NodeReporter {
                     return;
                 }
                 Err(error) => {
-                    // A device may be without a link for weeks, and its log is on flash.
+                    // Log each message once: a device may be offline for weeks, and its log is on flash.
                     let message = api_message(&error);
                     if logged.replace(message.clone()).as_ref() != Some(&message) {
                         tracing::warn!(%message, "the node cannot be registered yet");
@@ -127,7 +128,7 @@ impl NodeReporter {
         }
     }
 
-    /// A node that had its addresses before can run pods without an API server.
+    /// Updates readiness without an API server: a node with a checkpointed pod CIDR can run pods.
     async fn check_standalone(&self, state: &mut State) {
         state.standalone = true;
         let ready = self.check_runtime(state).await.ready();
@@ -136,7 +137,7 @@ impl NodeReporter {
 
     async fn try_register(&self, state: &mut State) -> Result<Node, kube::Error> {
         let config = &self.config;
-        // A fake node brings its addresses along. Ready from its first write, it saves a second one and its events.
+        // A fake node has its own pod CIDR, so it registers as Ready, saving a write and its events.
         let health = if config.has_machine() { Health::starting() } else { self.check_runtime(state).await };
         let mut node = object::node(config);
         let conditions = (&health, Pressures::default());
@@ -160,7 +161,7 @@ impl NodeReporter {
         }
     }
 
-    /// Keeps the status true; never ends.
+    /// Keeps the Node's status up to date for as long as the informer runs.
     async fn status_loop(&self, nodes: Informer<Node>, mut state: Box<State>) {
         let mut changes = nodes.subscribe();
         // A fake runtime never fails.
@@ -171,7 +172,7 @@ impl NodeReporter {
         loop {
             tokio::select! {
                 change = changes.next() => match change {
-                    // Behind our back: come back as a new Node.
+                    // Someone else deleted the Node: register again.
                     Some(Change::Deleted(_)) => {
                         Box::pin(self.register(&mut state)).await;
                         continue;
@@ -199,13 +200,13 @@ impl NodeReporter {
                 }
                 tokio::time::sleep(state.back_off()).await;
             }
-            // A runtime that is about to come up is asked often, a healthy one now and then.
+            // Poll frequently while the runtime is starting, rarely once it is healthy.
             let ready = *self.state.ready.borrow();
             delay = if ready { period } else { (delay * 2).clamp(BACKOFF.0, CHECK_PERIOD) };
         }
     }
 
-    /// Asks the runtime how it is and writes what changed.
+    /// Checks the runtime's health and patches the status if it changed or a report is due.
     async fn check_and_report(&self, state: &mut State) -> Result<(), kube::Error> {
         let shutting_down = *self.state.shutting_down.borrow();
         let health = if shutting_down { Health::shutting_down() } else { self.check_runtime(state).await };
@@ -233,7 +234,7 @@ impl NodeReporter {
             report.fingerprint != fingerprint
                 || (self.config.uplink.is_none() && report.at.elapsed() >= REPORT_PERIOD)
         });
-        // The node lifecycle controller marks nodes that it has not heard of.
+        // The node lifecycle controller overwrites the Ready condition after missed heartbeats.
         let overwritten = node.status.as_ref().map(object::readiness) != Some(object::readiness(&status));
         if !due && !overwritten {
             self.state
@@ -251,13 +252,13 @@ impl NodeReporter {
                 self.state.reported_ready.send_replace(health.ready());
                 Ok(())
             }
-            // The watch will say so, and the Node will be made again.
+            // The watch will deliver the deletion, which triggers re-registration.
             Err(kube::Error::Api(error)) if error.is_not_found() => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// What the runtime says of itself, once it knows the node's addresses.
+    /// Configures the runtime with the pod CIDR if needed, and returns its health.
     async fn check_runtime(&self, state: &mut State) -> Health {
         let runtime = &self.runtime;
         if state.runtime_version.is_none() {
@@ -287,7 +288,7 @@ impl NodeReporter {
         match tokio::time::timeout(CHECK_TIMEOUT, runtime.status()).await {
             Ok(Ok(response)) => Health::from_status(&response, state.runtime_version.clone()),
             Ok(Err(error)) => {
-                // A new runtime process has to be told again.
+                // The runtime may have restarted and must be configured again.
                 state.cidr = None;
                 state.runtime_version = None;
                 Health::down(&error.to_string())
@@ -307,7 +308,7 @@ impl NodeReporter {
         }
     }
 
-    /// Tells what the node has become.
+    /// Records an event for a change of the node's status.
     fn record_status_event(&self, reason: &str) {
         let message = format!("Node {} status is now: {reason}", self.config.node_name);
         self.events.node_event(Type::Normal, reason, &message);
@@ -318,18 +319,18 @@ fn is_unschedulable(node: Option<&Node>) -> bool {
     node.and_then(|node| node.spec.as_ref()?.unschedulable) == Some(true)
 }
 
-/// What is known of the node between two reports.
+/// The reporter's state between two status updates.
 #[derive(Default)]
 struct State {
     node: Option<Arc<Node>>,
-    /// Nobody says what the node's addresses are: those of the last run are.
+    /// No API server is reachable, so the checkpointed pod CIDR is used.
     standalone: bool,
-    /// What the runtime was told.
+    /// The pod CIDR that the runtime is configured with.
     cidr: Option<String>,
     runtime_version: Option<String>,
     images: Images,
     images_at: Option<Instant>,
-    /// The pressures that events have told.
+    /// The pressures last reported in events.
     reported_pressures: Option<Pressures>,
     report: Option<Report>,
     retry_delay: Option<Duration>,
@@ -338,9 +339,10 @@ struct State {
 /// The last write of the status.
 struct Report {
     at: Instant,
-    /// Of what was sent.
+    /// Hash of the status that was sent.
     fingerprint: u64,
-    /// What the API server made of it. The informer's copy takes its place, so that thousands of fake nodes keep one each.
+    /// The Node that the API server returned. Later replaced by the informer's copy, so that thousands of
+    /// fake nodes hold only one each.
     stored: Arc<Node>,
 }
 

@@ -1,4 +1,4 @@
-//! What the Node says: labels, capacity, conditions, addresses, images.
+//! Builds the Node object: labels, capacity, conditions, addresses, images.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -22,9 +22,9 @@ use crate::config::Config;
 use crate::devices;
 use crate::volumes::local_path_dir;
 
-/// Images listed in the Node, the largest first; scheduling profits from no more.
+/// Maximum images listed in the Node, largest first; more would not help scheduling.
 const IMAGES_MAX: usize = 50;
-/// What fake nodes are known by; and nothing answers at their addresses.
+/// Labels that mark fake nodes and exclude them from load balancers, as their addresses are unreachable.
 const FAKE_LABELS: [&str; 2] =
     ["coracle.dev/fake", "node.kubernetes.io/exclude-from-external-load-balancers"];
 
@@ -36,29 +36,29 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// Nothing has been asked yet.
+    /// The runtime has not been checked yet.
     pub(super) fn starting() -> Self {
         let problem = Some("the kubelet is starting".to_owned());
         Self { problem, runtime_version: None }
     }
 
-    /// The runtime cannot be reached or refuses.
+    /// The runtime is unreachable or returned an error.
     pub(super) fn down(message: &str) -> Self {
         let problem = Some(format!("container runtime is down: {message}"));
         Self { problem, runtime_version: None }
     }
 
-    /// The machine is about to stop.
+    /// The node is shutting down.
     pub(super) fn shutting_down() -> Self {
         Self { problem: Some("node is shutting down".to_owned()), runtime_version: None }
     }
 
-    /// The runtime does not answer.
+    /// The health check timed out.
     pub(super) fn runtime_unresponsive(timeout: Duration) -> Self {
         Self::down(&format!("no answer within {} s", timeout.as_secs()))
     }
 
-    /// What the runtime says of itself.
+    /// Derives the health from the runtime's `Status` response.
     pub(super) fn from_status(response: &cri::StatusResponse, runtime_version: Option<String>) -> Self {
         let conditions = response.status.as_ref().map(|s| s.conditions.as_slice());
         let conditions = conditions.unwrap_or_default();
@@ -153,7 +153,7 @@ pub(super) fn metadata_patch(node: &Node) -> Value {
     }})
 }
 
-/// The Node's status; `known` is the one before, whose transition times are kept.
+/// Builds the Node's status, keeping the transition times of `previous`.
 pub(super) fn status(
     config: &Config,
     api_address: SocketAddr,
@@ -195,8 +195,7 @@ pub(super) fn status(
     }
 }
 
-/// Lets pods have what else the stored Node says that there is: extended resources, of which administrators
-/// tell by its capacity.
+/// Copies extended resources, which administrators add to the stored Node's capacity, into `allocatable`.
 pub(super) fn add_extended_allocatable(status: &mut NodeStatus, stored: Option<&NodeStatus>) {
     let reported = stored.and_then(|stored| stored.capacity.as_ref());
     let extended = reported
@@ -207,12 +206,12 @@ pub(super) fn add_extended_allocatable(status: &mut NodeStatus, stored: Option<&
     allocatable.extend(extended.map(|(name, amount)| (name.clone(), amount.clone())));
 }
 
-/// Whether a resource is neither the kubelet's nor Kubernetes' own.
+/// Whether `name` is an extended resource: qualified, and outside `kubernetes.io`.
 fn is_extended(name: &str) -> bool {
     name.contains('/') && !name.contains("kubernetes.io/")
 }
 
-/// Equal for statuses that say the same, heartbeat times aside.
+/// Hashes a status, ignoring heartbeat times.
 pub(super) fn fingerprint(status: &NodeStatus) -> u64 {
     let mut status = status.clone();
     for condition in status.conditions.iter_mut().flatten() {
@@ -229,10 +228,10 @@ pub(super) fn readiness(status: &NodeStatus) -> Option<&str> {
     ready.map(|c| c.status.as_str())
 }
 
-/// The patch that stores `status` in the place of `stored`.
+/// The strategic merge patch that replaces `stored` with `status`.
 pub(super) fn status_patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> Value {
     let mut status = json!(status);
-    // Resources are merged by name, and one that is no longer there must not stay.
+    // Resources are merged by name, so removed ones must be set to null.
     let before = stored.and_then(|stored| stored.allocatable.as_ref()).into_iter().flatten();
     for (name, _) in before.filter(|(name, _)| is_extended(name)) {
         if let Some(allocatable) = status["allocatable"].as_object_mut() {
@@ -305,7 +304,7 @@ fn conditions(
         .collect()
 }
 
-/// The words by which events tell what became of the node's pressures; at first, of each.
+/// Event reasons for the pressures that changed since `reported`; for all of them if it is `None`.
 pub(super) fn pressure_event_reasons(
     reported: Option<Pressures>,
     now: Pressures,

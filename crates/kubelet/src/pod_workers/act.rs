@@ -1,4 +1,4 @@
-//! Executes a plan's actions, in order, and notes in the pod's memory what failed.
+//! Executes a plan's actions in order, and records failures in the pod's state.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -25,17 +25,17 @@ use crate::pods::PodEntry;
 use crate::termination_message;
 use crate::volumes;
 
-/// Limit of deleting a pod's object.
+/// Timeout for deleting the Pod object.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What one action hands to those after it.
+/// Results that one action passes to later ones.
 #[derive(Default)]
 pub(super) struct SyncContext {
     /// Image references by container.
     pub(super) images: HashMap<String, String>,
-    /// References of the images that volumes are, by volume.
+    /// Image references of image volumes, by volume name.
     pub(super) volumes: HashMap<String, String>,
-    /// Ids of containers just made, by name.
+    /// IDs of the containers just created, by name.
     pub(super) created: HashMap<String, String>,
 }
 
@@ -87,7 +87,7 @@ pub(super) async fn execute(
     true
 }
 
-/// Volumes and sandbox, at the same time; false when either failed.
+/// Mounts volumes and creates the sandbox concurrently. Returns `false` if either failed.
 async fn prepare(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, actions: &[Action]) -> bool {
     let mount = actions.contains(&Action::MountVolumes);
     let attempt = actions.iter().find_map(|action| match action {
@@ -109,10 +109,10 @@ async fn prepare(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, a
     match mounted {
         None => {}
         Some(Ok(())) if workers.config.has_machine() => state.mark_mounted(),
-        // Nothing is there to be refreshed.
+        // A fake node has no volume contents to refresh.
         Some(Ok(())) => state.memory.volumes = Volumes::Mounted,
         Some(Err(error)) if state.refresh_at.is_some() => {
-            // What the volumes showed before goes on being used.
+            // A failed refresh keeps the previous contents.
             let message = error.to_string();
             workers.events.pod_event(&entry.id, None, Type::Warning, reason::FAILED_MOUNT, &message);
             state.mark_mounted();
@@ -142,14 +142,14 @@ async fn prepare(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, a
             workers.events.pod_event(&entry.id, None, Type::Warning, reason, &message);
             let previous = state.memory.sandbox_failure.as_ref();
             state.memory.sandbox_failure = Some(Failure::after(previous, SANDBOX, reason, message, now));
-            // Half a sandbox may be left.
+            // A partly created sandbox may remain.
             state.complete = false;
         }
     }
     ready
 }
 
-/// Why something of a pod could not be ended or removed.
+/// A failure to stop or remove a part of a pod.
 #[derive(Debug, thiserror::Error)]
 enum CleanUpError {
     #[error(transparent)]
@@ -162,7 +162,7 @@ enum CleanUpError {
     Join(#[from] JoinError),
 }
 
-/// Executes an action that ends or removes something.
+/// Executes an action that resizes, stops or removes something.
 async fn clean_up(
     workers: &PodWorkers,
     entry: &PodEntry,
@@ -208,7 +208,7 @@ async fn clean_up(
     }
 }
 
-/// Gives a running container the resources that it asks for now, and notes what came of it.
+/// Resizes a running container to its desired resources and records the outcome.
 async fn resize(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, id: &str, name: &str) {
     let (Some(spec), Some(container)) = (state.pod.spec.as_ref(), state.container(name)) else { return };
     let (desired, pod_resources) = (container.resources.clone().unwrap_or_default(), spec.resources.clone());
@@ -243,8 +243,7 @@ async fn resize(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, id
     }
 }
 
-/// Removes the log and the termination message of a container that is gone. What cannot be removed now goes with
-/// the pod.
+/// Removes the log and termination message of a removed container. Leftovers are deleted with the pod.
 async fn remove_container_files(workers: &PodWorkers, entry: &PodEntry, container: String, attempt: u32) {
     if !workers.config.has_machine() {
         return;
@@ -269,7 +268,7 @@ async fn delete_pod(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState
         ..DeleteParams::default()
     };
     match with_timeout(DELETE_TIMEOUT, api.delete(&entry.id.name, &params)).await {
-        // Gone already, or another pod has the name by now.
+        // 404: already deleted. 409: another pod has the name now.
         Err(error) if !matches!(error.code(), Some(404 | 409)) => {
             state.delete_failed(error.to_string());
             Err(error)

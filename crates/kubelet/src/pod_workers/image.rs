@@ -1,4 +1,4 @@
-//! The first step that starts a container: its image, by the pull policy and with the pod's secrets.
+//! Ensures that a container's image is present, honouring the pull policy and the pod's pull secrets.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::convert;
 use crate::cri::{CallError, image_spec};
 use crate::pods::PodEntry;
 
-/// Makes sure that the node has the image of a container, and those that its volumes are.
+/// Ensures that a container's image and its image volumes are present.
 pub(super) async fn ensure(
     workers: &PodWorkers,
     entry: &PodEntry,
@@ -52,7 +52,7 @@ pub(super) async fn ensure(
     Ok(())
 }
 
-/// Makes sure that the node has an image for a container; the runtime's reference of it.
+/// Ensures that one image is present and returns the runtime's reference to it.
 async fn ensure_one(
     workers: &PodWorkers,
     entry: &PodEntry,
@@ -72,12 +72,12 @@ async fn ensure_one(
         event(Type::Warning, "InspectFailed", message.clone());
         return Err(StartError::new(reason::INVALID_IMAGE_NAME, message));
     }
-    // The runtime is asked again and again for a container whose program it compiles. Its image was pulled before.
+    // Creation is retried while the runtime compiles the module; the image has already been pulled.
     let is_compiling = state.memory.failures.get(name).is_some_and(|last| last.reason == reason::COMPILING);
     if is_compiling && let Ok(Some(found)) = workers.runtime.image_status(image).await {
         return Ok(found.id);
     }
-    // What has run here must start again without a link, and the registry is behind that link.
+    // A container that ran here must be able to restart offline, when the registry is unreachable.
     let is_restart = state.containers.iter().any(|known| known.name == name);
     let may_be_offline = workers.config.settings.autonomous || workers.node.is_standalone();
     let policy = match policy {
@@ -85,7 +85,7 @@ async fn ensure_one(
         other => other,
     };
     let present = match policy {
-        // Whether it is there does not matter: it is pulled.
+        // Pulled whether or not it is present.
         PullPolicy::Always => None,
         PullPolicy::IfNotPresent | PullPolicy::Never => {
             let found = workers.runtime.image_status(image).await;
@@ -100,7 +100,7 @@ async fn ensure_one(
     if let Some(found) = &present
         && !may_use(workers, entry, state, name, (image, found.id.as_str())).await
     {
-        // As if it were not there: nobody is to learn what others have.
+        // Treat it as absent, so as not to reveal which images others have pulled.
         step = policy.step(false);
     }
     match (step, present) {
@@ -139,7 +139,7 @@ async fn ensure_one(
     }
 }
 
-/// Whether a pod may use an image that the node has, without asking the registry.
+/// Whether a pod may use an image already on the node without authenticating to the registry.
 async fn may_use(
     workers: &PodWorkers,
     entry: &PodEntry,
@@ -157,7 +157,7 @@ async fn may_use(
     pulls.admits(id, image, &presented)
 }
 
-/// Pulls with each login in turn, until one will do; without any, as anybody. With which, is noted.
+/// Tries each login in turn, or pulls anonymously if there are none. Records which one succeeded.
 async fn pull(
     workers: &PodWorkers,
     entry: &PodEntry,
@@ -196,7 +196,7 @@ async fn pull(
 #[derive(Default)]
 struct PullSecrets {
     found: Vec<Arc<Secret>>,
-    /// Those that no API server could be asked for.
+    /// Secrets that could not be fetched because the API server is unavailable.
     unavailable: Vec<HashedCredential>,
 }
 
@@ -207,15 +207,15 @@ impl PullSecrets {
     }
 }
 
-/// The pod's pull secrets; those of its ServiceAccount are among them since its admission. One that
-/// cannot be had is told and done without.
+/// Fetches the pod's pull secrets, to which admission has added its ServiceAccount's. Missing ones are
+/// reported in an event and skipped.
 async fn fetch_pull_secrets(
     workers: &PodWorkers,
     entry: &PodEntry,
     state: &PodState,
     container: &str,
 ) -> PullSecrets {
-    // A first pull may share what other pods fetched; after a failure somebody may have fixed it.
+    // A first pull may use the cache; after a failure, refetch in case the secret was fixed.
     let is_retry = state.memory.failures.contains_key(container);
     let since = if is_retry { tokio::time::Instant::now() } else { state.since };
     let (mut secrets, mut missing) = (PullSecrets::default(), Vec::new());

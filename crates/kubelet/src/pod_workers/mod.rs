@@ -1,7 +1,7 @@
-//! The pod workers: each takes updates of one pod, asks the runtime what there is of it, plans, acts and
-//! reports, until there is nothing left to do now.
+//! Pod workers. Each takes one pod's updates, refreshes its runtime state, plans, executes the plan and
+//! writes the status, until the pod is in sync.
 //!
-//! A worker is a task that lives only as long; what it knows of its pod is kept for the next one.
+//! A worker's task then exits; its state is kept for the pod's next task.
 
 mod act;
 mod image;
@@ -34,7 +34,7 @@ use crate::static_pods::MirrorPods;
 use status::StatusWrites;
 use worker::Worker;
 
-/// What the workers of all pods use, and what they know of each.
+/// Dependencies shared by all pod workers, and each pod's worker state.
 pub(crate) struct PodWorkers {
     pub(crate) config: Arc<Config>,
     pub(crate) client: Client,
@@ -47,12 +47,12 @@ pub(crate) struct PodWorkers {
     pub(crate) objects: ObjectFetcher,
     pub(crate) services: Informer<Service>,
     pub(crate) status_writes: StatusWrites,
-    /// By the pods' uids.
+    /// Worker state by pod UID.
     pub(crate) workers: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Worker>>>>,
 }
 
 impl PodWorkers {
-    /// Starts a worker for each pod that comes out of the queue; they end with this future.
+    /// Spawns a worker task for each queued pod. Dropping this future aborts them.
     pub(crate) async fn run(self: Arc<Self>, mut queue: mpsc::UnboundedReceiver<Arc<PodEntry>>) {
         let mut running = JoinSet::new();
         loop {
@@ -66,7 +66,7 @@ impl PodWorkers {
         }
     }
 
-    /// What the pod's earlier workers have left for the next one.
+    /// The pod's worker state, created on first use.
     fn worker(&self, entry: &PodEntry) -> Arc<tokio::sync::Mutex<Worker>> {
         let mut workers = self.workers.lock();
         let new = || Arc::new(tokio::sync::Mutex::new(Worker::new(entry, self.config.clock.clone())));
@@ -76,7 +76,7 @@ impl PodWorkers {
     /// Forgets a pod that is gone.
     fn forget(&self, uid: &str) {
         self.objects.forget(uid);
-        // Before its entry: a pod that comes again begins anew.
+        // Remove this before the entry, so that a re-added pod starts with fresh state.
         self.workers.lock().remove(uid);
         self.pods.forget(uid);
     }

@@ -1,4 +1,4 @@
-//! Sets up the volumes of a pod, with what the API server has for them.
+//! Fetches the sources of a pod's volumes and sets the volumes up.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::objects::FetchError;
 use crate::pods::PodEntry;
 use crate::volumes::{self, MountError};
 
-/// Why a pod's volumes are not there, as the user will read it.
+/// A failure to set up a pod's volumes. The message is shown to users.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum VolumesError {
     #[error(transparent)]
@@ -41,7 +41,7 @@ pub(super) async fn set_up(
     };
     let sources = match fetched {
         Ok(sources) => sources,
-        // What is there from before goes on being used.
+        // Keep using the existing contents.
         Err(error) if error.is_outage() => None,
         Err(error) => return Err(error.into()),
     };
@@ -54,7 +54,7 @@ pub(super) async fn set_up(
     Ok(task.await??)
 }
 
-/// What the pod's volumes are made of.
+/// Fetches the ConfigMaps, Secrets, tokens and PersistentVolumes that the pod's volumes need.
 async fn volume_sources(
     workers: &PodWorkers,
     entry: &PodEntry,

@@ -1,5 +1,4 @@
-//! Brings what is known of a pod up to date with the runtime, asking only about what may
-//! have changed.
+//! Refreshes a pod's cached runtime state, querying only what may have changed.
 
 use coracle_plan::kubelet::{ContainerPhase, ContainerRecord};
 
@@ -30,14 +29,14 @@ pub(super) async fn refresh(
             refresh_container(workers, state, &id, None).await?;
             state.stale_containers.remove(&id);
         }
-        // A container of an unknown sandbox asks for the lists; they settle it.
+        // A container whose sandbox is unknown requires another relist.
         if state.complete {
             return Ok(());
         }
     }
 }
 
-/// Asks the runtime how a container is now.
+/// Refreshes one container's status from the runtime.
 pub(super) async fn refresh_container(
     workers: &PodWorkers,
     state: &mut PodState,
@@ -49,7 +48,7 @@ pub(super) async fn refresh_container(
         (Some(sandbox), _) => sandbox.to_owned(),
         (None, Some(at)) => state.containers[at].sandbox_id.clone(),
         (None, None) => {
-            // Made by a call whose answer never came: the lists will tell where it belongs.
+            // Created by a call whose response was lost; a relist will find its sandbox.
             state.complete = false;
             return Ok(());
         }
@@ -59,7 +58,7 @@ pub(super) async fn refresh_container(
             let mut record = convert::record(&status, &sandbox, &state.clock);
             let before = at.map(|at| &state.containers[at]);
             match before.filter(|before| before.state == ContainerPhase::Exited) {
-                // The files of a pod that is over may be gone.
+                // Keep the earlier message: the files of a terminated pod may be gone.
                 Some(before) => record.message.clone_from(&before.message),
                 None => add_termination_message(workers, state, &mut record).await,
             }
@@ -77,7 +76,7 @@ pub(super) async fn refresh_container(
     Ok(())
 }
 
-/// Adds to the record of a container what it left to say, if it has ended.
+/// Appends an exited container's termination message to its record.
 async fn add_termination_message(workers: &PodWorkers, state: &PodState, record: &mut ContainerRecord) {
     if record.state != ContainerPhase::Exited || !workers.config.has_machine() {
         return;
@@ -90,7 +89,7 @@ async fn add_termination_message(workers: &PodWorkers, state: &PodState, record:
     record.message.push_str(&message);
 }
 
-/// Asks the runtime how a sandbox is now.
+/// Refreshes one sandbox's status from the runtime.
 pub(super) async fn refresh_sandbox(
     workers: &PodWorkers,
     state: &mut PodState,
@@ -105,7 +104,7 @@ pub(super) async fn refresh_sandbox(
         && sandbox.ips.is_empty()
         && let Some(before) = state.sandboxes.iter().find(|s| s.id == id)
     {
-        // It gave its addresses back when it was stopped; its pod is known by them still.
+        // A stopped sandbox has released its IPs, but the pod still reports them.
         sandbox.ips.clone_from(&before.ips);
     }
     state.sandboxes.retain(|s| s.id != id);
@@ -113,8 +112,8 @@ pub(super) async fn refresh_sandbox(
     Ok(())
 }
 
-/// Looks at everything that a list shows in another state than is known. What a list does
-/// not show is asked for by name: the list may be older than what was made since.
+/// Refreshes everything whose listed state differs from the cached one. Anything missing from the list is
+/// queried by ID, as it may be newer than the list.
 async fn reconcile(workers: &PodWorkers, state: &mut PodState, found: &RuntimePod) -> Result<(), CallError> {
     let mut sandboxes: Vec<String> = state
         .sandboxes

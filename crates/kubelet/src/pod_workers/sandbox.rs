@@ -1,4 +1,4 @@
-//! Makes the sandbox that the containers of a pod run in.
+//! Creates a pod's sandbox.
 
 use coracle_client::api_message;
 use coracle_client::events::Type;
@@ -13,7 +13,7 @@ use crate::cri::CallError;
 use crate::identity::FQDN_BYTES_MAX;
 use crate::pods::PodEntry;
 
-/// Why a pod has no sandbox, as the user will read it.
+/// A failure to create a sandbox. The message is shown to users.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SandboxError {
     #[error("the pod has no specification")]
@@ -34,15 +34,15 @@ pub(super) enum SandboxError {
     Call(#[from] CallError),
 }
 
-/// Makes the pod's sandbox, as soon as the node can take one.
+/// Creates the pod's sandbox once the node is ready.
 pub(super) async fn create(
     workers: &PodWorkers,
     entry: &PodEntry,
     state: &PodState,
     attempt: u32,
 ) -> Result<Sandbox, SandboxError> {
-    // Until the node has its addresses a sandbox can only fail. The sender lives as long as
-    // the workers, so this cannot end early.
+    // Creation would fail until the node has its pod CIDR. The sender outlives the workers, so this wait
+    // cannot end early.
     let _ = workers.node.ready.subscribe().wait_for(|ready| *ready).await;
     let Some(spec) = state.pod.spec.as_ref() else {
         return Err(SandboxError::NoSpecification);
@@ -72,7 +72,7 @@ pub(super) async fn create(
     Ok(convert::sandbox(&status, &state.clock))
 }
 
-/// The runtime's name for a RuntimeClass; empty for the default.
+/// The handler of a RuntimeClass; empty for the default.
 async fn runtime_handler(workers: &PodWorkers, class: Option<&str>) -> Result<String, SandboxError> {
     let Some(class) = class.filter(|name| !name.is_empty()) else { return Ok(String::new()) };
     let api: Api<RuntimeClass> = Api::all(workers.client.clone());

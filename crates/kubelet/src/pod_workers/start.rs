@@ -1,4 +1,4 @@
-//! Two of the steps that start a container: its creation and its start. Its image is in `image`.
+//! Creates and starts containers. Images are pulled in `image`.
 
 use std::time::Duration;
 
@@ -26,19 +26,19 @@ use crate::security;
 use crate::termination_message;
 use crate::volumes::{self, MountInput};
 
-/// How long a `postStart` hook may take. Kubernetes knows no limit; the pod's deletion ends it sooner.
+/// Timeout of a `postStart` hook. Kubernetes has none; deleting the pod interrupts the hook.
 const POST_START_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// How long a container waits for the Services, whose addresses its environment tells. Without an API
-/// server it starts without.
+/// How long to wait for the Service informer to sync. After that the container starts without Service
+/// environment variables.
 const SERVICE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a container could not be started: the reason of its waiting state, and more.
+/// A failure to start a container, with the reason and message for its waiting state.
 #[derive(Debug)]
 pub(super) struct StartError {
     pub(super) reason: &'static str,
     pub(super) message: String,
-    /// The image that could not be had, where it is that of a volume.
+    /// The unavailable image, if it belongs to an image volume.
     pub(super) volume_image: Option<String>,
 }
 
@@ -48,7 +48,7 @@ impl StartError {
     }
 }
 
-/// Makes the container in the pod's sandbox.
+/// Creates the container in the pod's sandbox.
 pub(super) async fn create(
     workers: &PodWorkers,
     entry: &PodEntry,
@@ -104,7 +104,7 @@ pub(super) async fn create(
     Ok(())
 }
 
-/// Gives a container that names a group but no user the user of its image.
+/// Defaults the user to the image's if the container sets only a group.
 async fn default_user(workers: &PodWorkers, config: &mut ContainerConfig) -> Result<(), StartError> {
     let context = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut());
     let (Some(context), Some(image)) =
@@ -122,7 +122,7 @@ fn config_error(cause: impl ToString) -> StartError {
     StartError::new(reason::CREATE_CONTAINER_CONFIG_ERROR, cause.to_string())
 }
 
-/// Starts the container just made and notes what the runtime says of it.
+/// Starts the container just created and records its status.
 pub(super) async fn start(
     workers: &PodWorkers,
     entry: &PodEntry,
@@ -136,7 +136,7 @@ pub(super) async fn start(
         return Err(run_error(&"the container was not made"));
     };
     let started = workers.runtime.start_container(&id).await;
-    // Whatever came of it, the container exists now.
+    // The container exists whether or not it started.
     let refreshed = refresh_container(workers, state, &id, Some(&sandbox_id)).await;
     started.map_err(|e| run_error(&e))?;
     refreshed.map_err(|e| run_error(&e))?;
@@ -168,7 +168,7 @@ async fn run_post_start(
     else {
         return Ok(());
     };
-    // Whoever reads events need not be told what a command printed or a server answered.
+    // The hook's output goes only to the log, not into the event.
     tracing::warn!(pod = %entry.id.name, container = %name, why = %reason, "a postStart hook failed");
     let event = "FailedPostStartHook";
     workers.events.pod_event(&entry.id, state.field_path(name), Type::Warning, event, "PostStartHook failed");
@@ -190,7 +190,7 @@ pub(super) fn find_specs<'a>(
     })
 }
 
-/// The sandbox that containers are made in.
+/// The pod's newest ready sandbox.
 fn ready_sandbox(state: &PodState) -> Result<&Sandbox, StartError> {
     let ready = state.sandboxes.iter().filter(|s| s.ready);
     ready
@@ -207,7 +207,7 @@ async fn make_environment(
     attempt: u32,
 ) -> Result<Vec<(String, String)>, StartError> {
     let objects = env_references(container);
-    // A first start may share what other pods fetched; later ones see changes since.
+    // A first start may use the cache; restarts and retries refetch.
     let bypass_cache = attempt > 0 || state.memory.failures.contains_key(&container.name);
     let since = if bypass_cache { tokio::time::Instant::now() } else { state.since };
     let (config, uid, name) = (&workers.config, &entry.id.uid, &container.name);
@@ -248,7 +248,7 @@ async fn make_environment(
         services: &visible,
     })
     .map_err(config_error)?;
-    // Also the variables of Services cannot be made again by a node that starts alone.
+    // A node that starts standalone cannot rebuild the Service variables either.
     if !objects.is_empty() || config.outlives_masters {
         checkpoint::save_environment(config, uid, name, &resolved);
     }

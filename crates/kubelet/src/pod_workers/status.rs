@@ -22,13 +22,12 @@ use crate::checkpoint;
 use crate::identity::PodId;
 use crate::pods::PodEntry;
 
-/// Limit of one write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Status writes of all pods at the same time; more wait their turn.
+/// Maximum concurrent status writes across all pods; further ones queue.
 const WRITES_MAX: usize = 32;
 
-/// Turns of writing statuses.
+/// Limits concurrent status writes.
 pub(crate) struct StatusWrites(Semaphore);
 
 impl Default for StatusWrites {
@@ -37,10 +36,10 @@ impl Default for StatusWrites {
     }
 }
 
-/// Why a status is not stored.
+/// A failure to write a pod's status.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StatusError {
-    /// The last write failed so, and it is not time for the next one.
+    /// The last write failed with this message and its back-off has not expired.
     #[error("{0}")]
     BackingOff(String),
     #[error(transparent)]
@@ -57,7 +56,7 @@ pub(super) struct ReportedStatus {
     failure: Option<Failure>,
     /// The uid of the mirror pod that it was written to.
     mirror: Option<String>,
-    /// Whether the next start of the kubelet will know the pod without an API server.
+    /// Whether the pod has been checkpointed for a restart without an API server.
     is_checkpointed: bool,
 }
 
@@ -78,10 +77,10 @@ impl ReportedStatus {
         self.failure.as_ref().map(|f| f.retry_at)
     }
 
-    /// Brings the stored status up to date; does nothing while a failed write waits.
+    /// Patches the stored status, unless an earlier failure is still backing off.
     ///
     /// # Errors
-    /// What went wrong, for the log.
+    /// If the write fails or is backing off.
     pub(super) async fn write(
         &mut self,
         workers: &PodWorkers,
@@ -115,28 +114,28 @@ impl ReportedStatus {
                     && !stored.is_terminal_or_deleted(desired.phase.as_deref());
                 let is_first = self.newest(pod).start_time.is_none();
                 self.version = parse_version(stored.resource_version.as_deref());
-                // What others have changed meanwhile comes with the pod itself.
+                // Changes by other writers arrive through the watch.
                 self.status = desired;
                 self.failure = None;
                 self.is_checkpointed |= should_checkpoint;
                 if should_checkpoint && is_first {
-                    // A small new file is written sooner than another thread is woken for it.
+                    // Writing a small new file is faster than waking a blocking thread.
                     checkpoint::save_pod(&workers.config, &uid, &json);
                 } else if should_checkpoint {
-                    // To replace one may take its time.
+                    // Replacing a file can be slow.
                     let config = workers.config.clone();
                     let save = move || checkpoint::save_pod(&config, &uid, &json);
-                    // Only a panic or the end of the process keeps it from being done.
+                    // Fails only on a panic or at shutdown.
                     let _ = tokio::task::spawn_blocking(save).await;
                 }
                 return Ok(());
             }
-            // The watch will say that it is gone.
+            // The watch will deliver the deletion.
             Err(error) if error.code() == Some(404) => return Ok(()),
             Err(error) => error,
         };
         if !self.is_checkpointed && !is_static(pod) {
-            // The API server went away before it told what it stores: what it told last must do.
+            // The write returned no pod, so checkpoint the last version received.
             let json = serde_json::to_string(pod)?;
             checkpoint::save_pod(&workers.config, &uid, &json);
             self.is_checkpointed = true;
@@ -150,9 +149,9 @@ impl ReportedStatus {
         error.into()
     }
 
-    /// What is stored of a static pod is its mirror's; the uid of that.
+    /// Adopts the mirror pod's status as the stored status of a static pod. Returns the mirror's UID.
     fn adopt_mirror(&mut self, mirror: &Pod) -> String {
-        // Also of the version that this kubelet has made: others may have had a part in it.
+        // Also at the version that this kubelet wrote, which may include others' changes.
         if self.version <= version(mirror) || self.mirror != mirror.metadata.uid {
             self.version = version(mirror);
             self.status = mirror.status.clone().unwrap_or_default();
@@ -162,7 +161,7 @@ impl ReportedStatus {
     }
 }
 
-/// Sends a patch of a pod's status; what is read of the pod as it is stored then, and all its JSON.
+/// Patches a pod's status. Returns the stored pod's metadata and its full JSON.
 async fn send_patch(
     workers: &PodWorkers,
     id: &PodId,
@@ -176,7 +175,7 @@ async fn send_patch(
     Ok((stored, json))
 }
 
-/// What is read of a pod that was written, which is in its metadata.
+/// The metadata fields needed from a patched pod.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct StoredMeta {
@@ -185,14 +184,14 @@ struct StoredMeta {
 }
 
 impl StoredMeta {
-    /// Reads the JSON of a pod, as a rule no further than its metadata.
+    /// Parses a pod's JSON, usually stopping after the metadata.
     fn parse(json: &str) -> serde_json::Result<Self> {
         #[derive(Deserialize)]
         struct Whole {
             metadata: StoredMeta,
         }
         match json.split_once(r#""metadata":"#) {
-            // They are the pod's own: nothing but the pod itself has begun before them.
+            // This is the top-level metadata: only the pod's own object has been opened before it.
             Some((before, rest)) if before.matches('{').count() == 1 => {
                 Self::deserialize(&mut serde_json::Deserializer::from_str(rest))
             }
@@ -200,7 +199,7 @@ impl StoredMeta {
         }
     }
 
-    /// Whether it has ended by its phase, or is about to: the next start need not know it.
+    /// Whether the pod is terminal or being deleted, and so needs no checkpoint.
     fn is_terminal_or_deleted(&self, phase: Option<&str>) -> bool {
         matches!(phase, Some("Succeeded" | "Failed")) || self.deletion_timestamp.is_some()
     }
@@ -210,7 +209,7 @@ fn version(pod: &Pod) -> u64 {
     parse_version(pod.metadata.resource_version.as_deref())
 }
 
-/// A resourceVersion as a number; Kubernetes promises that they compare so.
+/// Parses a resourceVersion; Kubernetes guarantees that they compare numerically.
 fn parse_version(version: Option<&str>) -> u64 {
     version.and_then(|version| version.parse().ok()).unwrap_or(0)
 }

@@ -1,4 +1,4 @@
-//! Stops containers, in their order and with their grace and `preStop` hooks.
+//! Stops containers in order, honouring grace periods and `preStop` hooks.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -15,11 +15,11 @@ use crate::cri::CallError;
 use crate::hooks;
 use crate::pods::PodEntry;
 
-/// The shortest grace that a container gets if it gets any, in seconds, also after a `preStop` hook or the wait for
-/// others has used it up (the kubelet's figure).
+/// Minimum of a non-zero grace period, even after a `preStop` hook or waiting for other containers has used
+/// it up (as upstream).
 const GRACE_MIN_S: i64 = 2;
 
-/// Stops containers together, each when those that it is to outlive have ended.
+/// Stops containers concurrently; each first waits for those in its `after` list.
 pub(super) async fn stop_containers(
     workers: &PodWorkers,
     entry: &PodEntry,
@@ -30,7 +30,7 @@ pub(super) async fn stop_containers(
         let path = state.field_path(&stop.container);
         workers.events.pod_event(&entry.id, path, Type::Normal, "Killing", &stop.message);
     }
-    // A hook runs once, also where a stop is begun again with another grace.
+    // A hook runs only once, even if the stop is restarted with another grace period.
     let fresh: Vec<bool> = stops.iter().map(|stop| state.stopping.insert(stop.id.clone())).collect();
     let view: &PodState = state;
     let ended: HashMap<&str, CancellationToken> =
@@ -42,7 +42,7 @@ pub(super) async fn stop_containers(
         }
         let others = stop.after.iter().filter_map(|id| ended.get(id.as_str()));
         let predecessors = join_all(others.map(CancellationToken::cancelled));
-        // Without grace left nobody waits for anybody.
+        // Wait for the others only while the grace period lasts.
         let _ = tokio::time::timeout(grace(stop.grace_s).saturating_sub(started_at.elapsed()), predecessors)
             .await;
         let stopped = workers.runtime.stop_container(&stop.id, grace_left_s(stop.grace_s, started_at)).await;
@@ -65,7 +65,7 @@ fn grace(seconds: i64) -> Duration {
     Duration::from_secs(u64::try_from(seconds).unwrap_or_default())
 }
 
-/// The seconds that are left of a grace which began at `begun`. Who had any has some left.
+/// Seconds left of a grace period that began at `started_at`; at least the minimum unless it was zero.
 fn grace_left_s(grace_s: i64, started_at: Instant) -> i64 {
     let spent_s = i64::try_from(started_at.elapsed().as_secs()).unwrap_or(i64::MAX);
     if grace_s <= 0 { 0 } else { grace_s.saturating_sub(spent_s).max(GRACE_MIN_S) }
@@ -80,7 +80,7 @@ async fn run_pre_stop(workers: &PodWorkers, entry: &PodEntry, state: &PodState, 
     if let Err(why) =
         hooks::run(&workers.runtime, &stop.id, container, ip.as_deref(), hook, grace(stop.grace_s)).await
     {
-        // As with postStart, events do not tell.
+        // As with `postStart`, the hook's output stays out of the event.
         tracing::warn!(pod = %entry.id.name, container = %stop.container, %why, "a preStop hook failed");
         let path = state.field_path(&stop.container);
         workers.events.pod_event(&entry.id, path, Type::Warning, "FailedPreStopHook", "PreStopHook failed");

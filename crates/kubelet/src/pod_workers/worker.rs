@@ -1,5 +1,4 @@
-//! One pod's worker: takes updates, looks, plans, acts, reports; until there is nothing
-//! left to do now.
+//! One pod's sync loop: apply updates, refresh, plan, execute, write the status.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -27,21 +26,21 @@ use crate::logs::files;
 use crate::pods::{ObservedPod, PodEntry, PodUpdate, RuntimePod};
 use crate::probes::ProbeKey;
 
-/// Plans made in a row before a worker takes a rest: more than any pod needs, few enough
-/// that a plan which never comes to an end cannot spin.
+/// Maximum consecutive plans in one sync: more than any pod needs, and few enough that a plan that never
+/// converges cannot spin.
 const ROUNDS_MAX: usize = 32;
-/// The rest after an action that failed without a back-off of its own, in seconds.
+/// Retry delay after a failed action that has no back-off of its own.
 const RETRY_DELAY_S: i64 = 2;
 /// How long actions may take before the status is written without their outcome.
 const INTERIM_DELAY: Duration = Duration::from_secs(1);
 
-/// What a worker keeps between its runs.
+/// State that a worker keeps between runs.
 pub(crate) struct Worker {
     pub(super) state: PodState,
     pub(super) written: ReportedStatus,
 }
 
-/// What is known of a pod.
+/// A worker's view of its pod.
 pub(super) struct PodState {
     pub(super) clock: Clock,
     pub(super) pod: Arc<Pod>,
@@ -52,21 +51,21 @@ pub(super) struct PodState {
     pub(super) sandboxes: Vec<Sandbox>,
     pub(super) containers: Vec<ContainerRecord>,
     pub(super) memory: PodSyncState,
-    /// False when an interrupted call may have left something that is not known here.
+    /// `false` if an interrupted call may have created something unknown here, which forces a relist.
     pub(super) complete: bool,
     pub(super) relisted: Option<RuntimePod>,
     pub(super) stale_containers: BTreeSet<String>,
     /// Containers that are being stopped or have been.
     pub(super) stopping: BTreeSet<String>,
-    /// When the contents of the volumes are to be looked at again.
+    /// When the volumes' contents are next refreshed.
     pub(super) refresh_at: Option<Timestamp>,
 }
 
-/// How a worker comes to rest.
+/// The outcome of syncing a pod.
 enum SyncResult {
-    /// Nothing is left of the pod.
+    /// The pod has been cleaned up completely.
     Finished,
-    /// Until something happens, or this time.
+    /// Idle until the next update or, if given, this time.
     Idle(Option<Timestamp>),
 }
 
@@ -82,7 +81,7 @@ impl Worker {
             sandboxes: Vec::new(),
             containers: Vec::new(),
             memory,
-            // What there is of a static pod is not in any list that comes with it.
+            // A static pod arrives without a runtime listing.
             complete: !is_static(&pod),
             relisted: None,
             stale_containers: BTreeSet::new(),
@@ -94,7 +93,7 @@ impl Worker {
     }
 }
 
-/// Works for one pod until its inbox is empty and nothing is to be done.
+/// Syncs one pod until its inbox is empty and no action is left.
 pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
     if let Some(fake) = &workers.config.fake {
         fake.throttle().await;
@@ -121,7 +120,7 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
     }
 }
 
-/// Removes what a pod that is gone has logged.
+/// Removes the logs of a deleted pod.
 async fn remove_logs(workers: &PodWorkers, entry: &PodEntry) {
     if !workers.config.has_machine() {
         return;
@@ -214,8 +213,8 @@ async fn execute_plan(
     if entry.has_update() {
         return true;
     }
-    // The end of a pod is a row of short calls; the update of its deletion, which it causes
-    // itself, shall not interrupt it.
+    // Final clean-up is a series of short calls, and must not be interrupted by the deletion update that it
+    // causes itself.
     let interruptible = !next.actions.contains(&Action::DeletePod);
     let outcome = {
         let mut task = Box::pin(act::execute(workers, entry, state, &next.actions));
@@ -226,7 +225,7 @@ async fn execute_plan(
             () = tokio::time::sleep(INTERIM_DELAY) => {
                 let report = async {
                     if let Some(status) = &next.status {
-                        // A failure shows again when the pod comes to rest.
+                        // A failed write is retried at the end of the sync.
                         let pod = entry.observed().pod.clone();
                         let _ = written.write(workers, entry, &pod, status.clone()).await;
                     }
@@ -239,7 +238,7 @@ async fn execute_plan(
         }
     };
     if outcome.is_none() {
-        // A call was dropped half way: what it made is only known to the runtime.
+        // A call was cancelled midway, so only the runtime knows what it created.
         state.complete = false;
     }
     outcome.unwrap_or(true)
@@ -287,7 +286,7 @@ fn publish(entry: &PodEntry, state: &PodState) {
     entry.publish(observed);
 }
 
-/// Makes sure that every probe that should run has its next call set.
+/// Ensures that every active probe has its next run scheduled.
 fn schedule_probes(workers: &PodWorkers, entry: &PodEntry, state: &PodState) {
     for record in state.containers.iter().filter(|c| c.state == ContainerPhase::Running) {
         let Some(probes) = state.memory.probes.get(&record.id) else { continue };
@@ -304,7 +303,7 @@ fn schedule_probes(workers: &PodWorkers, entry: &PodEntry, state: &PodState) {
 impl PodState {
     fn apply(&mut self, update: PodUpdate) {
         if let Some(pod) = update.pod {
-            // As in Kubernetes, an edit of the pod also brings in what its volumes show of other objects.
+            // As upstream, editing the pod also refreshes volumes that project other objects.
             if is_edited(&self.pod, &pod) && pod.spec.as_ref().is_some_and(has_dynamic_volumes) {
                 self.refresh_at = self.refresh_at.map(|_| self.clock.now());
             }
@@ -332,7 +331,7 @@ impl PodState {
         }
     }
 
-    /// Opens the books of containers that have begun to run.
+    /// Initialises probe state for newly running containers, and drops the state of removed ones.
     fn init_probes(&mut self) {
         self.memory.retain_probes(&self.containers);
         self.memory.applied.retain(|id, _| self.containers.iter().any(|c| c.id == *id));
@@ -364,7 +363,7 @@ impl PodState {
         container_of(&self.pod, name).or_else(ephemeral)
     }
 
-    /// Where events about a container point.
+    /// The `fieldPath` for events about a container.
     pub(super) fn field_path(&self, name: &str) -> Option<String> {
         let spec = self.pod.spec.as_ref()?;
         let kind = containers(spec).find(|(_, c)| c.name == name).map(|(kind, _)| kind);
@@ -373,13 +372,13 @@ impl PodState {
         Some(field_path(kind, name))
     }
 
-    /// The address of the pod as a container has it.
+    /// The IP of the container's sandbox.
     pub(super) fn ip_of(&self, container_id: &str) -> Option<String> {
         let sandbox_id = &self.containers.iter().find(|c| c.id == container_id)?.sandbox_id;
         self.sandboxes.iter().find(|s| s.id == *sandbox_id)?.ips.first().cloned()
     }
 
-    /// Seconds from asking a container to end to killing it.
+    /// The pod's termination grace period.
     pub(super) fn grace_s(&self) -> i64 {
         let spec = self.pod.spec.as_ref();
         spec.and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(GRACE_DEFAULT_S)
@@ -389,7 +388,7 @@ impl PodState {
         self.deleted || self.pod.metadata.deletion_timestamp.is_some()
     }
 
-    /// Notes that the pod's object could not be deleted.
+    /// Records a failure to delete the Pod object.
     pub(super) fn delete_failed(&mut self, message: String) {
         let previous = match &self.memory.delete {
             ApiDelete::Failed(failure) => Some(failure),
@@ -399,12 +398,12 @@ impl PodState {
         self.memory.delete = ApiDelete::Failed(failure);
     }
 
-    /// Whether the deletion of the pod's object has failed and waits for its next attempt.
+    /// Whether deleting the Pod object failed and is backing off.
     pub(super) fn delete_is_backing_off(&self) -> bool {
         matches!(&self.memory.delete, ApiDelete::Failed(f) if f.is_backing_off(self.clock.now()))
     }
 
-    /// Notes that the volumes have been set up just now.
+    /// Marks the volumes as mounted and schedules their next refresh.
     pub(super) fn mark_mounted(&mut self) {
         self.memory.volumes = Volumes::Mounted;
         let after_s = self.pod.spec.as_ref().and_then(refresh_after_s);
@@ -412,7 +411,7 @@ impl PodState {
     }
 }
 
-/// Whether more than the status of a pod is another now.
+/// Whether the pod's labels, annotations or spec changed.
 fn is_edited(old: &Pod, new: &Pod) -> bool {
     let (before, after) = (&old.metadata, &new.metadata);
     before.annotations != after.annotations || before.labels != after.labels || old.spec != new.spec
@@ -422,7 +421,7 @@ fn container_of<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
     containers(pod.spec.as_ref()?).map(|(_, c)| c).find(|c| c.name == name)
 }
 
-/// The earlier of two times, where there are any.
+/// The earlier of two optional times.
 fn earliest(a: Option<Timestamp>, b: Option<Timestamp>) -> Option<Timestamp> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),

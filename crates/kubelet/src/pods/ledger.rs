@@ -1,24 +1,24 @@
-//! What the node's pods ask for, summed up as they come and go: thousands of pods are not added up for
-//! one more.
+//! Running totals of the pods' resource requests, so that admitting a pod need not sum thousands of others.
 
 use std::collections::{HashMap, HashSet};
 
 use coracle_plan::scheduler::pod_info::HostPort;
 use coracle_plan::scheduler::resources::Resources;
 
-/// Requests by the uids of pods, and their sum.
+/// Resource requests by pod UID, and their sum.
 #[derive(Debug, Default)]
 pub(super) struct Allocations {
     by_pod: HashMap<String, Resources>,
     sum: Resources,
-    /// The ports of the host that pods have, of those that have any.
+    /// Host ports by pod UID, for pods that use any.
     ports: HashMap<String, Vec<HostPort>>,
-    /// Pods that were turned away: they ask in vain.
+    /// Rejected pods, whose requests do not count.
     rejected: HashSet<String>,
 }
 
 impl Allocations {
-    /// Notes what a pod asks for; `None` once it is over. It has no ports until [`Self::hold`] says so.
+    /// Sets a pod's requests; `None` once it is terminal. Clears its host ports until [`Self::set_ports`] is
+    /// called.
     pub(super) fn set(&mut self, uid: &str, requests: Option<Resources>) {
         self.ports.remove(uid);
         if let Some(old) = self.by_pod.remove(uid) {
@@ -30,31 +30,31 @@ impl Allocations {
         }
     }
 
-    /// Notes which ports of the host a pod has.
+    /// Records a pod's host ports.
     pub(super) fn set_ports(&mut self, uid: &str, ports: Vec<HostPort>) {
         if !ports.is_empty() && self.by_pod.contains_key(uid) {
             self.ports.insert(uid.to_owned(), ports);
         }
     }
 
-    /// The ports of the host that all pods but one have.
+    /// The host ports of all pods except `uid`.
     pub(super) fn ports_of_others<'a>(&'a self, uid: &'a str) -> impl Iterator<Item = &'a HostPort> {
         self.ports.iter().filter(move |(one, _)| *one != uid).flat_map(|(_, ports)| ports)
     }
 
-    /// A pod does not run here, whatever it asks for.
+    /// Marks a pod as rejected, so that its requests never count.
     pub(super) fn reject(&mut self, uid: &str) {
         self.rejected.insert(uid.to_owned());
         self.set(uid, None);
     }
 
-    /// A pod is gone.
+    /// Removes a deleted pod.
     pub(super) fn forget(&mut self, uid: &str) {
         self.rejected.remove(uid);
         self.set(uid, None);
     }
 
-    /// What all pods but one ask for, and how many they are.
+    /// The total requests and the number of all pods except `uid`.
     pub(super) fn others(&self, uid: &str) -> (Resources, usize) {
         let own = self.by_pod.get(uid);
         let mut sum = self.sum.clone();

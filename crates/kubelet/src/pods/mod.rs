@@ -1,8 +1,8 @@
-//! The pods of this node: one entry each, which everybody may read, with an inbox for updates.
+//! The pod manager: one shared entry per pod on this node, each with an inbox for updates.
 //!
-//! An update of a pod (of its object, its containers, its probes) goes into the entry's inbox, and the entry into the
-//! queue of the pod workers if no worker runs for it. Whatever must happen later is a call in [`Timers`]. So a pod
-//! that rests costs memory only.
+//! An update (of the object, its containers or its probes) goes into the entry's inbox, and the entry is
+//! queued if it has no running worker. Delayed work is scheduled in [`Timers`]. So an idle pod costs only
+//! memory.
 
 mod ledger;
 
@@ -47,11 +47,11 @@ pub(crate) struct PodManager {
 
 /// One pod.
 pub(crate) struct PodEntry {
-    /// Which one.
+    /// The pod's UID, namespace and name.
     pub(crate) id: PodId,
     /// When this kubelet first saw the pod.
     pub(crate) first_seen: Timestamp,
-    /// The same, for what is compared within this process.
+    /// `first_seen` on the monotonic clock.
     pub(crate) since: Instant,
     inbox: Mutex<Inbox>,
     /// Counts updates that must interrupt what the worker is doing.
@@ -59,25 +59,25 @@ pub(crate) struct PodEntry {
     observed: Mutex<Arc<ObservedPod>>,
 }
 
-/// What a worker last knew of its pod, for everybody else.
+/// A snapshot of a worker's state, for other components to read.
 #[derive(Debug, Default)]
 pub(crate) struct ObservedPod {
     pub(crate) pod: Arc<Pod>,
     pub(crate) sandboxes: Vec<Sandbox>,
     pub(crate) containers: Vec<ContainerRecord>,
     pub(crate) probes: BTreeMap<String, ContainerProbes>,
-    /// Images whose programs the runtime compiles for containers that it will create.
+    /// Images that the runtime is compiling for containers not yet created.
     pub(crate) compiling: Vec<String>,
 }
 
 impl ObservedPod {
-    /// What a probe has found to hold.
+    /// The current result of a container's probe, if it has one.
     pub(crate) fn verdict(&self, container_id: &str, kind: ProbeKind) -> Option<bool> {
         self.probes.get(container_id)?.verdict(kind)
     }
 }
 
-/// What the runtime's lists say about one pod.
+/// One pod's sandboxes and containers, as the runtime lists them.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct RuntimePod {
     /// Sandboxes: id, whether ready.
@@ -101,7 +101,7 @@ struct Inbox {
     update: Option<PodUpdate>,
 }
 
-/// What has come in since the worker last looked.
+/// The updates accumulated since the worker last took them.
 #[derive(Default)]
 pub(crate) struct PodUpdate {
     pub(crate) pod: Option<Arc<Pod>>,
@@ -114,7 +114,7 @@ pub(crate) struct PodUpdate {
 }
 
 impl PodManager {
-    /// No pods yet; and the queue of those that need a worker.
+    /// Creates an empty manager and the queue of pods that need a worker.
     pub(crate) fn new(
         config: Arc<Config>,
         events: EventRecorder,
@@ -125,7 +125,7 @@ impl PodManager {
         (Self { config, events, node, entries, allocations, timers: Timers::new(), queue }, queued)
     }
 
-    /// Applies a change of the pods bound to this node.
+    /// Applies a change of the pods bound to this node. `start` is the runtime's listing at start-up.
     pub(crate) fn handle_change(&self, change: &Change<Pod>, start: &mut HashMap<String, RuntimePod>) {
         match change {
             Change::Added(pod) => self.upsert(pod, start),
@@ -144,7 +144,7 @@ impl PodManager {
         let mut entries = self.entries.lock();
         let known = entries.get(&id.uid).map(Arc::clone);
         if known.is_none() && *self.node.shutting_down.borrow() {
-            // The next start will find it.
+            // Ignore new pods during shutdown; the next start picks them up.
             return;
         }
         let is_new = known.is_none();
@@ -168,8 +168,8 @@ impl PodManager {
         });
     }
 
-    /// Notes what a pod asks for; why it cannot be here, if it has just come. For critical pods there is
-    /// always room.
+    /// Accounts for a pod's requests and, if it is new, runs admission. Returns the rejection, if any.
+    /// Critical pods skip the capacity check.
     fn admit(&self, id: &PodId, pod: &Pod, is_new: bool) -> Option<Eviction> {
         let spec = pod.spec.as_ref().filter(|_| !is_terminal(pod));
         let requests = spec.map(pod_requests);
@@ -212,7 +212,7 @@ impl PodManager {
         }
     }
 
-    /// Records a complete list of what the runtime has; the uids that belong to no pod.
+    /// Applies a full relist of the runtime. Returns the UIDs that belong to no known pod.
     pub(crate) fn handle_relist(&self, mut listed: HashMap<String, RuntimePod>) -> Vec<String> {
         for entry in self.all() {
             let listed = listed.remove(&entry.id.uid).unwrap_or_default();
@@ -223,7 +223,7 @@ impl PodManager {
         listed.into_keys().collect()
     }
 
-    /// Something happened to a container.
+    /// Marks a container's status as stale and wakes its pod's worker.
     pub(crate) fn handle_container_event(&self, uid: &str, container_id: &str) {
         if let Some(entry) = self.get(uid) {
             self.update(&entry, false, |update| {
@@ -232,33 +232,33 @@ impl PodManager {
         }
     }
 
-    /// A probe has run.
+    /// Delivers a probe result to the pod's worker.
     pub(crate) fn handle_probe_result(&self, uid: &str, result: ProbeResult) {
         if let Some(entry) = self.get(uid) {
             self.update(&entry, false, |update| update.probes.push(result));
         }
     }
 
-    /// Has what an ended pod has left removed.
+    /// Requests removal of a terminated pod's containers and sandboxes.
     pub(crate) fn prune(&self, uid: &str) {
         if let Some(entry) = self.get(uid) {
             self.update(&entry, false, |update| update.prune = true);
         }
     }
 
-    /// What the node's other pods ask for.
+    /// The total requests of the node's other pods.
     pub(crate) fn requests_of_others(&self, uid: &str) -> Resources {
         self.allocations.lock().others(uid).0
     }
 
-    /// Has a pod ended by its node.
+    /// Requests eviction of a pod.
     pub(crate) fn evict(&self, uid: &str, eviction: Eviction) {
         if let Some(entry) = self.get(uid) {
             self.update(&entry, true, |update| update.eviction = Some(eviction));
         }
     }
 
-    /// Has a pod looked at again.
+    /// Triggers a sync of a pod.
     pub(crate) fn wake(&self, uid: &str) {
         if let Some(entry) = self.get(uid) {
             self.update(&entry, false, |_| {});
@@ -296,18 +296,18 @@ impl PodManager {
         inbox.queued = true;
         drop(inbox);
         if start {
-            // The queue ends with the kubelet.
+            // The queue closes only when the kubelet stops.
             let _ = self.queue.send(Arc::clone(entry));
         }
     }
 
-    /// Forgets a pod of which nothing is left.
+    /// Forgets a pod that has been cleaned up.
     pub(crate) fn forget(&self, uid: &str) {
         self.timers.clear(&uid.to_owned());
         self.entries.lock().remove(uid);
     }
 
-    /// Has a pod looked at again after a while, or only when there are updates.
+    /// Schedules a sync after `delay`; `None` cancels the timer.
     pub(crate) fn wake_after(&self, uid: &str, delay: Option<Duration>) {
         match delay {
             Some(delay) => self.timers.set(uid.to_owned(), delay),
@@ -315,13 +315,13 @@ impl PodManager {
         }
     }
 
-    /// Wakes pods when their time has come; never ends.
+    /// Wakes pods as their timers expire; never returns.
     pub(crate) async fn run_timers(&self) {
         let mut jumps = self.config.clock.jumps();
         loop {
             tokio::select! {
                 uid = self.timers.next() => self.wake(&uid),
-                // Also those without a timer: a worker may be about to set one by the earlier time.
+                // Wake pods without a timer too: a worker may be about to set one from the old time.
                 () = jumps.next() => self.all().iter().for_each(|entry| self.update(entry, false, |_| {})),
             }
         }
@@ -341,22 +341,22 @@ impl PodEntry {
         }
     }
 
-    /// What the worker last knew.
+    /// The worker's latest snapshot.
     pub(crate) fn observed(&self) -> Arc<ObservedPod> {
         Arc::clone(&self.observed.lock())
     }
 
-    /// Shows everybody what the worker knows now.
+    /// Publishes a new snapshot.
     pub(crate) fn publish(&self, observed: ObservedPod) {
         *self.observed.lock() = Arc::new(observed);
     }
 
-    /// Whether no worker has anything to do for it.
+    /// Whether no worker is queued or running for the pod.
     pub(crate) fn is_idle(&self) -> bool {
         !self.inbox.lock().queued
     }
 
-    /// The updates so far; `None` ends the worker.
+    /// Takes the pending updates. After `None` the worker must exit.
     pub(crate) fn take_update(&self) -> Option<PodUpdate> {
         let mut inbox = self.inbox.lock();
         let update = inbox.update.take();
@@ -366,12 +366,12 @@ impl PodEntry {
         update
     }
 
-    /// Whether something has come in that no worker has taken.
+    /// Whether an update is pending.
     pub(crate) fn has_update(&self) -> bool {
         self.inbox.lock().update.is_some()
     }
 
-    /// Whether `pod` is to end sooner than was known.
+    /// Whether the pod's deletion state or deletion grace period changed.
     fn is_urgent(&self, pod: &Pod) -> bool {
         let known = self.observed();
         let ending = |pod: &Pod| {
@@ -383,7 +383,7 @@ impl PodEntry {
 }
 
 impl ObservedPod {
-    /// Whether the runtime's lists hold nothing new.
+    /// Whether the runtime's listing matches this snapshot.
     fn matches(&self, listed: &RuntimePod) -> bool {
         let sandboxes: BTreeSet<(&str, bool)> =
             self.sandboxes.iter().map(|s| (s.id.as_str(), s.ready)).collect();
@@ -398,13 +398,13 @@ impl ObservedPod {
 }
 
 impl RuntimePod {
-    /// Adds a sandbox of a list.
+    /// Adds a listed sandbox.
     pub(crate) fn add_sandbox(&mut self, sandbox: &cri::PodSandbox) {
         let ready = sandbox.state() == cri::PodSandboxState::SandboxReady;
         self.sandboxes.push((sandbox.id.clone(), ready));
     }
 
-    /// Adds a container of a list.
+    /// Adds a listed container.
     pub(crate) fn add_container(&mut self, container: &cri::Container) {
         let state = convert::phase(container.state());
         self.containers.push((container.id.clone(), container.pod_sandbox_id.clone(), state));

@@ -17,14 +17,14 @@ pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// A connection that did not come about.
+/// A failure to connect.
 #[derive(Debug)]
 pub(crate) enum DialError {
-    /// Nobody listens there.
+    /// The connection was refused.
     Refused(String),
-    /// Anything else that the other side is to blame for.
+    /// Any other failure attributable to the target.
     Failed(String),
-    /// The network itself cannot be asked.
+    /// The node network itself is unavailable.
     Unavailable(String),
 }
 
@@ -36,7 +36,7 @@ impl std::fmt::Display for DialError {
 }
 
 impl DialError {
-    /// What this means for a probe that was doing `what`.
+    /// Converts to a probe outcome whose message starts with `context`.
     pub(super) fn outcome(self, context: &str) -> Outcome {
         match self {
             Self::Refused(message) => Outcome::Refused(format!("{context}: {message}")),
@@ -62,7 +62,8 @@ pub(crate) async fn dial(runtime: &Runtime, host: &str, port: u16) -> Result<Box
     }
 }
 
-/// The first line that `host:port` answers to `data`; `None` when the runtime has no network of its own.
+/// Sends `data` to `host:port` and returns the first response line; `None` if the runtime has no node network
+/// API.
 pub(super) async fn request_first_line(
     runtime: &Runtime,
     host: &str,
@@ -78,7 +79,7 @@ pub(super) async fn request_first_line(
     }
 }
 
-/// What a refused dial means. The network says by the code whether somebody was there.
+/// Classifies a failed dial by the gRPC status's message and code.
 fn dial_error(status: &tonic::Status) -> DialError {
     let message = status.message().to_owned();
     let lowercase = message.to_lowercase();

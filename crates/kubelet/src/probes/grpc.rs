@@ -1,4 +1,4 @@
-//! gRPC probes: the service says of itself that it serves.
+//! gRPC probes, using the standard health checking protocol.
 
 use coracle_cri::health::v1::HealthCheckRequest;
 use coracle_cri::health::v1::health_check_response::ServingStatus;
@@ -9,7 +9,7 @@ use super::Outcome;
 use super::dial::{Connection, dial};
 use crate::cri::Runtime;
 
-/// Asks for `service` at `host:port`.
+/// Checks the health of `service` at `host:port`.
 pub(super) async fn probe(runtime: &Runtime, service: &str, host: &str, port: u16) -> Outcome {
     match dial(runtime, host, port).await {
         Ok(stream) => check(stream, service, &format!("{host}:{port}")).await,

@@ -19,17 +19,17 @@ use super::dial::{Connection, DialError, dial, request_first_line};
 use super::place::HttpTarget;
 use crate::cri::Runtime;
 
-/// What probes call themselves.
+/// The probes' `User-Agent`.
 const AGENT: &str = "kube-probe/1.36";
-/// Redirects that one probe follows (the real kubelet's figure).
+/// Maximum redirects that one probe follows, as upstream.
 const REDIRECTS_MAX: usize = 10;
-/// Bytes of a redirect's body that are told (the real kubelet's figure).
+/// Maximum bytes of a redirect's body included in an event, as upstream.
 const BODY_BYTES_MAX: usize = 10 << 10;
 
 /// Runs the probe against `host:port`.
 pub(super) async fn probe(runtime: &Runtime, action: &HTTPGetAction, host: &str, port: u16) -> Outcome {
     match get(runtime, action, host, port).await {
-        // Its first line does not say where to.
+        // The status line alone has no `Location`.
         Ok(status) if status.is_redirection() => {
             follow_redirects(runtime, action, HttpTarget::of(action, host, port)).await
         }
@@ -38,10 +38,10 @@ pub(super) async fn probe(runtime: &Runtime, action: &HTTPGetAction, host: &str,
     }
 }
 
-/// The status that `host:port` answers with.
+/// Sends the GET request to `host:port` and returns the response's status.
 ///
 /// # Errors
-/// What a probe without an answer has found.
+/// The probe outcome, if there is no valid response.
 pub(crate) async fn get(
     runtime: &Runtime,
     action: &HTTPGetAction,
@@ -62,8 +62,8 @@ pub(crate) async fn get(
     Ok(response.status)
 }
 
-/// Asks again, and follows redirects within the host. One that leads elsewhere is an answer, of which an
-/// event tells: what others say is not the container's health.
+/// Repeats the request and follows same-host redirects. A redirect to another host succeeds with a warning
+/// event, since another host's response says nothing about the container.
 async fn follow_redirects(runtime: &Runtime, action: &HTTPGetAction, mut target: HttpTarget) -> Outcome {
     for _ in 0..=REDIRECTS_MAX {
         let response = match fetch(runtime, action, &target).await {
@@ -115,7 +115,7 @@ fn failure(target: &HttpTarget, error: impl Display) -> Outcome {
     Outcome::Failure(format!("Get \"{}\": {error}", target.url()))
 }
 
-/// A request without a body, as it goes over the wire.
+/// Serialises a bodyless request as HTTP/1.1.
 fn encode_head(request: &Request<Empty<Bytes>>) -> Vec<u8> {
     let mut head = format!("{} {} HTTP/1.1\r\n", request.method(), request.uri()).into_bytes();
     for (name, value) in request.headers() {
@@ -125,7 +125,7 @@ fn encode_head(request: &Request<Empty<Bytes>>) -> Vec<u8> {
     head
 }
 
-/// Why an answer has no status.
+/// A missing or malformed status line.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum StatusLineError {
     #[error("EOF")]
@@ -134,7 +134,7 @@ enum StatusLineError {
     Malformed(String),
 }
 
-/// Why a connection cannot be encrypted.
+/// A failure to establish TLS.
 #[derive(Debug, thiserror::Error)]
 enum TlsError {
     #[error(transparent)]
@@ -145,7 +145,7 @@ enum TlsError {
     Handshake(io::Error),
 }
 
-/// The status that an answer begins with.
+/// Parses the status code from a status line.
 fn parse_status(line: &[u8]) -> Result<StatusCode, StatusLineError> {
     if line.is_empty() {
         return Err(StatusLineError::Missing);
@@ -157,7 +157,7 @@ fn parse_status(line: &[u8]) -> Result<StatusCode, StatusLineError> {
     code.ok_or_else(|| StatusLineError::Malformed(String::from_utf8_lossy(line).trim_end().to_owned()))
 }
 
-/// The same stream under TLS. Whose certificate it is does not matter to a probe.
+/// Wraps the stream in TLS. Probes do not verify the certificate.
 async fn connect_tls(stream: Box<dyn Connection>, host: &str) -> Result<Box<dyn Connection>, TlsError> {
     let tls = insecure_client(None)?;
     let name = ServerName::try_from(host.to_owned())?;
@@ -165,12 +165,12 @@ async fn connect_tls(stream: Box<dyn Connection>, host: &str) -> Result<Box<dyn 
     connected.map(|stream| Box::new(stream) as Box<dyn Connection>).map_err(TlsError::Handshake)
 }
 
-/// An answer, as far as probes look at it.
+/// The parts of a response that probes use.
 #[derive(Debug)]
 struct ProbeResponse {
     status: StatusCode,
     location: Option<String>,
-    /// Of redirects, which events show; otherwise it is of no interest.
+    /// Read only for redirects, whose body appears in events.
     body: String,
 }
 
@@ -202,7 +202,7 @@ async fn send(
     };
     tokio::pin!(exchange);
     tokio::pin!(connection);
-    // The connection is dropped once enough is known.
+    // The connection is dropped as soon as the needed parts have been read.
     tokio::select! {
         answer = &mut exchange => answer,
         ended = &mut connection => match ended {
@@ -230,7 +230,7 @@ fn request(action: &HTTPGetAction, target: &HttpTarget) -> Result<Request<Empty<
     headers.insert(CONNECTION, HeaderValue::from_static("close"));
     for header in action.http_headers.iter().flatten() {
         let name = HeaderName::try_from(header.name.as_str())?;
-        // An own User-Agent, Accept or Host takes the place of ours.
+        // A configured User-Agent, Accept or Host overrides the default.
         headers.insert(name, HeaderValue::try_from(header.value.as_str())?);
     }
     Ok(request)

@@ -1,7 +1,7 @@
 //! Runs probes when they are due and hands their results to the pods' workers.
 //!
-//! There is one timer per probe and no task between runs; a probe that is not wanted any
-//! more (its container ended, its startup succeeded) simply is not set again.
+//! There is one timer per probe and no task between runs. A probe that is no longer needed (its container
+//! exited, or startup succeeded) is simply not rescheduled.
 
 mod dial;
 mod grpc;
@@ -32,7 +32,7 @@ use crate::identity::PodId;
 use crate::pods::{PodEntry, PodManager, ProbeResult};
 use crate::timers::Timers;
 
-/// Probes running at the same time; more wait their turn.
+/// Maximum concurrent probes; further ones queue.
 const RUNNING_MAX: usize = 64;
 
 /// One probe of one container.
@@ -43,14 +43,14 @@ pub(crate) struct ProbeKey {
     pub(crate) kind: ProbeKind,
 }
 
-/// What a run of a probe has found.
+/// The outcome of one probe run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Success,
-    /// A success of a kind that users should know of.
+    /// A success that also produces a warning event.
     Warning(String),
     Failure(String),
-    /// Nobody listens there: a failure, unless the container has only just started.
+    /// Connection refused: a failure, unless the container has only just started.
     Refused(String),
     /// The probe could not be run, which says nothing about the container.
     Unknown(String),
@@ -64,11 +64,11 @@ pub(crate) struct Prober {
     clock: Clock,
     started_at: Instant,
     timers: Timers<ProbeKey>,
-    /// Probes that have a timer or are running, with what they found last.
+    /// Scheduled or running probes, with their last result.
     active: Mutex<HashMap<ProbeKey, Option<bool>>>,
-    /// Refusals so far of probes whose container warms up.
+    /// Counts of refused connections, for probes whose container is warming up.
     refusals: Mutex<HashMap<ProbeKey, u32>>,
-    /// How often each probe came out how.
+    /// Run counts by probe and result, for metrics.
     counts: Mutex<BTreeMap<(ProbeKey, &'static str), u64>>,
     permits: Arc<Semaphore>,
 }
@@ -89,7 +89,7 @@ impl Prober {
         }
     }
 
-    /// Sets a probe's first run unless it has one set already.
+    /// Schedules a probe's first run, unless it is already active.
     pub(crate) fn ensure(&self, key: ProbeKey, first: Duration) {
         if let Entry::Vacant(slot) = self.active.lock().entry(key.clone()) {
             slot.insert(None);
@@ -97,7 +97,7 @@ impl Prober {
         }
     }
 
-    /// Runs probes as they become due; never ends.
+    /// Runs probes as they become due; never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut jumps = self.clock.jumps();
         loop {
@@ -117,14 +117,14 @@ impl Prober {
         }
     }
 
-    /// Whether a result can change anything: one that is as the last was, and has held since, cannot.
+    /// Records a result and returns whether the worker needs it: not if it equals both the previous result
+    /// and the current verdict.
     fn should_report(&self, key: &ProbeKey, success: bool, verdict: Option<bool>) -> bool {
         let last = self.active.lock().get_mut(key).and_then(|last| last.replace(success));
         last != Some(success) || verdict != Some(success)
     }
 
-    /// The pause before a probe's next run. Probes run together, at whole seconds: what the first has
-    /// woken is awake for all.
+    /// The delay before a probe's next run, aligned to whole seconds so that probes share wake-ups.
     fn next_delay(&self, period: Duration) -> Duration {
         let since_second = Duration::from_nanos((self.started_at.elapsed() + period).subsec_nanos().into());
         let delay = period.saturating_sub(since_second);
@@ -137,7 +137,7 @@ impl Prober {
         self.counts.lock().retain(|(known, _), _| known != key);
     }
 
-    /// The counters of running containers' probes, for Prometheus.
+    /// Renders the probe counters of running containers in Prometheus' text format.
     pub(crate) fn render(&self) -> String {
         let name = "prober_probe_total";
         let help = "Cumulative number of a liveness, readiness or startup probe for a container by result.";
@@ -158,7 +158,7 @@ impl Prober {
         out
     }
 
-    /// The pause before the next try of a refused probe while its container warms up.
+    /// The retry delay after a refused connection; `None` once the warm-up is over.
     fn warm_up_delay(&self, key: &ProbeKey, age_ms: i64) -> Option<Duration> {
         let mut refusals = self.refusals.lock();
         let attempt = refusals.entry(key.clone()).or_default();
@@ -185,7 +185,7 @@ async fn run_one(prober: &Prober, key: ProbeKey) {
         return;
     };
     let timing = Timing::of(&target.probe);
-    // After a jump of the clock every probe is called, also one whose initial delay has not passed.
+    // A clock jump fires every timer, including those whose initial delay has not passed.
     let early = prober.clock.until(timing.next_run(target.started_at, None));
     if prober.clock.last_jump().is_some() && early > Duration::from_secs(1) {
         return prober.timers.set(key, early);
@@ -229,7 +229,7 @@ async fn run_one(prober: &Prober, key: ProbeKey) {
         let result = ProbeResult { container_id: key.container_id.clone(), kind: key.kind, success };
         prober.pods.handle_probe_result(&key.uid, result);
     }
-    // Whether the probe is still wanted shows when it is due.
+    // Whether the probe is still needed is checked when the timer fires.
     let delay = prober.next_delay(period);
     prober.timers.set(key, delay);
 }
@@ -247,7 +247,7 @@ fn record_event(
     prober.events.pod_event(&entry.id, Some(path), Type::Warning, reason, &message);
 }
 
-/// The probe's target, if the probe is still wanted.
+/// The probe's target; `None` if the probe is no longer needed.
 fn target(entry: &PodEntry, key: &ProbeKey) -> Option<Target> {
     let observed = entry.observed();
     let record = observed.containers.iter().find(|c| c.id == key.container_id)?;
@@ -262,7 +262,7 @@ fn target(entry: &PodEntry, key: &ProbeKey) -> Option<Target> {
         container: container.clone(),
         kind,
         probe: key.kind.of(container)?.clone(),
-        // Runtimes may leave it out where the pod has the host's network.
+        // Runtimes may omit the IP of a host-network pod.
         ip: sandbox
             .and_then(|s| s.ips.first().cloned())
             .or_else(|| observed.pod.status.as_ref()?.pod_ip.clone()),
@@ -305,7 +305,7 @@ async fn execute(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timi
             let service = action.service.as_deref().unwrap_or_default();
             return match target.address(None, &IntOrString::Int(action.port)) {
                 Ok((host, port)) => match grpc::probe(&prober.runtime, service, &host, port).await {
-                    // Other kubelets go on trying until the time is over.
+                    // Report a timeout, because upstream keeps retrying until the deadline.
                     Outcome::Refused(_) => Outcome::Refused(timed_out()),
                     outcome => outcome,
                 },
@@ -333,7 +333,7 @@ async fn execute(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timi
 }
 
 impl Target {
-    /// Where the probe asks, for messages; empty for a command.
+    /// The probed `host:port`, for messages; empty for exec probes.
     fn endpoint(&self) -> String {
         let Probe { http_get, tcp_socket, grpc, .. } = &self.probe;
         let http = http_get.as_ref().map(|action| (action.host.as_deref(), action.port.clone()));
@@ -349,7 +349,7 @@ impl Target {
     }
 }
 
-/// Why it is not known where a probe or hook connects to.
+/// A failure to resolve the address of a probe or hook.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AddressError {
     #[error("the port cannot be resolved")]
@@ -358,7 +358,7 @@ pub(crate) enum AddressError {
     Host,
 }
 
-/// Where a probe or hook of a container connects to: to its pod unless it names another host.
+/// Resolves the host and port of a probe or hook. The host defaults to the pod's IP.
 pub(crate) fn address(
     container: &Container,
     ip: Option<&str>,

@@ -1,20 +1,20 @@
-//! Where an HTTP probe asks, and where a redirect leads it.
+//! The URL of an HTTP probe, and redirect resolution.
 
 use http::Uri;
 use k8s_openapi::api::core::v1::HTTPGetAction;
 
-/// What a URL says.
+/// The parts of a probe's URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct HttpTarget {
     pub(super) is_https: bool,
     pub(super) host: String,
     pub(super) port: u16,
-    /// With the query.
+    /// Path and query.
     pub(super) path: String,
 }
 
 impl HttpTarget {
-    /// Where a probe begins.
+    /// The probe's initial URL.
     pub(super) fn of(action: &HTTPGetAction, host: &str, port: u16) -> Self {
         let path = action.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
         let slash = if path.starts_with('/') { "" } else { "/" };
@@ -27,7 +27,7 @@ impl HttpTarget {
         format!("{}://{host}:{port}{path}", self.scheme())
     }
 
-    /// Where a `Location` leads from here (RFC 3986, 5.2); `None` where that is no URL of HTTP.
+    /// Resolves a `Location` against this URL (RFC 3986, 5.2); `None` if the result is not an HTTP(S) URL.
     pub(super) fn resolve(&self, location: &str) -> Option<Self> {
         let location = location.split('#').next().unwrap_or_default();
         if location.starts_with("//") {

@@ -12,10 +12,10 @@ use hyper_util::rt::TokioIo;
 use super::Host;
 use crate::probes::dial;
 
-/// The protocol that a client must ask for.
+/// The required `Upgrade` protocol.
 const STREAM: HeaderValue = HeaderValue::from_static("coracle-stream");
 
-/// Connects first, so that a refusal is told with a status.
+/// Dials before upgrading, so that a failure can be returned as an HTTP status.
 pub(super) async fn serve(
     State(host): State<Arc<Host>>,
     Path((address, port)): Path<(IpAddr, u16)>,

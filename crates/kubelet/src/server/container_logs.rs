@@ -18,7 +18,7 @@ use crate::convert::log_path;
 use crate::logs::{LogOptions, LogSource, copy};
 use crate::pods::{ObservedPod, PodEntry};
 
-/// Chunks on their way to one reader.
+/// Maximum chunks buffered for one reader.
 const CHUNKS_MAX: usize = 4;
 
 /// Streams a container's log.
@@ -55,7 +55,7 @@ fn is_running(entry: Arc<PodEntry>, id: String) -> impl Fn() -> bool + Send + 's
     }
 }
 
-/// The container whose log is wanted.
+/// Selects the current or previous instance of the container.
 fn select_container<'a>(
     observed: &'a ObservedPod,
     pod: &str,
@@ -91,7 +91,7 @@ fn select_container<'a>(
     }
 }
 
-/// Why a container has not started yet, in the kubelet's words.
+/// Why a container has not started yet, worded as upstream.
 fn waiting_reason(observed: &ObservedPod, container: &str) -> String {
     let status = observed.pod.status.as_ref();
     let all = status.into_iter().flat_map(|s| {
@@ -110,7 +110,7 @@ fn waiting_reason(observed: &ObservedPod, container: &str) -> String {
     }
 }
 
-/// A parameter of the request that cannot be read.
+/// An invalid query parameter.
 #[derive(Debug, thiserror::Error)]
 #[error("invalid {name}: {value:?}")]
 struct InvalidParameter {

@@ -1,5 +1,5 @@
-//! `GET /logs/…`: the logs of the node as files, as kubelets serve `/var/log`. Here those are the ones of
-//! containers, below `pods`. The names of pods and containers need no escaping anywhere.
+//! `GET /logs/…`: serves log files, as upstream serves `/var/log`. Only container logs exist here, under
+//! `pods`. Pod and container names never need escaping.
 
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -18,7 +18,7 @@ use super::Host;
 const PREFIX: &str = "/logs/";
 const PODS: &str = "pods";
 
-/// Sends a file, or the names in a directory.
+/// Serves a file or a directory listing.
 pub(super) async fn serve(State(host): State<Arc<Host>>, uri: Uri) -> Response {
     let Some(path) = uri.path().strip_prefix(PREFIX) else { return redirect_to_dir("logs") };
     if path.is_empty() {
@@ -35,7 +35,7 @@ pub(super) async fn serve(State(host): State<Arc<Host>>, uri: Uri) -> Response {
 async fn serve_path(file_path: &Path, path: &str) -> io::Result<Response> {
     let found = fs::metadata(file_path).await?;
     if !found.is_dir() {
-        // What is written meanwhile is for the next reader.
+        // Send only the current length, even if the file grows.
         let file = File::open(file_path).await?.take(found.len());
         let head = [
             (header::CONTENT_TYPE, "text/plain; charset=utf-8".to_owned()),
@@ -55,7 +55,7 @@ async fn serve_path(file_path: &Path, path: &str) -> io::Result<Response> {
     Ok(listing(&names))
 }
 
-/// Where on the disk a path below `/logs/` is; nowhere outside of the pods' logs.
+/// Maps a path below `/logs/` to a file path; `None` if it is outside the pods' logs.
 fn resolve(log_dir: &Path, path: &str) -> Option<PathBuf> {
     let below = Path::new(path).strip_prefix(PODS).ok()?;
     let is_below = below.components().all(|part| matches!(part, Component::Normal(_)));
@@ -67,7 +67,7 @@ fn listing(names: &[String]) -> Response {
     Html(format!("<!doctype html>\n<pre>\n{links}</pre>\n")).into_response()
 }
 
-/// A directory's links lead on from its path with a slash.
+/// Redirects to the path with a trailing slash, which a listing's relative links need.
 fn redirect_to_dir(name: &str) -> Response {
     (StatusCode::MOVED_PERMANENTLY, [(header::LOCATION, format!("{name}/"))]).into_response()
 }

@@ -1,7 +1,7 @@
 //! The node API: container logs, commands in containers, streams into the pods' network, pods and health, over mutual TLS.
 //!
-//! Whoever connects must show a certificate of the cluster's authority that names the API
-//! server or an administrator. Everything else is refused before it is looked at.
+//! Clients must present a certificate from the cluster CA that names the API server or an administrator. All
+//! other requests are rejected before they reach a handler.
 
 mod connect;
 mod container_logs;
@@ -40,27 +40,27 @@ use crate::pods::PodManager;
 use crate::probes::Prober;
 use crate::stats::Stats;
 
-/// Connections at the same time; more wait to be accepted.
+/// Maximum concurrent connections; further ones wait to be accepted.
 const CONNECTIONS_MAX: usize = 1024;
-/// Requests at the same time on one HTTP/2 connection.
+/// Maximum concurrent streams per HTTP/2 connection.
 const STREAMS_MAX: u32 = 128;
-/// How long a client may take for its handshake and for the head of a request, on a bad link too.
+/// Timeout of the TLS handshake and of reading request headers; generous enough for a bad link.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Names that the API server shows, besides the group below.
+/// User names in the API server's client certificate.
 const API_SERVERS: [&str; 2] = ["system:apiserver-kubelet-client", "kube-apiserver-kubelet-client"];
 /// The group of administrators.
 const MASTERS: &str = "system:masters";
 
-/// Who is at the other end of a connection.
+/// The client's identity.
 #[derive(Debug, Clone)]
 enum Peer {
     /// No certificate.
     Anonymous,
-    /// A certificate of the cluster's authority.
+    /// A certificate signed by the cluster CA.
     Authenticated { name: String, groups: Vec<String> },
 }
 
-/// The parts of a kubelet that the node API shows.
+/// The kubelet components that the node API's handlers use.
 pub(crate) struct Host {
     pub(crate) config: Arc<Config>,
     pub(crate) runtime: Runtime,
@@ -77,7 +77,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Opens the port, if there is to be one.
+    /// Binds the port, if one is configured.
     pub(crate) async fn bind(config: &Config) -> Result<Self, Error> {
         let incoming = config.uplink.as_ref().map(|uplink| uplink.listen(Port::Kubelet));
         let Some(port) = config.node_api_port else { return Ok(Self { listener: None, port: 0, incoming }) };
@@ -88,7 +88,7 @@ impl Server {
         Ok(Self { listener: Some(listener), port, incoming })
     }
 
-    /// The port that is open; 0 where there is none.
+    /// The bound port; 0 if there is none.
     pub(crate) fn port(&self) -> u16 {
         self.port
     }
@@ -181,7 +181,7 @@ fn router(host: Arc<Host>) -> Router {
         .with_state(host)
 }
 
-/// Lets the API server and administrators in.
+/// Allows only the API server and administrators.
 async fn authorize(Extension(peer): Extension<Peer>, request: Request, next: Next) -> Response {
     match &peer {
         Peer::Anonymous => {

@@ -1,4 +1,4 @@
-//! `/modules/<namespace>/<pod>`: what the runtime says of the WebAssembly modules that a pod's containers run.
+//! `/modules/<namespace>/<pod>`: the runtime's information on the WebAssembly modules of a pod's containers.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::Host;
 
-/// A container that has just ended is left out, as are all of a runtime that knows no modules.
+/// Omits containers that have just exited, and all containers if the runtime reports no modules.
 pub(super) async fn serve(
     State(host): State<Arc<Host>>,
     Path((namespace, pod)): Path<(String, String)>,

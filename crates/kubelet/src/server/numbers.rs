@@ -1,5 +1,5 @@
-//! What the node uses, and how it is set up: `/stats/summary`, `/metrics/resource`, `/metrics/probes`
-//! and `/configz`.
+//! Usage and configuration endpoints: `/stats/summary`, `/metrics/resource`, `/metrics/probes` and
+//! `/configz`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::Host;
 use crate::cri::CallError;
 use crate::stats;
 
-/// The media type of Prometheus' texts.
+/// The media type of Prometheus' text format.
 const PROMETHEUS: &str = "text/plain; version=0.0.4";
 
 pub(super) async fn summary(

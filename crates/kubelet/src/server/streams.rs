@@ -1,6 +1,5 @@
-//! `/exec`, `/attach` and `/portForward`: the runtime says where its streaming server has the streams,
-//! and the client's connection is joined to one there. What is spoken on it is theirs alone, so this
-//! works with every runtime that follows CRI.
+//! `/exec`, `/attach` and `/portForward`: proxies the client's connection to the streaming URL that the
+//! runtime returns. The stream protocol is not interpreted, so this works with any CRI runtime.
 
 use std::sync::Arc;
 
@@ -20,13 +19,13 @@ use super::Host;
 use crate::cri::CallError;
 use crate::pods::PodEntry;
 
-/// Most ports of one request.
+/// Maximum ports per request.
 const PORTS_MAX: usize = 100;
 
-/// Why there is no stream.
+/// An error response: status and message.
 type Rejection = (StatusCode, String);
 
-/// Which of a container's streams a client wants, and the command if there is one.
+/// The requested streams, and the command if there is one.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
     command: Vec<String>,
@@ -38,7 +37,7 @@ struct Options {
 
 /// `/exec/{namespace}/{pod}/[{uid}/]{container}`
 pub(super) async fn exec(State(host): State<Arc<Host>>, path: Path<String>, request: Request) -> Response {
-    // The body, which cannot be shared, is left alone.
+    // Copy the query: the request's body cannot be shared across an await.
     let query = request.uri().query().unwrap_or_default().to_owned();
     let url = async {
         let (container_id, options) = parse_request(&host, &path, &query)?;
@@ -97,7 +96,7 @@ fn find(host: &Host, namespace: &str, pod: &str, uid: Option<&str>) -> Result<Ar
     found.filter(|entry| uid.is_none_or(|uid| entry.id.uid == uid)).ok_or_else(|| not_found(pod))
 }
 
-/// The container that a request for exec or attach is about, and what it wants of it.
+/// Parses an exec or attach request into the container's ID and the stream options.
 fn parse_request(host: &Host, path: &str, query: &str) -> Result<(String, Options), Rejection> {
     let parts: Vec<&str> = path.split('/').collect();
     let (entry, name) = match parts[..] {
@@ -127,7 +126,7 @@ fn options(query: &str) -> Result<Options, Rejection> {
             _ => {}
         }
     }
-    // A terminal shows both on one screen.
+    // A TTY merges stderr into stdout.
     options.stderr &= !options.tty;
     if !options.stdin && !options.stdout && !options.stderr {
         let text = "you must specify at least 1 of stdin, stdout, stderr";
@@ -157,7 +156,7 @@ fn runtime_rejection(error: CallError) -> Rejection {
     (code, error.to_string())
 }
 
-/// Hands the request to the runtime's streaming server, and the answer back.
+/// Proxies the request to the runtime's streaming server.
 async fn proxy(url: Result<String, Rejection>, request: Request) -> Response {
     let url = match url {
         Ok(url) => url,
@@ -180,7 +179,7 @@ async fn forward(
     let authority = url.authority().filter(|_| url.scheme_str() == Some("http"));
     let authority = authority.ok_or_else(|| format!("{url} is not a plain HTTP address"))?;
     let stream = TcpStream::connect((authority.host(), authority.port_u16().unwrap_or(80))).await?;
-    // Keys and prompts are small and urgent.
+    // Interactive traffic is small and latency-sensitive.
     stream.set_nodelay(true)?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(async move {

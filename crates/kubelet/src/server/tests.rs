@@ -1,4 +1,4 @@
-//! Who gets in.
+//! Authorization tests of the node API.
 
 use super::*;
 use axum::body::Body;

@@ -21,7 +21,7 @@ use super::Host;
 use crate::stats;
 use crate::volumes::{archive, local_path_dir};
 
-/// Bytes that are sent at a time, and how many such chunks wait for a slow link.
+/// The size of a chunk, and how many chunks are buffered for a slow link.
 const CHUNK_BYTES: usize = 64 << 10;
 const CHUNKS_MAX: usize = 4;
 /// How long an archive may stall before its thread gives up.
@@ -29,7 +29,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Tenths of the free disk that a restored volume may take.
 const FREE_TENTHS_MAX: u64 = 9;
 
-/// One restore at a time, since each counts on the free disk. Nodes of one process share it.
+/// Serialises restores, since each relies on the free disk space. Shared by the nodes of one process.
 static RESTORING: Mutex<()> = Mutex::const_new(());
 
 type Rejection = (StatusCode, String);
@@ -44,7 +44,7 @@ pub(super) async fn save(
         let mut to = BufWriter::with_capacity(CHUNK_BYTES, BodyWriter(Some(sender.clone())));
         if let Err(error) = archive::save(&directory, &mut to) {
             tracing::warn!(name, %error, "a volume was not saved");
-            // The answer breaks off, so that the client does not take a part for the whole.
+            // Abort the response, so that the client cannot mistake a partial archive for a complete one.
             to.get_mut().0 = None;
             let _ = Handle::current().block_on(sender.send_timeout(Err(error), STALL_TIMEOUT));
         }
@@ -53,7 +53,7 @@ pub(super) async fn save(
         .into_response())
 }
 
-/// `overwrite` allows it for a volume that is not empty. `dryRun` only checks that, before much is sent.
+/// Restores a volume. A non-empty one requires `overwrite`; `dryRun` checks only that, before the upload.
 pub(super) async fn restore(
     State(host): State<Arc<Host>>,
     Path(name): Path<String>,
@@ -92,7 +92,7 @@ fn directory(host: &Host, name: &str) -> Result<PathBuf, Rejection> {
     Ok(local_path_dir(&host.config).join(name))
 }
 
-/// The body of an answer, for a thread that may block.
+/// A blocking writer into the response body.
 struct BodyWriter(Option<mpsc::Sender<io::Result<Bytes>>>);
 
 impl Write for BodyWriter {
@@ -112,7 +112,7 @@ impl Write for BodyWriter {
     }
 }
 
-/// The body of a request, for a thread that may block.
+/// A blocking reader of the request body.
 struct BodyReader {
     body: BodyDataStream,
     rest: Bytes,

@@ -1,23 +1,23 @@
-//! What the machine uses, as its kernel tells.
+//! Machine-level usage, read from the kernel.
 
 use std::fs;
 use std::path::Path;
 
 use coracle_plan::kubelet::eviction::Level;
 
-/// Nanoseconds of the unit that /proc/stat counts in.
+/// Nanoseconds per tick in `/proc/stat`.
 const TICK_NS: u64 = 10_000_000;
 
 /// Memory of the machine, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Memory {
-    /// All there is.
+    /// Total memory.
     pub(crate) total: u64,
-    /// What can be had without swapping.
+    /// Memory available without swapping.
     pub(crate) available: u64,
 }
 
-/// A file system, in bytes and files.
+/// Capacity and free space of a file system, in bytes and inodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Disk {
     pub(crate) capacity: u64,
@@ -26,7 +26,7 @@ pub(crate) struct Disk {
     pub(crate) inodes_free: u64,
 }
 
-/// CPU time that was used since the machine started.
+/// CPU time used since boot.
 pub(super) fn cpu_ns() -> u64 {
     busy_ticks(&fs::read_to_string("/proc/stat").unwrap_or_default()).saturating_mul(TICK_NS)
 }
@@ -40,7 +40,7 @@ pub(crate) fn memory() -> Memory {
     own.filter(|own| own.available < machine.available).unwrap_or(machine)
 }
 
-/// That of the whole machine.
+/// The memory of the whole machine.
 #[cfg(target_os = "linux")]
 pub(crate) fn physical_memory() -> Memory {
     let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
@@ -54,7 +54,7 @@ pub(crate) fn physical_memory() -> Memory {
     Memory { total: system.total_memory(), available: system.available_memory() }
 }
 
-/// The limit of a cgroup (version 2), and what is left of it when file caches are given up.
+/// A v2 cgroup's memory limit and headroom. Inactive file cache counts as available.
 fn cgroup_memory(dir: &Path) -> Option<Memory> {
     let read = |name: &str| fs::read_to_string(dir.join(name)).ok();
     let number = |name: &str| read(name)?.trim().parse::<u64>().ok();
@@ -65,7 +65,7 @@ fn cgroup_memory(dir: &Path) -> Option<Memory> {
     Some(Memory { total, available: total.saturating_sub(used) })
 }
 
-/// Processes and threads: how many there may be, and how many more.
+/// The PID limit and the number of PIDs still available.
 pub(crate) fn processes() -> Level {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let pid_max = read("/proc/sys/kernel/pid_max").trim().parse().unwrap_or(u64::MAX);
@@ -77,7 +77,7 @@ pub(crate) fn processes() -> Level {
     Level { capacity: pid_max, available: pid_max.saturating_sub(running.unwrap_or(0)) }
 }
 
-/// The file system that holds `path`; all zero where it cannot be asked.
+/// Statistics of the file system that holds `path`; all zero on error.
 pub(crate) fn disk(path: &Path) -> Disk {
     let Ok(found) = rustix::fs::statvfs(path) else { return Disk::default() };
     Disk {

@@ -1,7 +1,7 @@
-//! What containers and the machine use, measured when somebody asks.
+//! Resource usage of containers and the machine, measured on demand.
 //!
-//! A rate needs two samples: the last one that was taken serves as the first, and where there is none,
-//! or it is too old, another is taken a moment before. So nothing is measured while nobody asks.
+//! A rate needs two samples. The previous request's sample is the first; if it is missing or too old, a new
+//! one is taken a moment earlier. Nothing is sampled in the background.
 
 mod machine;
 mod resource;
@@ -24,9 +24,9 @@ use crate::convert::container_name;
 use crate::cri::{CallError, Runtime};
 use crate::pods::PodManager;
 
-/// The shortest time that a rate is taken over; who asks again sooner gets the same answer.
+/// Minimum window of a rate; requests within it get the cached result.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
-/// The longest.
+/// Maximum window of a rate.
 const WINDOW_MAX: Duration = Duration::from_secs(60);
 
 /// Measures what the node and its pods use.
@@ -39,28 +39,28 @@ pub(crate) struct Stats {
     last: Mutex<LastMeasurement>,
 }
 
-/// What was measured last.
+/// The latest sample and the usage computed from it.
 #[derive(Default)]
 struct LastMeasurement {
     sample: Option<Sample>,
     usage: Option<Arc<Usage>>,
 }
 
-/// CPU time so far, at one moment.
+/// Cumulative CPU time at one instant.
 struct Sample {
     at: Instant,
     node_cpu_ns: u64,
     containers: HashMap<String, u64>,
 }
 
-/// What the node's containers and the machine use.
+/// Resource usage of the machine and its containers.
 #[derive(Debug)]
 pub(crate) struct Usage {
     /// When it was measured.
     pub(crate) time: Timestamp,
-    /// Over how long the rates are.
+    /// The window over which rates are computed.
     pub(crate) window: Duration,
-    /// The machine's processors.
+    /// The machine's CPU usage.
     pub(crate) node_cpu: Cpu,
     /// The machine's memory.
     pub(crate) memory: Memory,
@@ -68,16 +68,16 @@ pub(crate) struct Usage {
     pub(crate) containers: Vec<ContainerUsage>,
 }
 
-/// Use of processors.
+/// CPU usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Cpu {
-    /// Time so far, in nanoseconds.
+    /// Cumulative CPU time, in nanoseconds.
     pub(crate) total_ns: u64,
-    /// Billionths of a core at present.
+    /// Current rate, in nanocores.
     pub(crate) nano_cores: u64,
 }
 
-/// What a container uses.
+/// A container's resource usage.
 #[derive(Debug)]
 pub(crate) struct ContainerUsage {
     /// The runtime's id.
@@ -86,7 +86,7 @@ pub(crate) struct ContainerUsage {
     pub(crate) name: String,
     /// The pod's uid.
     pub(crate) uid: String,
-    /// Its use of processors.
+    /// Its CPU usage.
     pub(crate) cpu: Cpu,
     /// Bytes of memory.
     pub(crate) memory_bytes: u64,
@@ -97,10 +97,10 @@ impl Stats {
         Self { config, runtime, pods, started_at: Timestamp::now(), last: Mutex::default() }
     }
 
-    /// What is used now.
+    /// Measures the current usage.
     ///
     /// # Errors
-    /// When the runtime cannot be asked.
+    /// If the runtime call fails.
     pub(crate) async fn usage(&self) -> Result<Arc<Usage>, CallError> {
         let mut last = self.last.lock().await;
         let age = last.sample.as_ref().map(|sample| sample.at.elapsed());
@@ -142,7 +142,7 @@ fn usage_between(first: &Sample, second: &Sample, stats: Vec<cri::ContainerStats
     let container = |stats: cri::ContainerStats| {
         let attributes = stats.attributes?;
         let total_ns = second.containers.get(&attributes.id).copied().unwrap_or(0);
-        // One that is new has used all of it since the first sample.
+        // A new container has used all its CPU time since the first sample.
         let before = first.containers.get(&attributes.id).copied().unwrap_or(0);
         let memory = stats.memory?;
         let bytes = memory.working_set_bytes.or(memory.usage_bytes).map_or(0, |bytes| bytes.value);

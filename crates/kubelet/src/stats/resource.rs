@@ -1,5 +1,4 @@
-//! `/metrics/resource`: processors and memory of node, pods and containers for Prometheus, under the
-//! names that Kubernetes promises.
+//! `/metrics/resource`: CPU and memory of node, pods and containers, under Kubernetes' stable metric names.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,7 +6,7 @@ use std::fmt::Write as _;
 use super::{ContainerUsage, Usage};
 use crate::identity::PodId;
 
-/// The text of a measurement; `pods` by uid.
+/// Renders `usage` in Prometheus' text format. `pods` is keyed by UID.
 pub(crate) fn render(usage: &Usage, pods: &BTreeMap<String, PodId>) -> String {
     let mut out = String::new();
     let at = usage.time.as_millisecond();

@@ -14,12 +14,12 @@ use crate::pods::PodEntry;
 use crate::volumes;
 
 impl Stats {
-    /// Everything; or, if `only_rates`, processors and memory.
+    /// Builds the summary, optionally restricted to CPU and memory.
     pub(crate) async fn summary(&self, usage: &Usage, only_cpu_and_memory: bool) -> Value {
         let time = format_time(usage.time);
-        // No field of the API, but those who show rates want to know.
+        // Not a field of the upstream API, but clients that show rates need it.
         let window = format!("{:.3}s", usage.window.as_secs_f64());
-        // A runtime may know nothing of networks.
+        // A runtime may not report network statistics.
         let networks = if only_cpu_and_memory {
             Vec::new()
         } else {

@@ -1,7 +1,7 @@
-//! The directory of a `local-path` volume as a gzipped tar archive, and back. All of it blocks.
+//! Saves and restores a `local-path` volume as a gzipped tar archive. All functions block.
 //!
-//! A guest may write to the directory while it is saved, and could put a link to the node's keys in the place of
-//! what is read next. So everything is opened relative to its directory, and no link is followed.
+//! A guest may write to the directory during a save, and could swap the next entry for a symlink to the
+//! node's keys. So everything is opened relative to its directory, and no symlink is followed.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -18,10 +18,10 @@ use tar::{Archive, Builder, EntryType, Header};
 
 use crate::disk;
 
-/// Directories within directories; a deeper volume is not saved.
+/// Maximum directory depth; saving a deeper volume fails.
 const DEPTH_MAX: usize = 128;
 
-/// Writes the archive. A directory that no pod has used yet is an empty one.
+/// Writes the archive. A directory that does not exist yet gives an empty one.
 pub(crate) fn save(directory: &Path, to: impl Write) -> io::Result<()> {
     let mut archive = Builder::new(GzEncoder::new(to, Compression::fast()));
     match File::open(directory) {
@@ -54,7 +54,7 @@ fn append_directory(archive: &mut Builder<impl Write>, directory: &File, path: &
     Ok(())
 }
 
-/// Appends one entry; answers it if it is a directory.
+/// Appends one entry, and returns its handle if it is a directory.
 fn append(
     archive: &mut Builder<impl Write>,
     parent: &File,
@@ -72,7 +72,7 @@ fn append(
             archive.append_link(&mut header, path, std::ffi::OsStr::from_bytes(target.to_bytes()))?;
             return Ok(None);
         }
-        // Guests can make no others.
+        // Guests cannot create other file types.
         _ => return Ok(None),
     }
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -83,7 +83,7 @@ fn append(
         archive.append_data(&mut header, path, io::empty())?;
         return Ok(Some(file));
     }
-    // Exactly as long as the header says, whatever becomes of the file.
+    // Pad or truncate to the size in the header, in case the file changes.
     archive.append_data(&mut header, path, (&file).chain(io::repeat(0)).take(data.len()))?;
     Ok(None)
 }
@@ -94,8 +94,8 @@ pub(crate) fn is_empty(directory: &Path) -> bool {
         .map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |mut all| all.next().is_none())
 }
 
-/// Makes the archive the directory's content, once all of it has arrived and is on disk; until then nothing changes.
-/// It may unpack to `bytes_max`.
+/// Replaces the directory with the archive's content, but only once all of it is unpacked and on disk.
+/// `bytes_max` limits the decompressed size.
 pub(crate) fn restore(directory: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
     let (new, old) = (sibling_path(directory, "new"), sibling_path(directory, "old"));
     remove(&new).and_then(|()| remove(&old))?;
@@ -116,7 +116,7 @@ fn unpack(into: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
     let mut archive = Archive::new(GzDecoder::new(from).take(bytes_max));
     let unpacked = archive.unpack(into);
     let mut rest = archive.into_inner();
-    // The checksum comes last, and tells a whole archive from one that broke off.
+    // Read up to the trailing checksum to detect a truncated archive.
     let checked = unpacked.and_then(|()| io::copy(&mut rest, &mut io::sink()));
     if rest.limit() == 0 {
         return Err(Errno::NOSPC.into());
@@ -128,7 +128,7 @@ fn unpack(into: &Path, from: impl Read, bytes_max: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// No volume's name begins with a dot.
+/// A hidden sibling path; it cannot collide, as no volume name starts with a dot.
 fn sibling_path(directory: &Path, role: &str) -> PathBuf {
     directory.with_file_name(format!(".{role}-{}", directory.file_name().unwrap_or_default().display()))
 }

@@ -1,4 +1,4 @@
-//! Sets of files that change all at once.
+//! Atomic updates of a set of files, like upstream's `AtomicWriter`.
 //!
 //! The files live in a directory with a name of its own, `..data` is a link to it, and every
 //! visible name is a link through `..data`. Replacing `..data` with one rename switches them
@@ -19,13 +19,13 @@ use super::make_dir;
 const DATA: &str = "..data";
 const DATA_NEW: &str = "..data_tmp";
 
-/// Makes `dir` hold exactly `payload`; whether anything had to change.
+/// Makes `dir` contain exactly `payload`. Returns whether the content changed.
 pub(super) fn write(dir: &Path, payload: &Payload) -> io::Result<bool> {
     let names: BTreeSet<&str> =
         payload.keys().filter_map(|path| path.split('/').find(|p| !p.is_empty())).collect();
     let data = dir.join(DATA);
     let Ok(current) = fs::read_link(&data) else {
-        // The first set: there is nothing to replace, and no name that could be too many.
+        // First write: nothing to replace, and no stale links.
         make_dir(dir, 0o755)?;
         symlink(write_payload(dir, payload)?, data)?;
         create_links(dir, &names)?;
@@ -58,7 +58,7 @@ fn create_links(dir: &Path, names: &BTreeSet<&str>) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes top-level names that are no more.
+/// Removes top-level links that are not in `names`.
 fn remove_stale_links(dir: &Path, names: &BTreeSet<&str>) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -71,7 +71,7 @@ fn remove_stale_links(dir: &Path, names: &BTreeSet<&str>) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes the files into a new directory; its name.
+/// Writes the files into a new timestamped directory and returns its name.
 fn write_payload(dir: &Path, payload: &Payload) -> io::Result<String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let name = format!("..{}_{:09}", now.as_secs(), now.subsec_nanos());
@@ -166,7 +166,7 @@ mod tests {
     fn what_broke_off_is_done_again() {
         let temp = tempfile::tempdir().unwrap();
         let (dir, files) = (temp.path(), payload(&[("a", "1", 0o644)]));
-        // Before there was a set, and before its names were shown.
+        // Interrupted before `..data` existed, and before the visible links were created.
         fs::create_dir(dir.join("..1_000000001")).unwrap();
         assert!(write(dir, &files).unwrap());
         fs::remove_file(dir.join("a")).unwrap();

@@ -1,7 +1,7 @@
-//! Volumes that claims have got: where on this node they are.
+//! Host paths of the PersistentVolumes bound to claims.
 //!
-//! The directories of the built-in provisioner are this node's own, and made when they are first
-//! needed. Anything else on the host is only for pods where the node's administrator allows it.
+//! The built-in provisioner's directories belong to this node and are created on first use. Any other host
+//! path requires the administrator to allow `hostPath`.
 
 use std::fs;
 use std::io;
@@ -15,7 +15,7 @@ use super::{MountError, check_host_path};
 use crate::config::Config;
 use crate::disk;
 
-/// Where a volume is, ready to be used by the pod's `volume`.
+/// Prepares the PersistentVolume for the pod's `volume` and returns its host path.
 pub(super) fn prepare(
     config: &Config,
     volume: &str,
@@ -59,7 +59,7 @@ pub(crate) fn directory(config: &Config) -> PathBuf {
     config.state_dir.join("local-path")
 }
 
-/// Removes the directory of a volume; one that was never made counts as removed.
+/// Removes a volume's directory; a missing one is not an error.
 pub(super) fn remove(config: &Config, name: &str) -> io::Result<()> {
     if !coracle_plan::kubelet::volume::is_inside(name) || name.contains('/') {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Files of environment variables that containers of a pod have left in its volumes for others.
+//! Env files (`fileKeyRef`) that a pod's containers write to its volumes for later containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -12,10 +12,10 @@ use rustix::fs::{Mode, OFlags};
 use super::host_path;
 use crate::config::Config;
 
-/// Bytes of a file that are read; variables beyond them are not found.
+/// Maximum bytes read from a file; variables beyond that are not found.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// What the `fileKeyRef`s of a container refer to, by volume and path. What cannot be read is missing.
+/// Reads the files that a container's `fileKeyRef`s name, keyed by volume and path. Skips unreadable ones.
 pub(crate) fn env_files(
     config: &Config,
     uid: &str,
@@ -46,7 +46,7 @@ pub(crate) fn env_files(
     files
 }
 
-/// A file below `root`. Links in it, which guests may have made, end within it, and a pipe does not block.
+/// Reads a file below `root`. Symlinks, which guests control, cannot escape it, and a FIFO does not block.
 fn read(root: &Path, path: &str) -> io::Result<String> {
     let root = File::open(root)?;
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;

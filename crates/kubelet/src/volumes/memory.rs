@@ -1,8 +1,8 @@
 //! Volumes in memory: directories below the machine's tmpfs, one per kubelet and pod.
 //!
-//! Other users of the machine may write there too: the kubelet's directory must be its own, and is
-//! closed to others. It holds a link to the kubelet's state, so that what a cluster has left that
-//! is gone can be told, and removed by the next one.
+//! The tmpfs is world-writable, so the kubelet's directory must be owned by this user and private. It holds a
+//! symlink to the state directory, so that leftovers of a deleted cluster can be recognised and removed by
+//! the next one.
 
 use std::fs;
 use std::io;
@@ -15,28 +15,28 @@ use sha2::{Digest as _, Sha256};
 use crate::config::Config;
 use crate::disk;
 
-/// Where Linux has a tmpfs that everybody may use.
+/// Linux's world-writable tmpfs.
 const SHARED: &str = "/dev/shm";
-/// Beginning of the names of kubelets' directories there.
+/// Name prefix of the kubelets' directories.
 const PREFIX: &str = "coracle-";
-/// The link to the state of the kubelet whose directory it is.
+/// The symlink to the owning kubelet's state directory.
 const OWNER: &str = "..owner";
-/// How statfs calls a tmpfs.
+/// `TMPFS_MAGIC` of statfs(2).
 const TMPFS: i128 = 0x0102_1994;
 
-/// Where the pod's volumes in memory are.
+/// The directory of a pod's memory-backed volumes.
 pub(super) fn pod_dir(config: &Config, uid: &str) -> PathBuf {
     own_dir(config).join(uid)
 }
 
-/// The uids of pods that have something in memory.
+/// The UIDs of pods that have memory-backed volumes.
 pub(super) fn pods(config: &Config) -> Vec<String> {
     let Ok(entries) = fs::read_dir(own_dir(config)) else { return Vec::new() };
     let names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
     names.filter(|name| name != OWNER).collect()
 }
 
-/// Makes the kubelet's own directory, if there is memory to put it in.
+/// Creates the kubelet's directory. Fails if there is no tmpfs.
 pub(super) fn prepare(config: &Config) -> io::Result<()> {
     let is_memory = rustix::fs::statfs(SHARED).is_ok_and(|fs| i128::from(fs.f_type) == TMPFS);
     if !is_memory {
@@ -50,13 +50,13 @@ pub(super) fn prepare(config: &Config) -> io::Result<()> {
     }
 }
 
-/// Removes what kubelets have left whose state is gone.
+/// Removes the directories of kubelets whose state directory no longer exists.
 pub(super) fn remove_abandoned() {
     let Ok(entries) = fs::read_dir(SHARED) else { return };
     for path in entries.flatten().map(|entry| entry.path()) {
         let is_kubelets =
             path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX)) && is_own(&path);
-        // The link is read, not followed: only its end may be missing.
+        // The link itself must exist; only its target may be missing.
         let is_abandoned = fs::read_link(path.join(OWNER)).is_ok_and(|state| !state.exists());
         if is_kubelets
             && is_abandoned

@@ -1,10 +1,10 @@
 //! Directories and files for pods, in `<state>/pods/<uid>`.
 //!
-//! A volume that is elsewhere (in memory, on the host, or a claim's) is a link there, so that a
-//! kubelet which starts anew finds it without asking anybody.
+//! A volume stored elsewhere (in memory, or a claim's) is a symlink there, so that a restarted kubelet finds
+//! it without the API server.
 //!
-//! Nothing that a pod says leads out of its own directory: names of volumes are checked,
-//! and `subPath` is followed component by component, refusing links that leave the volume.
+//! No pod spec can escape the pod's directory: volume names are sanitised, and `subPath` is resolved
+//! component by component, rejecting symlinks that leave the volume.
 
 pub(crate) mod archive;
 mod atomic;
@@ -36,10 +36,10 @@ pub(crate) use env_files::env_files;
 pub(crate) use reclaim::run as reclaim;
 pub(crate) use usage::empty_dir_usage;
 
-/// Directories from that of a pod down to that of a volume, as `volume_dir` has them.
+/// Directory levels from the pod's down to the volume's, in the layout of `volume_dir`.
 const VOLUME_DIRS: usize = 2;
 
-/// Why a pod's volume cannot be used, as the user will read it.
+/// A failure to set up or mount a volume. The message is shown to users.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MountError {
     #[error("MountVolume.SetUp failed for volume \"{volume}\" : {source}")]
@@ -66,7 +66,7 @@ pub(crate) enum MountError {
     SubPath { volume: String, container: String, source: SubPathError },
 }
 
-/// Why a part of a volume cannot be mounted.
+/// A failure to resolve a `subPath`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SubPathError {
     #[error(transparent)]
@@ -81,8 +81,7 @@ pub(crate) enum SubPathError {
     Io { path: String, source: io::Error },
 }
 
-/// Sets up every volume of a pod, or brings their contents up to date. Without `sources`, what is
-/// made of them must be there from before.
+/// Sets up or refreshes every volume of a pod. Without `sources`, volumes that need them must already exist.
 pub(crate) fn set_up(
     config: &Config,
     uid: &str,
@@ -115,11 +114,11 @@ pub(crate) fn set_up(
                     let target = claimed::prepare(config, &volume.name, claimed)?;
                     link(&dir, &target).map_err(io_error)?;
                 }
-                // Nobody asks again for what it has led to since the pod came.
+                // A claim that is already linked is not fetched again.
                 None if has_claim(config, uid, volume) => {}
                 None => return Err(MountError::Unknown { volume: volume.name.clone() }),
             },
-            // The runtime has its files.
+            // The runtime mounts image volumes.
             VolumeKind::Image(_) => {}
             VolumeKind::Files => {
                 let files = payload(volume, pod, node, sources)
@@ -141,12 +140,12 @@ pub(crate) fn set_up(
     Ok(())
 }
 
-/// Whether a volume is made of what only the API server has.
+/// Whether setting up a volume needs objects from the API server.
 fn needs_sources(volume: &Volume) -> bool {
     matches!(kind(volume), VolumeKind::Files | VolumeKind::Claim)
 }
 
-/// Whether the volume that a claim has got was set up for the pod.
+/// Whether a claim's volume is already set up for the pod.
 pub(crate) fn has_claim(config: &Config, uid: &str, volume: &Volume) -> bool {
     fs::metadata(volume_dir(config, uid, volume)).is_ok()
 }
@@ -182,7 +181,7 @@ pub(crate) struct MountInput<'a> {
     pub(crate) uid: &'a str,
     /// For `subPathExpr`.
     pub(crate) environment: &'a [(String, String)],
-    /// The runtime's references of the images that volumes are, by the volumes' names.
+    /// Image references of image volumes, by volume name.
     pub(crate) images: &'a HashMap<String, String>,
 }
 
@@ -229,7 +228,7 @@ pub(crate) fn mounts(
             host_path = pinned::pin(config, input.uid, &container.name, index, &host_path)
                 .map_err(|source| MountError::Io { volume: volume.name.clone(), source })?;
         }
-        // What the kubelet keeps up to date is not the container's to change.
+        // Volumes whose content the kubelet manages are always read-only.
         let managed = matches!(kind(volume), VolumeKind::Files)
             || volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true));
         out.push(cri::Mount {
@@ -275,8 +274,8 @@ fn host_path(
     })
 }
 
-/// `sub` below `root`, with its links followed as long as they stay inside; directories
-/// that are not there are made if `create`.
+/// Resolves `sub` below `root`, following symlinks only while they stay inside. Creates missing directories
+/// if `create`.
 fn sub_path(root: &Path, sub: &str, create: bool) -> Result<PathBuf, SubPathError> {
     let io_error = |source| SubPathError::Io { path: sub.to_owned(), source };
     if !is_inside(sub) {
@@ -295,7 +294,7 @@ fn sub_path(root: &Path, sub: &str, create: bool) -> Result<PathBuf, SubPathErro
             }
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound && create => {
-                // Whoever may write to the volume may do so there.
+                // Inherit the volume's permissions.
                 let mode = fs::metadata(&root).map_err(SubPathError::Volume)?.permissions();
                 let made = fs::create_dir(&at).and_then(|()| fs::set_permissions(&at, mode));
                 made.map_err(io_error)?;
@@ -306,8 +305,8 @@ fn sub_path(root: &Path, sub: &str, create: bool) -> Result<PathBuf, SubPathErro
     Ok(at)
 }
 
-/// `<pod>/kubernetes.io~<plugin>~<name>`: every directory between would be one more to make, and to remove.
-/// Names of volumes are DNS labels; anything else stays harmless by losing its separators.
+/// `<pod>/kubernetes.io~<plugin>~<name>`: flat, as each extra level would have to be created and removed.
+/// Volume names are DNS labels; separators in any other name are replaced.
 fn volume_dir(config: &Config, uid: &str, volume: &Volume) -> PathBuf {
     let plugin = if volume.config_map.is_some() {
         "kubernetes.io~configmap"
@@ -323,7 +322,7 @@ fn volume_dir(config: &Config, uid: &str, volume: &Volume) -> PathBuf {
         "kubernetes.io~empty-dir"
     };
     let (pod, name) = (config.pod_dir(uid), sanitize_name(&volume.name));
-    // What an older version has set up stays in its place.
+    // Pods set up by an older version keep the nested layout.
     let legacy_dir = pod.join("volumes");
     if legacy_dir.is_dir() {
         legacy_dir.join(plugin).join(name)
@@ -337,7 +336,7 @@ fn sanitize_name(name: &str) -> String {
     if name.starts_with("..") { name.replace('.', "_") } else { name }
 }
 
-/// Makes `dir` lead to `target`, whatever it led to before.
+/// Creates or replaces the symlink `dir`, pointing at `target`.
 fn link(dir: &Path, target: &Path) -> io::Result<()> {
     if fs::read_link(dir).is_ok_and(|known| known == target) {
         return Ok(());
@@ -352,8 +351,8 @@ fn link(dir: &Path, target: &Path) -> io::Result<()> {
     symlink(target, dir)
 }
 
-/// Makes the directory of a volume. Of a new pod those above it are missing too: they are made from the top
-/// down, so that no call is made in vain.
+/// Creates a volume's directory. A new pod's is missing too, so they are created top-down to avoid failing
+/// system calls.
 fn make_dir(dir: &Path, mode: u32) -> io::Result<()> {
     let mut missing: Vec<&Path> = dir.ancestors().take(VOLUME_DIRS).collect();
     while let Some(dir) = missing.pop() {
@@ -367,7 +366,7 @@ fn make_dir(dir: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(dir, fs::Permissions::from_mode(mode))
 }
 
-/// Whether what is at `path` is of the kind that was asked for; two kinds are made where nothing is.
+/// Checks `path` against a `hostPath` type, creating it for the two `…OrCreate` types.
 fn check_host_path(kind: &str, path: &Path) -> io::Result<()> {
     let is = |what: fn(&fs::FileType) -> bool| fs::metadata(path).is_ok_and(|meta| what(&meta.file_type()));
     let wrong = |what: &str| {

@@ -12,8 +12,8 @@ use crate::config::Config;
 /// Directory of these links within that of a pod.
 const DIR: &str = "volume-subpaths";
 
-/// Links `source`, a file or a directory, to a place that is the `index`-th mount of `container` alone. What its
-/// predecessor had there goes.
+/// Hard-links `source`, a file or a directory tree, to a path private to mount `index` of `container`,
+/// replacing that of the previous instance.
 pub(super) fn pin(
     config: &Config,
     uid: &str,

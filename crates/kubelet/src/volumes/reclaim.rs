@@ -16,10 +16,10 @@ use serde_json::json;
 use super::claimed;
 use crate::config::Config;
 
-/// The pause after a directory that could not be removed.
+/// Retry delay after a failed reclaim.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Why a deleted volume stays for now.
+/// A failure to reclaim a deleted volume.
 #[derive(Debug, thiserror::Error)]
 enum ReclaimError {
     #[error(transparent)]
@@ -28,12 +28,12 @@ enum ReclaimError {
     Volume(#[from] kube::Error),
 }
 
-/// Lets go of this node's volumes as they are deleted, until the informers end.
+/// Reclaims this node's volumes as they are deleted, until the informers stop.
 pub(crate) async fn run(config: &Arc<Config>, client: &Client, informers: &Informers) {
     let selector = format!("{}={}", local_path::NODE, config.node_name);
     let volumes = informers.get_filtered::<PersistentVolume>(Some(&selector), None);
     let mut changes = volumes.subscribe();
-    // Versions of volumes that were let go, which the watch may show for a moment longer.
+    // Resource versions of volumes already finalized, which the cache may still show briefly.
     let mut left: HashSet<Option<String>> = HashSet::new();
     loop {
         let mut all_done = true;
@@ -60,7 +60,7 @@ pub(crate) async fn run(config: &Arc<Config>, client: &Client, informers: &Infor
     }
 }
 
-/// Whether there is something to look at: a change, or what is to be tried again.
+/// Waits for a change or the retry delay. Returns `false` if the informer has stopped.
 async fn wait_for_retry<T>(change: impl Future<Output = Option<T>>) -> bool {
     match tokio::time::timeout(RETRY_DELAY, change).await {
         Ok(change) => change.is_some(),
@@ -90,7 +90,7 @@ async fn finalize(
     let api: Api<PersistentVolume> = Api::all(client.clone());
     match api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
         Ok(_) => Ok(()),
-        // Gone, or changed meanwhile: then the watch says so.
+        // Deleted or modified meanwhile; the watch will deliver that.
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
         Err(error) => Err(error.into()),
     }

@@ -1,4 +1,4 @@
-//! How much pods have on disk.
+//! Disk usage of pod volumes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,9 +11,9 @@ use k8s_openapi::api::core::v1::Pod;
 use super::{memory, sanitize_name, volume_dir};
 use crate::config::Config;
 
-/// Files looked at for one volume: what has more is counted as far as that.
+/// Maximum files scanned per volume; the rest are not counted.
 const FILES_MAX: usize = 1_000_000;
-/// What a block is that `stat` counts in.
+/// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 
 /// Bytes in each of the pod's emptyDirs, by name.
@@ -30,7 +30,7 @@ pub(crate) fn empty_dir_usage(config: &Config, uid: &str, pod: &Pod) -> BTreeMap
     sizes.collect()
 }
 
-/// Bytes of disk that the files below a directory take. What goes away meanwhile is not counted.
+/// Disk usage of a directory tree in bytes. Files deleted during the scan are skipped.
 pub(crate) fn disk_usage(dir: &Path) -> u64 {
     let (mut sum, mut files, mut dirs) = (0_u64, 0, vec![PathBuf::from(dir)]);
     while let Some(dir) = dirs.pop() {

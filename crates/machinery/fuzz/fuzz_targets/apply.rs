@@ -1,4 +1,4 @@
-//! Throws bytes at the fuzz function `apply`.
+//! The libFuzzer target for `apply`.
 #![no_main]
 
 #[allow(dead_code, reason = "the functions of the other targets")]

@@ -1,4 +1,4 @@
-//! Throws bytes at the fuzz function `body`.
+//! The libFuzzer target for `body`.
 #![no_main]
 
 #[allow(dead_code, reason = "the functions of the other targets")]

@@ -1,4 +1,4 @@
-//! Throws bytes at the fuzz function `difference`.
+//! The libFuzzer target for `difference`.
 #![no_main]
 
 #[allow(dead_code, reason = "the functions of the other targets")]

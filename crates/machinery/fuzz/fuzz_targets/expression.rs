@@ -1,4 +1,4 @@
-//! Throws bytes at the fuzz function `expression`.
+//! The libFuzzer target for `expression`.
 #![no_main]
 
 #[allow(dead_code, reason = "the functions of the other targets")]

@@ -1,4 +1,4 @@
-//! Throws bytes at the fuzz function `json_patch`.
+//! The libFuzzer target for `json_patch`.
 #![no_main]
 
 #[allow(dead_code, reason = "the functions of the other targets")]

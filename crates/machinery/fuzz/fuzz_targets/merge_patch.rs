@@ -1,4 +1,4 @@
-//! Throws bytes at the fuzz function `merge_patch`.
+//! The libFuzzer target for `merge_patch`.
 #![no_main]
 
 #[allow(dead_code, reason = "the functions of the other targets")]

@@ -1,4 +1,4 @@
-//! Throws bytes at the fuzz function `quantity`.
+//! The libFuzzer target for `quantity`.
 #![no_main]
 
 #[allow(dead_code, reason = "the functions of the other targets")]

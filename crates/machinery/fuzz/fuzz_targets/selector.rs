@@ -1,4 +1,4 @@
-//! Throws bytes at the fuzz function `selector`.
+//! The libFuzzer target for `selector`.
 #![no_main]
 
 #[allow(dead_code, reason = "the functions of the other targets")]

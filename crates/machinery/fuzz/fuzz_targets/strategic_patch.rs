@@ -1,4 +1,4 @@
-//! Throws bytes at the fuzz function `strategic_patch`.
+//! The libFuzzer target for `strategic_patch`.
 #![no_main]
 
 #[allow(dead_code, reason = "the functions of the other targets")]

@@ -1,4 +1,4 @@
-//! Throws bytes at the fuzz function `token`.
+//! The libFuzzer target for `token`.
 #![no_main]
 
 #[allow(dead_code, reason = "the functions of the other targets")]

@@ -1,4 +1,4 @@
-//! The variable `authorizer`: expressions ask what the user of a request may do (KEP-3488).
+//! The CEL variable `authorizer`: authorization checks for the requesting user (KEP-3488).
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,22 +7,22 @@ use cel::extractors::{Arguments, This};
 use cel::objects::{Opaque, Value};
 use cel::{Context, ExecutionError, ResolveResult};
 
-/// Answers the questions of expressions.
+/// Makes the authorization decisions for CEL expressions.
 pub trait CheckAuthorizer: Send + Sync {
-    /// What there is to say of a question.
+    /// Authorizes one check.
     fn decide(&self, attributes: &CheckAttributes) -> Decision;
 }
 
-/// What an expression asks.
+/// The attributes of an authorization check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct CheckAttributes {
-    /// Namespace and name of the ServiceAccount that is asked about instead of the user.
+    /// Namespace and name of the ServiceAccount to check instead of the requesting user.
     pub service_account: Option<(String, String)>,
-    /// A path that is no resource.
+    /// The path of a non-resource check.
     pub path: Option<String>,
     /// API group of the resource.
     pub group: String,
-    /// Its plural.
+    /// The plural resource name.
     pub resource: String,
     /// Its subresource; empty for the object itself.
     pub subresource: String,
@@ -30,15 +30,15 @@ pub struct CheckAttributes {
     pub namespace: String,
     /// The name; empty for all.
     pub name: String,
-    /// What the fields of the objects are to be, as requests state it; empty for anything.
+    /// The field selector, in query syntax; empty for none.
     pub field_selector: String,
-    /// What their labels are to be.
+    /// The label selector, in query syntax; empty for none.
     pub label_selector: String,
     /// The verb.
     pub verb: String,
 }
 
-/// A question that is not complete yet.
+/// An authorization check that an expression is still building.
 #[derive(Clone)]
 struct Check {
     authorizer: Arc<dyn CheckAuthorizer>,
@@ -65,14 +65,14 @@ impl Opaque for Check {
     }
 }
 
-/// An answer.
+/// The result of an authorization check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
     /// Whether it is allowed.
     pub is_allowed: bool,
-    /// Why; there is not always something to say.
+    /// The reason for the decision; may be empty.
     pub reason: String,
-    /// Why somebody who may allow it could not be asked; empty where everybody was.
+    /// The error of an authorizer that could not be consulted; empty if none failed.
     pub error: String,
 }
 
@@ -82,13 +82,13 @@ impl Opaque for Decision {
     }
 }
 
-/// The variable `authorizer`, or with a resource in the question `authorizer.requestResource`.
+/// Returns the value of `authorizer`, or of `authorizer.requestResource` if a resource is set.
 #[must_use]
 pub fn authorizer(authorizer: Arc<dyn CheckAuthorizer>, attributes: CheckAttributes) -> Value {
     Value::Opaque(Arc::new(Check { authorizer, attributes }))
 }
 
-/// Adds what `authorizer` can do.
+/// Registers the functions of the authorizer library.
 pub(super) fn register(context: &mut Context<'_>) {
     context.add_function("path", |this: This<Value>, args: Arguments| {
         with_attributes(this, args, "path", |attributes, [path]: [String; 1]| attributes.path = Some(path))
@@ -138,7 +138,7 @@ pub(super) fn register(context: &mut Context<'_>) {
     context.add_function("error", |this: This<Value>| read_decision(&this, |it| it.error.as_str().into()));
 }
 
-/// The question with one more thing said.
+/// Returns a copy of the check with further attributes set from the call's arguments.
 fn with_attributes<const N: usize>(
     This(this): This<Value>,
     Arguments(args): Arguments,

@@ -1,9 +1,9 @@
-//! The most that an expression can cost for given values, in steps: found before it runs, since
-//! nothing can stop it then.
+//! An upper bound on an expression's cost for concrete values. It is computed before evaluation, which cannot
+//! be interrupted.
 //!
-//! kube-apiserver counts while an expression runs (cel-go's `interpreter/runtimecost.go`). A step here never costs
-//! more than there, where `has`, `&&`, `||` and `?:` are free; but both sides of those are counted here, of which
-//! one may never run.
+//! kube-apiserver tracks cost during evaluation (cel-go's `interpreter/runtimecost.go`). No step costs more
+//! here than there, where `has`, `&&`, `||` and `?:` are free. But the bound includes operands that
+//! short-circuiting may skip.
 
 use std::rc::Rc;
 
@@ -12,26 +12,26 @@ use serde_json::Value;
 
 use super::types::unescape;
 
-/// Items that are copied at the cost of a step: a list grows by being made anew.
+/// Item copies per cost step: appending to a list copies it.
 const COPIES_PER_STEP: u64 = 200;
-/// Bytes of text that are looked through at the cost of a step.
+/// String bytes traversed per cost step.
 const BYTES_PER_STEP: u64 = 10;
-/// Bytes that a number or a moment may take as text.
+/// Bytes that a formatted number or timestamp may take.
 const SCALAR_BYTES: u64 = 32;
 
-/// What is known of a result.
+/// An upper bound on the size of a result.
 #[derive(Clone)]
 enum Bound<'v> {
-    /// It is one of these; there are none where nothing is.
+    /// One of these values; empty if the value is absent.
     Known(Rc<[&'v Value]>),
-    /// A list or a map of at most so many items, each of them so.
+    /// A list or map with at most this many items, each within the given bound.
     Items(u64, Rc<Bound<'v>>),
-    /// Something of at most so many items and bytes.
+    /// A value with at most this many items and bytes.
     Computed(u64),
 }
 
 impl<'v> Bound<'v> {
-    /// A number or a truth value.
+    /// A number or a boolean.
     const SCALAR: Self = Self::Computed(1);
 
     fn known(values: Vec<&'v Value>) -> Self {
@@ -56,12 +56,12 @@ impl<'v> Bound<'v> {
         }
     }
 
-    /// Steps that it takes to look through.
+    /// The cost of traversing the value.
     fn traversal_cost(&self) -> u64 {
         self.weight() / BYTES_PER_STEP
     }
 
-    /// How often a macro goes round on it.
+    /// The maximum number of iterations of a comprehension over the value.
     fn iterations(&self) -> u64 {
         let count = |value: &&Value| match value {
             Value::Array(items) => items.len() as u64,
@@ -75,7 +75,7 @@ impl<'v> Bound<'v> {
         }
     }
 
-    /// Whether it can be nothing but a list or a map.
+    /// Whether the value can only be a list or a map.
     fn is_collection(&self) -> bool {
         match self {
             Self::Known(values) => values.iter().all(|value| value.is_array() || value.is_object()),
@@ -84,7 +84,7 @@ impl<'v> Bound<'v> {
         }
     }
 
-    /// What is in it.
+    /// The bound on the value's items.
     fn item(&self) -> Self {
         let values = match self {
             Self::Known(values) => values,
@@ -101,11 +101,11 @@ impl<'v> Bound<'v> {
         Self::known(inside.collect())
     }
 
-    /// One of the two.
+    /// A bound that covers both alternatives.
     fn union(self, other: Self) -> Self {
         match (&self, &other) {
             (Self::Known(one), Self::Known(more)) => {
-                // Each once: else there could be twice as many with every variable of a macro.
+                // Deduplicate, or the set could double with every macro variable.
                 let mut all: Vec<&'v Value> = one.iter().chain(more.iter()).copied().collect();
                 all.sort_unstable_by_key(|value| std::ptr::from_ref(*value));
                 all.dedup_by_key(|value| std::ptr::from_ref(*value));
@@ -118,7 +118,7 @@ impl<'v> Bound<'v> {
         }
     }
 
-    /// One after the other.
+    /// The bound on the concatenation of both.
     fn concat(&self, other: &Self) -> Self {
         if self.is_collection() && other.is_collection() {
             let count = self.iterations().saturating_add(other.iterations());
@@ -145,7 +145,7 @@ fn weight(value: &Value) -> u64 {
     }
 }
 
-/// The most steps that `expression` can take where variables have these values.
+/// Returns the worst-case cost of `expression` for these variable values.
 pub(super) fn worst_case(expression: &IdedExpr, variables: &[(&str, &Value)]) -> u64 {
     let known = variables.iter().map(|(name, value)| ((*name).to_owned(), Bound::known(vec![value])));
     Scope(known.collect()).visit(expression).0
@@ -154,7 +154,7 @@ pub(super) fn worst_case(expression: &IdedExpr, variables: &[(&str, &Value)]) ->
 struct Scope<'v>(Vec<(String, Bound<'v>)>);
 
 impl<'v> Scope<'v> {
-    /// Cost and result.
+    /// Returns the cost of an expression and the bound on its result.
     fn visit(&mut self, expression: &IdedExpr) -> (u64, Bound<'v>) {
         match &expression.expr {
             Expr::Literal(LiteralValue::String(text)) => (0, Bound::Computed(text.inner().len() as u64)),
@@ -191,7 +191,7 @@ impl<'v> Scope<'v> {
         }
     }
 
-    /// What several cost together, and what each comes to.
+    /// Returns the total cost of `parts` and the bound on each result.
     fn visit_all<'e>(&mut self, parts: impl Iterator<Item = &'e IdedExpr>) -> (u64, Vec<Bound<'v>>) {
         let (mut cost, mut results) = (1_u64, Vec::new());
         for part in parts {
@@ -202,12 +202,12 @@ impl<'v> Scope<'v> {
         (cost, results)
     }
 
-    /// A list or a map that is written out.
+    /// A list, map or struct literal.
     fn literal<'e>(&mut self, parts: impl Iterator<Item = &'e IdedExpr>) -> (u64, Bound<'v>) {
         let (cost, parts) = self.visit_all(parts);
         let count = parts.len() as u64;
         let item = parts.into_iter().reduce(Bound::union);
-        // What stands in for something absent is known, too.
+        // An empty literal, such as the fallback for an absent value, counts as known.
         (cost, item.map_or_else(Bound::empty, |item| Bound::items(count, item)))
     }
 
@@ -238,14 +238,14 @@ impl<'v> Scope<'v> {
         if let Some(second) = &one.iter_var2 {
             self.0.push((second.clone(), item));
         }
-        // What a round adds is what it makes of nothing.
+        // Start from an empty accumulator to measure what one iteration adds.
         let nothing = if init.is_collection() { Bound::empty() } else { Bound::Computed(0) };
         self.0.push((one.accu_var.clone(), nothing));
         let (condition_cost, _) = self.visit(&one.loop_cond);
         let (step_cost, step) = self.visit(&one.loop_step);
         self.0.truncate(before);
         let accumulated = if iterations == 0 {
-            // A loop that does not go round gives a value a name.
+            // A loop without iterations only binds a variable.
             init
         } else if step.is_collection() {
             init.concat(&Bound::items(iterations.saturating_mul(step.iterations()), step.item()))
@@ -263,8 +263,8 @@ impl<'v> Scope<'v> {
     }
 }
 
-/// What a function costs beside its arguments, and what it comes to. `parts` are what it is called on, if
-/// it is, and its arguments.
+/// Returns a call's cost, excluding its arguments, and the bound on its result. `parts` holds the receiver,
+/// if any, and the arguments.
 fn call_cost<'v>(call: &CallExpr, parts: &[Bound<'v>]) -> (u64, Bound<'v>) {
     let literal = |index: usize| match call.args.get(index).map(|argument| &argument.expr) {
         Some(Expr::Literal(literal)) => Some(literal),
@@ -272,7 +272,7 @@ fn call_cost<'v>(call: &CallExpr, parts: &[Bound<'v>]) -> (u64, Bound<'v>) {
     };
     let whole = || parts.iter().map(Bound::weight).fold(1, u64::saturating_add);
     let result = match (call.func_name.as_str(), parts) {
-        // These answer something of what they are given.
+        // These return a part of their input.
         (
             operators::INDEX | operators::OPT_INDEX | "first" | "last" | "@optional" | "@flatOptional",
             [operand, ..],
@@ -315,12 +315,12 @@ fn call_cost<'v>(call: &CallExpr, parts: &[Bound<'v>]) -> (u64, Bound<'v>) {
             let separator = separator.iter().map(Bound::weight).fold(0, u64::saturating_add);
             Bound::Computed(operand.weight().saturating_add(operand.iterations().saturating_mul(separator)))
         }
-        // Each occurrence may become the whole of another text.
+        // Each match may expand to the whole replacement.
         ("replace", [operand, _, by, ..]) => {
             Bound::Computed(operand.weight().saturating_mul(by.weight().saturating_add(1)))
         }
         ("format", _) => Bound::Computed(whole().saturating_mul(SCALAR_BYTES)),
-        // As long as a number says, which may be any.
+        // The length is the argument, which is unbounded unless it is a literal.
         ("range", _) => match literal(0) {
             Some(LiteralValue::Int(count)) => {
                 Bound::items(u64::try_from(*count.inner()).unwrap_or_default(), Bound::SCALAR)
@@ -329,11 +329,11 @@ fn call_cost<'v>(call: &CallExpr, parts: &[Bound<'v>]) -> (u64, Bound<'v>) {
         },
         _ => Bound::Computed(whole()),
     };
-    // Texts are looked through faster than steps are made.
+    // Traversing a string costs less than one step per byte.
     (result.traversal_cost(), result)
 }
 
-/// Whether a function says yes or no, or how many.
+/// Whether a function returns a boolean or a count.
 fn returns_scalar(name: &str) -> bool {
     matches!(
         name,

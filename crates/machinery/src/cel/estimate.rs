@@ -1,9 +1,9 @@
-//! What an expression may cost for the largest value that a schema allows, before there is any value.
+//! Static cost estimation: an expression's cost for the largest value that a schema allows.
 //!
-//! kube-apiserver refuses rules of custom resources by this estimate, so the figures are those of CEL's
-//! own model of costs (cel-go's `checker/cost.go`) and of Kubernetes' functions ([`functions`]), where those are
-//! odd, too. It is coarser than [`super::cost`], which knows the value: here every text without a limit is as long
-//! as a request.
+//! kube-apiserver rejects CRD validation rules by this estimate, so the figures follow CEL's cost model
+//! (cel-go's `checker/cost.go`) and that of Kubernetes' functions ([`functions`]), quirks included. It is
+//! coarser than [`super::cost`], which has the actual value: here an unbounded string is as long as the
+//! largest request.
 
 mod functions;
 #[cfg(test)]
@@ -19,36 +19,36 @@ use super::functions::overloads;
 use super::types::{Type, format, unescape};
 use functions::Range;
 
-/// The longest request that is counted with, in bytes.
+/// The maximum request size that the estimate assumes.
 const REQUEST_BYTES: u64 = 3 * 1024 * 1024;
-/// What it costs to make a list, a map and a struct.
+/// The base cost of creating a list, a map and a struct.
 const LIST_COST: u64 = 10;
 const MAP_COST: u64 = 30;
 const STRUCT_COST: u64 = 40;
 
-/// How much there may be of a value, and of what is in it.
+/// The declared maximum size of a value and its contents.
 #[derive(Clone, Debug)]
 pub enum Size<'s> {
-    /// As much as its schema allows.
+    /// As large as the schema allows.
     Schema(&'s Schema),
-    /// The same of a value that may be absent.
+    /// An optional value, as large as the schema allows.
     Optional(&'s Schema),
-    /// A number, a truth value or a key: nothing that goes on.
+    /// A number, a boolean or a key: a value of fixed size.
     Scalar,
-    /// Text of so many bytes.
+    /// A string of this many bytes.
     Text(u64),
-    /// So many items, each of this size.
+    /// This many items, each of the given size.
     List(u64, Rc<Size<'s>>),
-    /// So many entries, with keys and values of these sizes.
+    /// This many entries, with the given key and value sizes.
     Map(u64, Rc<Size<'s>>, Rc<Size<'s>>),
     /// An object with these fields.
     Record(Rc<[(&'static str, Size<'s>)]>),
-    /// Nobody has said.
+    /// No size is declared.
     Undeclared,
 }
 
 impl<'s> Size<'s> {
-    /// Items, or bytes of text.
+    /// The maximum number of items, or of bytes for a string.
     fn count(&self) -> u64 {
         match self {
             Self::Schema(schema) | Self::Optional(schema) => max_elements(schema),
@@ -73,7 +73,7 @@ impl<'s> Size<'s> {
         }
     }
 
-    /// What a list or a map holds.
+    /// The size of a list's items or a map's values.
     fn item(&self) -> Option<Self> {
         match self {
             Self::Schema(schema) | Self::Optional(schema) => match (schema.item(), &schema.additional) {
@@ -88,7 +88,7 @@ impl<'s> Size<'s> {
 
     fn key(&self) -> Option<Self> {
         match self {
-            // The keys of a schema's maps have no length.
+            // A schema declares no length for map keys.
             Self::Schema(schema) | Self::Optional(schema) if schema.is_map() => Some(Self::Text(0)),
             Self::Map(_, key, _) => Some((**key).clone()),
             _ => None,
@@ -97,11 +97,11 @@ impl<'s> Size<'s> {
 
     fn field(&self, name: &str) -> Option<Self> {
         match self {
-            // The entries of a map are declared as what `map[key]` gives, not as fields.
+            // Map entries have a declared size only as `map[key]`, not as fields.
             Self::Schema(schema) | Self::Optional(schema) if schema.is_map() => None,
             Self::Schema(schema) | Self::Optional(schema) => match schema.child(&unescape(name)) {
                 Some(child) => Some(Self::Schema(child)),
-                // The little of an object's metadata that rules see.
+                // The few metadata fields that rules can access.
                 None => schema.embedded.then_some(Self::Text(REQUEST_BYTES - 2)),
             },
             Self::Record(fields) => {
@@ -113,7 +113,7 @@ impl<'s> Size<'s> {
     }
 }
 
-/// The most items of a list or a map, or bytes of a text; 0 where nothing can go on.
+/// The maximum number of items of a list or map, or bytes of a string; 0 for fixed-size types.
 fn max_elements(schema: &Schema) -> u64 {
     let rules = schema.rules.as_deref();
     let limit = |of: fn(&coracle_api::schema::Rules) -> Option<u64>| rules.and_then(of);
@@ -147,7 +147,7 @@ fn max_elements(schema: &Schema) -> u64 {
     }
 }
 
-/// The fewest bytes that a value takes in a request.
+/// The minimum size of a value as JSON.
 fn min_json_bytes(schema: &Schema) -> u64 {
     match schema.ty {
         Json::String => match format(schema) {
@@ -173,7 +173,7 @@ pub(super) fn max_cardinality(schema: &Schema) -> u64 {
     REQUEST_BYTES / (min_json_bytes(schema) + 1)
 }
 
-/// The most steps that `expression` can take where these variables are as large as they may be.
+/// Returns the worst-case cost of `expression` with `variables` at their maximum sizes.
 pub(super) fn worst_case(expression: &IdedExpr, variables: &[(&str, Size<'_>)]) -> u64 {
     let schema = variables.iter().find_map(|(_, size)| match size {
         Size::Schema(schema) => Some(Size::Schema(schema)),
@@ -186,15 +186,15 @@ pub(super) fn worst_case(expression: &IdedExpr, variables: &[(&str, Size<'_>)]) 
     Scope { variables: known.collect(), schema }.visit(expression).0
 }
 
-/// What is known of a value.
+/// The static type and size of a value.
 #[derive(Clone, Debug)]
 pub(super) struct Value<'s> {
     ty: Type<'s>,
-    /// How large it was found to be.
+    /// The size computed from the expression.
     computed: Option<Range>,
-    /// What is declared of the place where it comes from.
+    /// The declared size of the variable or field that it comes from.
     declared: Option<Size<'s>>,
-    /// What its variable was made of, where nothing else is known.
+    /// The size of the value that its variable was bound to; used as a last resort.
     bound: Option<Range>,
     /// Sizes of keys and of items or values.
     entry_sizes: Option<(Range, Range)>,
@@ -226,27 +226,27 @@ impl<'s> Value<'s> {
         self.known_size().unwrap_or(Range::UNKNOWN)
     }
 
-    /// What another expression comes to that has this value.
+    /// This value as the result of an enclosing expression.
     fn into_result(self) -> Self {
         Self { computed: self.known_size(), declared: None, bound: None, ..self }
     }
 
-    /// The same under a name.
+    /// This value as bound to a variable.
     fn into_binding(self) -> Self {
         Self { bound: self.known_size(), computed: None, ..self }
     }
 }
 
-/// What is known of variables; later ones hide earlier ones.
+/// The variables in scope; later ones shadow earlier ones.
 struct Scope<'s> {
     variables: Vec<(String, Value<'s>)>,
-    /// The schema that a rule is about. kube-apiserver takes its size for that of whatever is reached from a value
-    /// which no variable has, such as an item of what `map` made.
+    /// The rule's schema. kube-apiserver uses its size for anything selected from a value that is not rooted
+    /// in a variable, such as an item of the result of `map`.
     schema: Option<Size<'s>>,
 }
 
 impl<'s> Scope<'s> {
-    /// Cost and result.
+    /// Returns the cost of an expression and the estimate of its result.
     fn visit(&mut self, expression: &IdedExpr) -> (u64, Value<'s>) {
         match &expression.expr {
             Expr::Literal(literal) => (0, literal_value(literal)),
@@ -260,7 +260,7 @@ impl<'s> Scope<'s> {
             Expr::Select(select) => {
                 let (cost, operand) = self.visit(&select.operand);
                 if select.test {
-                    // Asking is free.
+                    // A presence test is free.
                     return (cost, Value::new(Type::Bool));
                 }
                 let own = matches!(
@@ -299,7 +299,7 @@ impl<'s> Scope<'s> {
         }
     }
 
-    /// What several cost together, and what each comes to.
+    /// Returns the total cost of `parts` and the estimate of each result.
     fn visit_all<'e>(&mut self, parts: impl Iterator<Item = &'e IdedExpr>) -> (u64, Vec<Value<'s>>) {
         let (costs, values): (Vec<u64>, Vec<_>) = parts.map(|part| self.visit(part)).unzip();
         (costs.into_iter().fold(0, u64::saturating_add), values)
@@ -318,7 +318,7 @@ impl<'s> Scope<'s> {
         (key_cost.saturating_add(value_cost).saturating_add(MAP_COST), value)
     }
 
-    /// What an expression comes to in which more variables are known.
+    /// Visits `expression` with additional variables in scope.
     fn visit_with<'e, const N: usize>(
         &mut self,
         more: [(&'e String, Value<'s>); N],
@@ -331,7 +331,7 @@ impl<'s> Scope<'s> {
         result
     }
 
-    /// What is declared of something within a value.
+    /// The declared size of a field, item or key of `value`.
     fn child_size(
         &self,
         value: &Value<'s>,
@@ -410,7 +410,7 @@ impl<'s> Scope<'s> {
                 value.entry_sizes =
                     one.entry_sizes.zip(other.entry_sizes).map(|(a, b)| (a.0.union(b.0), a.1.union(b.1)));
             }
-            // kube-apiserver takes what may be absent for unbounded, and refuses messages that name it.
+            // kube-apiserver treats an optional as unbounded and rejects message expressions that use one.
             (operators::OPT_SELECT, [of, _]) => {
                 let field = match &call.args[..] {
                     [_, IdedExpr { expr: Expr::Literal(LiteralValue::String(field)), .. }] => field.inner(),
@@ -428,9 +428,9 @@ impl<'s> Scope<'s> {
         (cost.saturating_add(own.steps), value)
     }
 
-    /// `target.optMap(name, made)`, or `optFlatMap`. cel-go writes them out as
-    /// `target.hasValue() ? optional.of(cel.bind(name, target.value(), made)) : optional.none()`; here they are a loop
-    /// over a list of one item or none.
+    /// `target.optMap(name, body)`, or `optFlatMap`. cel-go expands them to `target.hasValue() ?
+    /// optional.of(cel.bind(name, target.value(), body)) : optional.none()`; here they are a loop over a list
+    /// of zero or one items.
     fn opt_map(&mut self, one: &ComprehensionExpr, wraps: bool) -> (u64, Value<'s>) {
         let target = match &one.iter_range.expr {
             Expr::Call(items) => items.args.first(),
@@ -483,7 +483,7 @@ impl<'s> Scope<'s> {
         (cost, value)
     }
 
-    /// The key or place, and the item or value, that a macro has in each round.
+    /// The iteration variables over `range`: key or index, and value or item.
     fn iteration_variables(&self, range: &Value<'s>) -> (Value<'s>, Value<'s>) {
         let (key_type, item_type) = match &range.ty {
             Type::List(item) => (Type::Int, (**item).clone()),
@@ -499,7 +499,7 @@ impl<'s> Scope<'s> {
     }
 }
 
-/// Whether a loop only gives a value a name: it never goes round.
+/// Whether a comprehension never iterates and only binds a variable, as `cel.bind` does.
 fn is_binding(one: &ComprehensionExpr) -> bool {
     let is_empty = matches!(&one.iter_range.expr, Expr::List(list) if list.elements.is_empty());
     is_empty

@@ -1,4 +1,4 @@
-//! The functions and operators that expressions may use, with the types that they take.
+//! Declarations of the functions and operators available to expressions.
 //!
 //! Behaviour and names are those of CEL's standard definitions and of Kubernetes' libraries. `A`
 //! and `B` stand for any type, the same one within an overload.
@@ -232,7 +232,7 @@ duration.getMilliseconds() int
 /// Types that can be ordered, among themselves; numbers also with each other.
 const ORDERED: [&str; 8] = ["bool", "int", "uint", "double", "string", "bytes", "timestamp", "duration"];
 
-/// What an overload takes.
+/// A type in an overload's signature; may contain type parameters.
 #[derive(Clone, Debug)]
 pub(super) enum Pattern {
     Param(char),
@@ -250,7 +250,7 @@ pub(super) struct Overload {
     pub(super) result: Pattern,
 }
 
-/// The overloads of a function that is called on a receiver, or not.
+/// Returns the overloads of a member function (`has_receiver`) or a global one.
 pub(super) fn overloads(name: &str, has_receiver: bool) -> &'static [Overload] {
     static ALL: LazyLock<HashMap<(String, bool), Vec<Overload>>> = LazyLock::new(parse_table);
     ALL.get(&(name.to_owned(), has_receiver)).map(Vec::as_slice).unwrap_or_default()
@@ -260,11 +260,11 @@ fn parse_table() -> HashMap<(String, bool), Vec<Overload>> {
     let mut all: HashMap<(String, bool), Vec<Overload>> = HashMap::new();
     for line in TABLE.lines().filter(|line| !line.is_empty()) {
         let Some((call, result)) = line.rsplit_once(' ') else { continue };
-        // The arguments are in the last parentheses that close the call.
+        // The arguments are in the last pair of parentheses.
         let open = opening_paren(call);
         let (qualified, arguments) = (&call[..open], &call[open + 1..call.len() - 1]);
         let mut params = Vec::new();
-        // What stands before the last dot is a type, or a namespace and then part of the name.
+        // The part before the last dot is a receiver type, or a namespace that belongs to the name.
         let name = match qualified.rsplit_once('.') {
             Some((receiver, name)) if is_receiver(receiver, qualified) => {
                 params.push(pattern(receiver));
@@ -290,7 +290,7 @@ fn parse_table() -> HashMap<(String, bool), Vec<Overload>> {
     all
 }
 
-/// Namespaces of functions that are called like a type but are none there.
+/// Global functions whose namespace has the same name as a type.
 const NAMESPACED: [&str; 17] = [
     "ip.isCanonical",
     "format.named",
@@ -316,7 +316,7 @@ fn is_receiver(receiver: &str, qualified: &str) -> bool {
     !namespaces.contains(&receiver) && !NAMESPACED.contains(&qualified)
 }
 
-/// Where the parenthesis opens that the last one closes.
+/// Returns the offset of the parenthesis that matches the last closing one.
 fn opening_paren(call: &str) -> usize {
     let mut depth = 0;
     for (at, c) in call.char_indices().rev() {
@@ -330,7 +330,7 @@ fn opening_paren(call: &str) -> usize {
     0
 }
 
-/// Splits at the commas that are in no parentheses.
+/// Splits at commas outside parentheses.
 fn split(text: &str) -> Vec<&str> {
     let (mut parts, mut depth, mut begin) = (Vec::new(), 0, 0);
     for (at, c) in text.char_indices() {

@@ -1,4 +1,4 @@
-//! What the evaluator does not have, in terms of what it has.
+//! Lowers constructs that the evaluator lacks to ones that it supports.
 
 use cel::common::ast::{
     CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedEntryExpr, IdedExpr, LiteralValue, MapEntryExpr,
@@ -7,12 +7,12 @@ use cel::common::ast::{
 
 use super::macros::{bind, call, ident, literal, method_call, subexpressions};
 
-/// A key and its value, or a place and its item.
+/// The loop variable that holds a key and its value, or an index and its item.
 const ENTRY: &str = "@entry";
 
 /// Rewrites an expression so that it can be evaluated.
 pub(super) fn lower(expression: &mut IdedExpr) {
-    // The resource of the request is a variable of its own.
+    // `authorizer.requestResource` is a separate variable.
     if let Expr::Select(select) = &expression.expr
         && matches!(&select.operand.expr, Expr::Ident(name) if name == "authorizer")
     {
@@ -49,7 +49,7 @@ fn string_literal(text: &str) -> IdedExpr {
     literal(LiteralValue::String(text.into()))
 }
 
-/// An index goes through values that may be absent, and copies nothing.
+/// Lowers field selection to indexing, which passes through optionals and does not copy.
 fn lower_select(select: SelectExpr) -> Expr {
     match select.test {
         false => call(operators::INDEX, vec![*select.operand, string_literal(&select.field)]).expr,
@@ -70,7 +70,7 @@ fn is_optional(expression: &IdedExpr) -> bool {
 }
 
 fn lower_call(mut called: CallExpr) -> Expr {
-    // Numbers of different types can be equal, where types are not known before.
+    // Numbers of different types can be equal when their types are not known statically.
     let is_any_number = |expression: &IdedExpr| match &expression.expr {
         Expr::Literal(LiteralValue::Double(_)) => true,
         Expr::Call(call) => call.func_name == "dyn",
@@ -90,7 +90,7 @@ fn lower_call(mut called: CallExpr) -> Expr {
     Expr::Call(called)
 }
 
-/// A loop over two variables goes over pairs.
+/// Lowers a two-variable comprehension to a loop over pairs.
 fn lower_comprehension(mut one: ComprehensionExpr) -> ComprehensionExpr {
     let Some(second) = one.iter_var2.take() else { return one };
     let part = |at: i64| call(operators::INDEX, vec![ident(ENTRY), literal(LiteralValue::Int(at.into()))]);

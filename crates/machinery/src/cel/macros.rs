@@ -1,22 +1,22 @@
-//! The macros that the parser does not know: those over two variables, `sortBy`, `optMap` and
-//! `optFlatMap`. They are written out as it writes out its own, so that types and costs are found in them.
+//! The macros that the parser lacks: two-variable comprehensions, `sortBy`, `optMap` and `optFlatMap`. They
+//! expand like the built-in ones, so type checking and cost estimation apply.
 
 use cel::common::ast::{
     CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedEntryExpr, IdedExpr, ListExpr, LiteralValue, MapExpr,
     operators,
 };
 
-/// What a loop has come to so far.
+/// The accumulator variable.
 const RESULT: &str = "@result";
-/// The variable of a loop that never goes round.
+/// The variable of a loop without iterations.
 const UNUSED: &str = "#unused";
 /// The list that `sortBy` sorts.
 const UNSORTED: &str = "@unsorted";
 
-/// Writes out the macros of an expression.
+/// Expands the macros in an expression.
 ///
 /// # Errors
-/// When something else is where the name of a variable should be.
+/// If an argument that names a variable is not an identifier.
 pub(super) fn expand(expression: &mut IdedExpr) -> Result<(), String> {
     subexpressions(&mut expression.expr).into_iter().try_for_each(expand)?;
     if let Expr::Call(call) = &mut expression.expr
@@ -31,10 +31,10 @@ pub(super) fn expand(expression: &mut IdedExpr) -> Result<(), String> {
     Ok(())
 }
 
-/// Writes out the macros of an expression and `cel.bind`, which only some expressions have.
+/// Like `expand`, but also expands `cel.bind`, which only some expressions may use.
 ///
 /// # Errors
-/// As of [`expand`].
+/// See [`expand`].
 pub(super) fn expand_with_bindings(expression: &mut IdedExpr) -> Result<(), String> {
     expand(expression).and_then(|()| expand_bindings(expression))
 }
@@ -104,7 +104,7 @@ fn expand_macro(name: &str, target: IdedExpr, arguments: Vec<IdedExpr>) -> Resul
             let sorted = call("@sortByAssociatedKeys", vec![ident(UNSORTED), keys]);
             return Ok(bind(UNSORTED, target, sorted));
         }
-        // A value that may be absent is a list of one or none: it is looked at once.
+        // Treat the optional as a list of zero or one items, so it is evaluated only once.
         "optMap" | "optFlatMap" => {
             let body = map_list(call("@items", vec![target]), variable, next());
             let of = if name == "optMap" { "@optional" } else { "@flatOptional" };
@@ -114,7 +114,7 @@ fn expand_macro(name: &str, target: IdedExpr, arguments: Vec<IdedExpr>) -> Resul
     }
     let second = ident_name(next())?;
     let (first, last) = (next(), arguments.next());
-    // Of three expressions the first says which are taken.
+    // If two expressions follow the variables, the first is a filter.
     let (condition, body) = match last {
         Some(body) => (Some(first), body),
         None => (None, first),
@@ -171,7 +171,7 @@ fn ident_name(expression: IdedExpr) -> Result<String, String> {
     }
 }
 
-/// `value` under a name, for `within` to use: a loop that does not go round.
+/// Binds `value` to `name` in `body`, using a loop without iterations.
 pub(super) fn bind(name: &str, value: IdedExpr, body: IdedExpr) -> IdedExpr {
     node(Expr::Comprehension(Box::new(ComprehensionExpr {
         iter_range: list(Vec::new()),
@@ -185,7 +185,7 @@ pub(super) fn bind(name: &str, value: IdedExpr, body: IdedExpr) -> IdedExpr {
     })))
 }
 
-/// What `made` comes to for each item of a list.
+/// Builds `items.map(variable, body)`.
 fn map_list(items: IdedExpr, variable: String, body: IdedExpr) -> IdedExpr {
     node(Expr::Comprehension(Box::new(ComprehensionExpr {
         iter_range: items,
@@ -222,7 +222,7 @@ pub(super) fn call(name: &str, args: Vec<IdedExpr>) -> IdedExpr {
     node(Expr::Call(CallExpr { func_name: name.to_owned(), target: None, args }))
 }
 
-/// A call on a value.
+/// A method call without arguments.
 pub(super) fn method_call(target: IdedExpr, name: &str) -> IdedExpr {
     node(Expr::Call(CallExpr {
         func_name: name.to_owned(),

@@ -1,11 +1,11 @@
 //! CEL, the language of validation rules and admission policies.
 //!
-//! The crates `cel` and `kube-cel` parse and evaluate it and have Kubernetes' functions. What they
-//! lack is here: care for the stack ([`tokens`]), newer [`macros`] and [`standard`] functions, types, so
-//! that a wrong rule is refused when it is written ([`check`](self::check) over the overloads in
-//! [`functions`]) with the place of what is wrong ([`position`]), values by schema ([`value`]), and the
-//! cost of the worst case, found before an expression runs, since nothing can stop it afterwards
-//! ([`cost`]), and before there is anything to run it on ([`estimate`](self::estimate)).
+//! The crates `cel` and `kube-cel` provide the parser, the evaluator and Kubernetes' functions. This module
+//! adds stack overflow protection ([`tokens`]), newer [`macros`] and [`standard`] functions, type checking so
+//! that a bad rule is rejected on write ([`check`](self::check) over the overloads in [`functions`]), error
+//! positions ([`position`]) and schema-typed values ([`value`]). Evaluation cannot be interrupted, so the
+//! worst-case cost is computed beforehand: from the actual values ([`cost`]), and from the schema alone
+//! ([`estimate`](self::estimate)).
 
 mod authorizer;
 mod check;
@@ -41,12 +41,12 @@ pub use request::{namespace_type, request_type};
 pub use types::Type;
 pub use value::{dynamic, optional, typed};
 
-/// Most that one evaluation may cost: about so many steps (kube-apiserver's figure).
+/// The cost limit of one evaluation, roughly in steps (kube-apiserver's figure).
 const COST_MAX: u64 = 1_000_000;
-/// Most that all evaluations for one request may cost together.
+/// The cost budget shared by all evaluations of one request.
 const BUDGET: u64 = 10_000_000;
 
-/// What the evaluations for one request may still cost; nothing once one would have cost more.
+/// The remaining cost budget of a request; `None` once it is exceeded.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Budget(Option<u64>);
 
@@ -57,7 +57,7 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// Whether nothing more may be evaluated.
+    /// Whether the budget is exceeded, so that nothing more may be evaluated.
     #[must_use]
     pub fn is_spent(&self) -> bool {
         self.0.is_none()
@@ -81,14 +81,14 @@ pub fn max_cardinality(schema: &Schema) -> u64 {
     estimate::max_cardinality(schema)
 }
 
-/// An expression that compiles, and the type of what it comes to.
+/// A compiled expression and its result type.
 #[derive(Debug)]
 pub struct Program {
-    /// As it was written, but for macros: what it costs is found in this.
+    /// The AST after macro expansion; costs are computed from it.
     expression: IdedExpr,
-    /// In the form that can be evaluated.
+    /// The lowered AST, which is evaluated.
     lowered: IdedExpr,
-    /// What its result is, as far as is known.
+    /// The static result type.
     pub result: OutputType,
 }
 
@@ -97,13 +97,13 @@ pub struct Program {
 pub enum OutputType {
     /// True or false.
     Bool,
-    /// Text.
+    /// A string.
     String,
     /// `null`.
     Null,
-    /// Known only when it runs.
+    /// Known only at run time.
     Dyn,
-    /// Something else, by its name.
+    /// Any other type, by name.
     Other(String),
 }
 
@@ -131,16 +131,16 @@ impl From<&Type<'_>> for OutputType {
     }
 }
 
-/// The type of what `source` comes to, in which `variables` are known: other expressions may know it as a
-/// variable.
+/// Returns the type of `source` with `variables` in scope, so that it can be declared as a variable of other
+/// expressions.
 ///
 /// # Errors
-/// As of [`Program::compile`].
+/// See [`Program::compile`].
 pub fn type_of<'s>(source: &str, variables: &[(&str, Type<'s>)]) -> Result<Type<'s>, String> {
     parse_and_check(source, variables, macros::expand).map(|(_, ty)| ty)
 }
 
-/// Reads an expression, writes out its macros and finds its type.
+/// Parses an expression, expands its macros and type-checks it.
 fn parse_and_check<'s>(
     source: &str,
     variables: &[(&str, Type<'s>)],
@@ -166,18 +166,18 @@ fn parse_and_check<'s>(
 }
 
 impl Program {
-    /// Compiles `source`, in which `variables` are known.
+    /// Compiles `source` with `variables` in scope.
     ///
     /// # Errors
-    /// What is wrong with it, as kube-apiserver words it.
+    /// The compilation error, worded as by kube-apiserver.
     pub fn compile(source: &str, variables: &[(&str, Type<'_>)]) -> Result<Self, String> {
         parse_and_check(source, variables, macros::expand).map(|(expression, ty)| Self::new(expression, &ty))
     }
 
-    /// Compiles `source`, which may name values by `cel.bind(name, value, expression)`.
+    /// Compiles `source`, allowing `cel.bind(name, value, expression)`.
     ///
     /// # Errors
-    /// As of [`Program::compile`].
+    /// See [`Program::compile`].
     pub fn compile_with_bind(source: &str, variables: &[(&str, Type<'_>)]) -> Result<Self, String> {
         let checked = parse_and_check(source, variables, macros::expand_with_bindings);
         checked.map(|(expression, ty)| Self::new(expression, &ty))
@@ -189,22 +189,22 @@ impl Program {
         Self { expression, lowered, result: OutputType::from(ty) }
     }
 
-    /// Whether the expression names a variable.
+    /// Whether the expression references `variable`.
     #[must_use]
     pub fn uses(&self, variable: &str) -> bool {
         self.expression.references().has_variable(variable)
     }
 
-    /// The most steps that it can take where these variables are as large as they may be.
+    /// Returns the worst-case cost with `variables` at their maximum sizes.
     #[must_use]
     pub fn estimate(&self, variables: &[(&str, Size<'_>)]) -> u64 {
         estimate::worst_case(&self.expression, variables)
     }
 
-    /// Evaluates it. `sizes` are the same variables as JSON, from which the worst case is found.
+    /// Evaluates the program. `sizes` holds the same variables as JSON, to compute the worst-case cost.
     ///
     /// # Errors
-    /// When it may cost more than there is left, or what went wrong.
+    /// If the worst-case cost exceeds the limit or the budget, or evaluation fails.
     pub fn evaluate(
         &self,
         variables: &[(&str, CelValue)],
@@ -217,7 +217,7 @@ impl Program {
             for (name, value) in variables {
                 scope.add_variable_from_value(*name, value.clone());
             }
-            // The evaluator panics on a few expressions that it does not know.
+            // The evaluator panics on a few unsupported expressions.
             let outcome = catch_unwind(AssertUnwindSafe(|| CelValue::resolve(&self.lowered, &scope)));
             outcome
                 .map_err(|_| "the expression cannot be evaluated".to_owned())?
@@ -227,7 +227,7 @@ impl Program {
 }
 
 thread_local! {
-    /// Every function there is; expressions run in scopes within.
+    /// The root context with all functions; each evaluation gets an inner scope.
     static FUNCTIONS: Context<'static> = {
         let mut context = Context::default().with_all();
         authorizer::register(&mut context);

@@ -1,19 +1,18 @@
-//! Where in an expression something is wrong, shown as by cel-go: line and column, the line, and a mark below
-//! the place.
+//! Error positions, formatted as by cel-go: line and column, the source line, and a caret.
 
 use std::panic::catch_unwind;
 
 use cel::parser::{ParseErrors, Parser};
 
-/// How messages begin about what the grammar does not know.
+/// The prefix of syntax error messages.
 const SYNTAX: &str = "Syntax error";
-/// A number that is too large for any expression.
+/// An integer literal that overflows, used to force a parse error.
 const TOO_LARGE: &str = "99999999999999999999";
 
 /// Line and column, each from 1.
 pub(super) type SourcePosition = (usize, usize);
 
-/// A message with the place that it is about, if that is known.
+/// Formats an error message with its position, if known.
 pub(super) fn format_error(source: &str, position: Option<SourcePosition>, message: &str) -> String {
     let Some((line, column)) = position else { return format!("ERROR: <input>: {message}") };
     let text = source.split('\n').nth(line.saturating_sub(1)).unwrap_or_default().replace('\t', " ");
@@ -25,7 +24,7 @@ pub(super) fn format_error(source: &str, position: Option<SourcePosition>, messa
     format!("ERROR: <input>:{line}:{column}: {message}\n | {text}\n | {dots}{mark}")
 }
 
-/// What the parser has against an expression. What it says besides errors of syntax follows from them.
+/// Formats the parser's errors. If there are syntax errors, the others follow from them and are left out.
 pub(super) fn format_parse_errors(source: &str, errors: &ParseErrors) -> String {
     let is_syntax = errors.errors.iter().any(|error| error.msg.starts_with(SYNTAX));
     let reported = errors.errors.iter().filter(|error| !is_syntax || error.msg.starts_with(SYNTAX));
@@ -37,17 +36,17 @@ pub(super) fn format_parse_errors(source: &str, errors: &ParseErrors) -> String 
     reported.collect::<Vec<_>>().join("\n")
 }
 
-/// The place of what lies so many bytes from the beginning.
+/// Converts a byte offset to a position.
 pub(super) fn from_offset(source: &str, offset: usize) -> Option<SourcePosition> {
     let before = source.get(..offset)?;
     let last_line = before.rsplit('\n').next().unwrap_or_default();
     Some((before.matches('\n').count() + 1, last_line.chars().count() + 1))
 }
 
-/// The place of a part of an expression that can be read, by the number that the parser gave the part.
+/// Returns the position of the AST node `id` in an expression that parses.
 ///
-/// The parser says where things are only when it has an error to tell. So it gets one after the expression, in a
-/// list, which takes the first number and the first column.
+/// The parser exposes positions only along with an error. So the expression is wrapped in a list with an
+/// invalid second item, which shifts IDs and offsets by one.
 pub(super) fn from_node_id(source: &str, id: u64) -> Option<SourcePosition> {
     if id == 0 {
         return None;

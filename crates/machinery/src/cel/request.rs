@@ -1,8 +1,8 @@
-//! The types of what expressions of admission policies and match conditions know of a request.
+//! Types of the request variables in admission policies and match conditions.
 
 use super::types::Type;
 
-/// The type of the variable `request`: a review's request without its objects and its uid.
+/// The type of the variable `request`: an `AdmissionRequest` without its objects and its uid.
 #[must_use]
 pub fn request_type() -> Type<'static> {
     let kind = || string_record(&["group", "version", "kind"]);
@@ -30,7 +30,7 @@ pub fn namespace_type() -> Type<'static> {
     let named = |fields: Vec<(&str, Type<'static>)>| {
         fields.into_iter().map(|(name, ty)| (name.to_owned(), ty)).collect::<Vec<_>>()
     };
-    // The uid is spelled so.
+    // `UID` really is in upper case here.
     let mut metadata = string_fields(&["name", "generateName", "namespace", "UID", "resourceVersion"]);
     metadata.extend(named(vec![
         ("labels", map(Type::String)),

@@ -1,5 +1,5 @@
-//! Functions of CEL's standard definitions that the evaluator lacks or has otherwise, and those that macros
-//! and [`super::lower`] need.
+//! CEL standard functions that the evaluator lacks or implements differently, and the helpers that macros and
+//! [`super::lower`] need.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -16,7 +16,7 @@ use super::macros::{call, ident};
 /// Types that expressions can name.
 const TYPES: [&str; 10] =
     ["bool", "bytes", "double", "int", "list", "map", "null_type", "string", "type", "uint"];
-/// Exponents of ten between which a number is written without one.
+/// The decimal exponents for which a double is formatted without scientific notation.
 const PLAIN_EXPONENTS: std::ops::Range<i32> = -4..6;
 
 /// A type as a value.
@@ -138,7 +138,7 @@ fn string(context: &FunctionContext, This(value): This<Value>) -> ResolveResult 
         }
         Value::Timestamp(moment) => trim_rfc3339(&moment.to_rfc3339()),
         _ => {
-            // Addresses and the like have a function of their own, under the name that expressions use.
+            // IP addresses and the like have their own overload, registered as `string`.
             let mut scope = context.ptx.new_inner_scope();
             scope.add_variable_from_value("@value", value);
             return scope.resolve(&call("string", vec![ident("@value")]));
@@ -147,7 +147,7 @@ fn string(context: &FunctionContext, This(value): This<Value>) -> ResolveResult 
     Ok(text.into())
 }
 
-/// A number as Go writes it: with an exponent where it is large or small.
+/// Formats a double as Go does: in scientific notation if it is very large or small.
 fn format_double(number: f64) -> String {
     if !number.is_finite() {
         let name = match number {
@@ -167,7 +167,7 @@ fn format_double(number: f64) -> String {
     format!("{mantissa}e{sign}{:02}", exponent.abs())
 }
 
-/// A time with no more digits than it needs, and `Z` for the zone that everybody knows.
+/// Trims trailing fractional zeros from an RFC 3339 time, and writes UTC as `Z`.
 fn trim_rfc3339(time: &str) -> String {
     let (moment, zone) = time.split_at(time.len().saturating_sub("+00:00".len()));
     let moment =
@@ -175,19 +175,19 @@ fn trim_rfc3339(time: &str) -> String {
     format!("{moment}{}", if zone == "+00:00" { "Z" } else { zone })
 }
 
-/// The rules of a sort of names, if there are such.
+/// `format.named`: looks up a format by name and returns an optional.
 fn named_format(context: &FunctionContext, name: Arc<String>) -> ResolveResult {
     let found = context.ptx.resolve(&call(&format!("format.{name}"), Vec::new()));
     Ok(super::optional(found.ok()))
 }
 
-/// A value that may be absent as a list.
+/// Converts an optional to a list of zero or one items.
 fn items(This(value): This<Value>) -> ResolveResult {
     let present = <&OptionalValue>::try_from(&value)?.value().cloned();
     Ok(Value::List(Arc::new(present.into_iter().collect())))
 }
 
-/// The first item of a list, if there is one and it is not absent itself.
+/// Returns the first item of a list as an optional, flattening a nested optional.
 fn first(This(value): This<Value>) -> ResolveResult {
     let Value::List(items) = &value else { return Err(ExecutionError::NoSuchOverload) };
     Ok(match items.first() {
@@ -196,7 +196,7 @@ fn first(This(value): This<Value>) -> ResolveResult {
     })
 }
 
-/// The items of a list with their places, or the values of a map with their keys.
+/// Returns the `[index, item]` pairs of a list or the `[key, value]` pairs of a map.
 fn entries(This(value): This<Value>) -> ResolveResult {
     let pair = |key: Value, value: &Value| Value::List(Arc::new(vec![key, value.clone()]));
     let pairs: Vec<Value> = match &value {
@@ -247,10 +247,10 @@ fn sort_by_keys(Arguments(args): Arguments) -> ResolveResult {
     Ok(Value::List(Arc::new(all.into_iter().map(|(_, item)| item.clone()).collect())))
 }
 
-/// What a function reads of a moment.
+/// Extracts one component of a timestamp.
 type TimeAccessor = fn(&Zoned) -> i64;
 
-/// Adds the functions that read a moment, in the zone that is asked for, or a span of time.
+/// Registers the accessors of timestamps, which take an optional time zone, and of durations.
 fn register_time_accessors(context: &mut Context<'_>) {
     let parts: [(&'static str, TimeAccessor); 10] = [
         ("getFullYear", |at| at.year().into()),
@@ -296,7 +296,7 @@ fn offset(seconds: i32) -> Option<TimeZone> {
     Offset::from_seconds(seconds).ok().map(TimeZone::fixed)
 }
 
-/// A zone by its name, or by how far it is ahead, as `+02:00`.
+/// Parses a time zone name or a UTC offset such as `+02:00`.
 fn zone(name: &str) -> Option<TimeZone> {
     let Some((hours, minutes)) = name.split_once(':') else { return TimeZone::get(name).ok() };
     let (hours, is_behind) = match hours.strip_prefix('-') {

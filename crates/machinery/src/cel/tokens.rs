@@ -1,21 +1,21 @@
-//! What the parser cannot cope with, dealt with before it reads an expression.
+//! Preprocessing that works around limitations of the parser.
 //!
-//! It takes `!!x` for `!x` and reads what follows twice, so that a few of them within each other take forever.
-//! And it has no bound for chains such as `a.b.c` and `1 + 1 + 1`: each link takes from the stack, and a few
-//! kilobytes of them would end the process.
+//! The parser treats `!!x` as `!x` and visits the operand twice, so nesting takes exponential time. It also
+//! does not limit chains such as `a.b.c` and `1 + 1 + 1`: each link uses stack, and a few kilobytes of them
+//! would overflow it.
 
 use std::sync::LazyLock;
 
 use regex::Regex;
 
-/// Links that all chains of an expression may have together; some more fit on a stack of 2 MiB.
+/// Maximum number of chain links in an expression; somewhat more fit on a 2 MiB stack.
 const LINKS_MAX: usize = 1_000;
-/// Operators by which one value hangs on another.
+/// Operators that extend a chain.
 const LINKS: [&str; 14] = [".", "[", "+", "-", "*", "/", "%", "<", "<=", ">", ">=", "==", "!=", "in"];
-/// What else has a value behind it.
+/// Other tokens that are followed by an operand.
 const OPENINGS: [&str; 8] = ["(", "{", ",", "?", ":", "&&", "||", "!"];
 
-/// A token of CEL's grammar. What has two beginnings in common stands before what is shorter.
+/// Matches one CEL token. Of alternatives with a common prefix, the longer comes first.
 static TOKEN: LazyLock<Option<Regex>> = LazyLock::new(|| {
     let escape = r#"\\(?:[abfnrtv"'\\?`]|[0-3][0-7]{2}|[xX][0-9A-Fa-f]{2}|u[0-9A-Fa-f]{4}|U[0-9A-Fa-f]{8})"#;
     let text = format!(
@@ -34,14 +34,14 @@ static TOKEN: LazyLock<Option<Regex>> = LazyLock::new(|| {
     Regex::new(&tokens.join("|")).ok()
 });
 
-/// An expression with blanks instead of the signs that cancel each other; all else is where it was.
+/// Replaces pairs of unary `!` or `-` with spaces, preserving all offsets.
 ///
 /// # Errors
-/// When something in it is no token, with the number of bytes before that; and when it has too many links.
+/// On an invalid token, with its byte offset, or if there are too many chain links.
 pub(super) fn without_double_negations(source: &str) -> Result<String, (Option<usize>, String)> {
     let mut out = String::with_capacity(source.len());
     let (mut links, mut is_after_value) = (0, false);
-    // Where the sign is that the next value has so far.
+    // The offset of the unary operator that is still unpaired.
     let mut sign: Option<usize> = None;
     for token in TOKEN.iter().flat_map(|token| token.find_iter(source)) {
         if token.start() > out.len() {

@@ -1,4 +1,4 @@
-//! Types of expressions, and what a schema says about them.
+//! CEL types, and their derivation from schemas.
 
 use std::fmt;
 
@@ -10,25 +10,25 @@ pub enum Type<'s> {
     /// Known only when the expression runs.
     #[default]
     Dyn,
-    /// Whatever is wanted: of what an empty list or map holds.
+    /// Unconstrained: the item type of an empty list or map.
     Free,
     /// `null`.
     Null,
     /// `true` or `false`.
     Bool,
-    /// A whole number.
+    /// A signed integer.
     Int,
-    /// A whole number that is not negative.
+    /// An unsigned integer.
     Uint,
-    /// A number.
+    /// A floating-point number.
     Double,
-    /// Text.
+    /// A string.
     String,
     /// Bytes.
     Bytes,
-    /// A moment.
+    /// A timestamp.
     Timestamp,
-    /// A span of time.
+    /// A duration.
     Duration,
     /// A list of one type.
     List(Box<Type<'s>>),
@@ -40,7 +40,7 @@ pub enum Type<'s> {
     Record(Vec<(String, Type<'s>)>),
     /// A value that may be absent.
     Optional(Box<Type<'s>>),
-    /// A type of Kubernetes' functions, such as `quantity`, or a type itself.
+    /// An opaque type of Kubernetes' libraries, such as `quantity`, or the type `type`.
     Named(&'static str),
 }
 
@@ -76,7 +76,7 @@ impl<'s> Type<'s> {
             Self::Object(schema) => {
                 let name = unescape(name);
                 if schema.embedded && name == "metadata" {
-                    // Rules see no more of an object's metadata.
+                    // Rules can access only these metadata fields.
                     let known = ["name", "generateName"].map(|name| (name.to_owned(), Self::String));
                     return Some(Self::Record(known.to_vec()));
                 }
@@ -102,7 +102,7 @@ impl<'s> Type<'s> {
         }
     }
 
-    /// The type of what has one of two types that fit each other.
+    /// Returns the common type of two compatible types.
     pub(super) fn unify(self, other: Self) -> Self {
         match (self, other) {
             (Self::Free | Self::Null, one) | (one, Self::Free | Self::Null) => one,
@@ -146,7 +146,7 @@ impl fmt::Display for Type<'_> {
     }
 }
 
-/// Words that are no names in CEL, so that fields are escaped that are called so.
+/// CEL's reserved words; fields with these names are escaped.
 const RESERVED: [&str; 21] = [
     "true",
     "false",
@@ -171,19 +171,19 @@ const RESERVED: [&str; 21] = [
     "while",
 ];
 
-/// How expressions call a field.
+/// Escapes a field name for use as a CEL identifier.
 pub(super) fn escape(name: &str) -> String {
     if RESERVED.contains(&name) {
         return format!("__{name}__");
     }
-    // The order matters: what later steps write has underscores of its own.
+    // The order matters: later replacements insert underscores of their own.
     name.replace("__", "__underscores__")
         .replace('.', "__dot__")
         .replace('-', "__dash__")
         .replace('/', "__slash__")
 }
 
-/// The field that expressions call so.
+/// Converts an escaped CEL identifier back to the field name.
 pub(super) fn unescape(name: &str) -> String {
     if let Some(word) = name.strip_prefix("__").and_then(|rest| rest.strip_suffix("__"))
         && RESERVED.contains(&word)

@@ -1,4 +1,4 @@
-//! Objects as expressions see them.
+//! Converts JSON to CEL values.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::types::{Type, escape};
 
-/// A value of which nothing is known.
+/// Converts a value without a schema.
 #[must_use]
 pub fn dynamic(value: &Value) -> CelValue {
     match value {
@@ -32,8 +32,8 @@ pub fn dynamic(value: &Value) -> CelValue {
     }
 }
 
-/// A value that a schema describes: its fields by the names that expressions have for them, its
-/// texts as the moments and spans that their formats say.
+/// Converts a value by its schema: field names are escaped, and strings become timestamps, durations or bytes
+/// according to their format.
 #[must_use]
 pub fn typed(value: &Value, schema: &Schema) -> CelValue {
     match (schema.ty, value) {
@@ -69,14 +69,14 @@ pub fn typed(value: &Value, schema: &Schema) -> CelValue {
     }
 }
 
-/// What rules see of the metadata.
+/// The metadata fields that rules can access.
 fn visible_metadata(metadata: &Value) -> CelValue {
     let known = ["name", "generateName"].into_iter();
     let known = known.filter_map(|name| Some((name.to_owned(), dynamic(metadata.get(name)?))));
     known.collect::<HashMap<String, CelValue>>().into()
 }
 
-/// A text that stands for something else, as the function of that name makes it; what does not stays text.
+/// Parses a string as a timestamp, a duration or base64 bytes. An invalid one stays a string.
 fn parse_formatted(text: &str, ty: &Type<'_>) -> CelValue {
     let parsed = match ty {
         Type::Timestamp if text.len() == "2024-01-01".len() => {
@@ -89,7 +89,7 @@ fn parse_formatted(text: &str, ty: &Type<'_>) -> CelValue {
     parsed.unwrap_or_else(|| text.into())
 }
 
-/// A value that may be absent.
+/// Wraps a value in a CEL optional.
 #[must_use]
 pub fn optional(value: Option<CelValue>) -> CelValue {
     CelValue::Opaque(Arc::new(value.map_or_else(OptionalValue::none, OptionalValue::of)))

@@ -1,8 +1,7 @@
 //! `autoscaling/v1 HorizontalPodAutoscaler`, which is stored as `autoscaling/v2`.
 //!
-//! The old form knows one metric, the use of the processor. All else that the new one says is
-//! carried in annotations, which are there only in the old form. Their names and their JSON, down
-//! to the order of members, are those that clients of kube-apiserver find.
+//! v1 has a single metric, CPU utilisation. All other v2 fields are carried in annotations that exist only in
+//! v1. Their names and JSON, down to the field order, match kube-apiserver's.
 
 use coracle_api::schema::{self, Schema};
 use coracle_api::{Status, meta};
@@ -23,9 +22,9 @@ const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const CURRENT: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
-/// What an autoscaler without any metric keeps the processor at, in percent.
+/// The target CPU utilisation of an autoscaler without metrics, in percent.
 const DEFAULT_CPU_PERCENT: i64 = 80;
-/// Definitions that what is read from annotations must fit.
+/// The schema definitions that values read from annotations must match.
 const METRIC_SPEC: &str = "io.k8s.api.autoscaling.v2.MetricSpec";
 const METRIC_STATUS: &str = "io.k8s.api.autoscaling.v2.MetricStatus";
 const CONDITION: &str = "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerCondition";
@@ -71,7 +70,7 @@ impl Conversion for Autoscaler {
             metrics.push(cpu_metric_spec(DEFAULT_CPU_PERCENT));
         }
         let mut current = read(CURRENT, metric::status_from_v1, METRIC_STATUS);
-        // The annotation has the processor's use too, and more exactly.
+        // The annotation also has the CPU utilisation, in more detail.
         if current.is_empty() {
             current.extend(int(&status, "currentCPUUtilizationPercentage").map(cpu_metric_status));
         }
@@ -98,7 +97,7 @@ fn put(object: &mut Value, name: &str, value: Value) {
     }
 }
 
-/// Puts these annotations in the place of those that a conversion made before.
+/// Replaces the conversion annotations with `entries`.
 fn annotate(object: &mut Value, entries: Vec<(&str, String)>) {
     let had = object.pointer("/metadata/annotations").is_some_and(Value::is_object);
     if !had && entries.is_empty() {
@@ -114,7 +113,7 @@ fn annotate(object: &mut Value, entries: Vec<(&str, String)>) {
     }
 }
 
-/// Every item of a list in another form; nothing when one of them does not fit.
+/// Converts every item of a list; `None` if one does not match the schema.
 fn convert_list(found: &Value, convert: fn(&Value) -> Value, schema: Option<&Schema>) -> Option<Vec<Value>> {
     let schema = schema?;
     let fit = |item: &Value| {
@@ -124,7 +123,7 @@ fn convert_list(found: &Value, convert: fn(&Value) -> Value, schema: Option<&Sch
     found.as_array()?.iter().map(fit).collect()
 }
 
-/// The wanted use of the processor, and every other metric.
+/// Splits metrics into the target CPU utilisation and all others.
 fn split_cpu_target(metrics: &[Value]) -> (Option<i64>, Vec<&Value>) {
     let (mut cpu_target, mut others) = (None, Vec::new());
     for metric in metrics {
@@ -147,7 +146,7 @@ fn cpu_metric_status(percent: i64) -> Value {
     json!({"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": percent}}})
 }
 
-/// The fields of `from` that are there, under the same names.
+/// Copies the named fields that are set.
 fn copy(from: &Value, names: &[&str]) -> Map<String, Value> {
     let there = |name: &&str| Some(((*name).to_owned(), from.get(*name).filter(|v| !v.is_null())?.clone()));
     names.iter().filter_map(there).collect()
@@ -183,7 +182,7 @@ fn v1_status(status: &Value) -> Value {
 
 fn v2_status(status: &Value, current: Vec<Value>, conditions: Vec<Value>) -> Value {
     let mut out = copy(status, &COUNTS);
-    // The new form leaves this number out when it is zero.
+    // v2 omits this field when it is zero.
     if out.get("currentReplicas").and_then(Value::as_i64) == Some(0) {
         out.remove("currentReplicas");
     }
@@ -206,12 +205,12 @@ fn condition_text(condition: &Value) -> String {
     ])
 }
 
-/// A value as JSON, if it is there.
+/// Serialises a value; `None` for `null`.
 fn json_if_set(value: &Value) -> Option<String> {
     (!value.is_null()).then(|| value.to_string())
 }
 
-/// A JSON object with the members that are there, in this order.
+/// Serialises the members that are set as a JSON object, in the given order.
 fn ordered_object(members: &[(&str, Option<String>)]) -> String {
     let there = members.iter().filter_map(|(name, json)| Some(format!("{name:?}:{}", json.as_ref()?)));
     format!("{{{}}}", there.collect::<Vec<_>>().join(","))

@@ -9,7 +9,7 @@ use super::Conversion;
 /// `events.k8s.io/v1`.
 pub(super) struct Event;
 
-/// A field and what it holds where nobody said anything.
+/// A field name and its value when unset.
 type FieldDefault = (&'static str, fn() -> Value);
 
 /// Fields by their names in `events.k8s.io/v1` and in `core/v1`.
@@ -22,7 +22,7 @@ const NAMES: [(&str, &str); 7] = [
     ("deprecatedLastTimestamp", "lastTimestamp"),
     ("deprecatedCount", "count"),
 ];
-/// Fields that each form always has, and what they are when nothing is said.
+/// Fields that each version always has, with their values when unset.
 const ALWAYS_SERVED: [FieldDefault; 5] = [
     ("regarding", || json!({})),
     ("deprecatedSource", || json!({})),
@@ -31,7 +31,7 @@ const ALWAYS_SERVED: [FieldDefault; 5] = [
     ("eventTime", || Value::Null),
 ];
 const ALWAYS_STORED: [FieldDefault; 1] = [("involvedObject", || json!({}))];
-/// Texts that `events.k8s.io/v1` leaves out when they are empty.
+/// Strings that `events.k8s.io/v1` omits when empty.
 const OMIT_EMPTY: [&str; 2] = ["reportingController", "reportingInstance"];
 
 impl Conversion for Event {
@@ -91,7 +91,7 @@ mod tests {
             "deprecatedCount": 2, "regarding": {"kind": "Pod"}, "deprecatedSource": {"component": "c"},
             "deprecatedFirstTimestamp": null, "deprecatedLastTimestamp": null, "eventTime": null, "type": "Normal"});
         assert_eq!(served, want);
-        // The two empty texts are defaults of the stored form.
+        // The two empty strings are defaults of the storage version.
         let mut back = Event.to_stored(served).unwrap();
         back["reportingComponent"] = json!("");
         back["reportingInstance"] = json!("");

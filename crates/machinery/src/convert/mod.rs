@@ -1,11 +1,10 @@
-//! Conversion: one stored object, shown in every version and group that knows it.
+//! Conversion between a kind's storage version and the other versions and groups that serve it.
 //!
-//! A kind that is served in several forms is stored in one of them. A [`Conversion`] is the way
-//! between the stored form and one other; the way between two others leads through the stored
-//! one. Conversions lose nothing: what a form cannot say is carried in annotations. The table of
-//! built-in ones is here; those of custom resources implement the same trait.
+//! A [`Conversion`] converts between the storage version and one served version; two served versions convert
+//! through the storage version. Conversion is lossless: fields that a version lacks are carried in
+//! annotations. The built-in conversions are here; those of custom resources implement the same trait.
 //!
-//! What is defaulted, validated and compared is always the stored form.
+//! Defaulting, validation and comparison always use the storage version.
 
 use coracle_api::resource::{self, Resource};
 use coracle_api::schema::{self, Schema};
@@ -17,22 +16,22 @@ mod event;
 
 /// Converts between the storage version of a kind and a served one.
 pub trait Conversion: Send + Sync {
-    /// The form that clients see of a stored object.
+    /// Converts a stored object to the served version.
     ///
     /// # Errors
-    /// When there is none; conversions between built-in forms always succeed.
+    /// If the conversion fails; built-in conversions never do.
     fn to_served(&self, stored: Value) -> Result<Value, Status>;
 
-    /// The form in which an object that a client wrote is stored. It is not defaulted yet.
+    /// Converts a client's object to the storage version, without applying defaults.
     ///
     /// # Errors
-    /// When there is none; conversions between built-in forms always succeed.
+    /// If the conversion fails; built-in conversions never do.
     fn to_stored(&self, served: Value) -> Result<Value, Status>;
 
-    /// As [`Conversion::to_served`], of several objects in one call, which a conversion webhook needs.
+    /// Like [`Conversion::to_served`], for a batch of objects, as conversion webhooks need.
     ///
     /// # Errors
-    /// When there is none for one of them.
+    /// If any object fails to convert.
     fn all_to_served(&self, stored: Vec<Value>) -> Result<Vec<Value>, Status> {
         stored.into_iter().map(|object| self.to_served(object)).collect()
     }
@@ -52,13 +51,13 @@ impl<C: Conversion + ?Sized> Conversion for &C {
     }
 }
 
-/// A built-in resource whose objects are stored in the form of another.
+/// A built-in resource that is stored in another group or version.
 pub struct Alias {
     /// Group, version and plural of the resource.
     pub served: [&'static str; 3],
-    /// Group, version and plural of the one whose form is stored.
+    /// Group, version and plural of the storage version.
     pub stored: [&'static str; 3],
-    /// The way between the two.
+    /// The conversion between the two.
     pub conversion: &'static dyn Conversion,
 }
 
@@ -75,14 +74,14 @@ const ALIASES: &[Alias] = &[
     },
 ];
 
-/// How a built-in resource is stored, if not in its own form.
+/// Returns the alias of a built-in resource; `None` if it is its own storage version.
 #[must_use]
 pub fn builtin(group: &str, version: &str, plural: &str) -> Option<&'static Alias> {
     ALIASES.iter().find(|alias| alias.served == [group, version, plural])
 }
 
-/// A built-in object in the form of another `apiVersion` that shows it, with the schema of that
-/// form. `None` when no other form has that `apiVersion`.
+/// Converts a built-in object to `api_version`, and returns it with that version's schema. `None` if the
+/// resource is not served in `api_version`.
 #[must_use]
 pub fn to_version(object: &Value, api_version: &str) -> Option<(Value, &'static Schema)> {
     let kind = meta::kind(object);

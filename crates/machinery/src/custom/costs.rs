@@ -1,21 +1,21 @@
-//! What the CEL rules of a definition may cost: limits for each and for all together.
+//! Limits on the estimated cost of a CRD's CEL rules, per rule and per schema.
 
 use coracle_api::field::{FieldError, FieldErrors, FieldPath};
 use coracle_api::schema::Schema;
 
 use crate::cel::{Program, Size, max_cardinality};
 
-/// Most that a rule may cost for one object (kube-apiserver's figure, as all here).
+/// The cost limit of one rule per object. All figures here are kube-apiserver's.
 const RULE_MAX: u64 = 10_000_000;
-/// Most that all rules of a schema may cost for one object.
+/// The cost limit of all rules of a schema per object.
 const SCHEMA_MAX: u64 = 100_000_000;
-/// How many of the most expensive rules are named when all together are too expensive.
+/// How many of the most expensive rules are reported when the total is over the limit.
 const REPORTED_MAX: usize = 4;
 
 /// The costs of the rules of one schema.
 #[derive(Debug, Default)]
 pub struct Costs {
-    /// Whether the schema is stored already: then no rule is refused for itself.
+    /// Whether the schema is already stored, which waives the per-rule limit.
     is_stored: bool,
     total: u64,
     /// Paths of the most expensive rules, most expensive first.
@@ -23,13 +23,14 @@ pub struct Costs {
 }
 
 impl Costs {
-    /// Those of a schema that is new, or stored as it is.
+    /// Starts a tally. `is_stored` means that the schema is already stored unchanged.
     #[must_use]
     pub fn new(is_stored: bool) -> Self {
         Self { is_stored, ..Self::default() }
     }
 
-    /// Counts an expression, and refuses it when it is too expensive by itself. `what` is its name and path.
+    /// Adds an expression's cost, and rejects it if it exceeds the per-rule limit. `name` and `path` identify
+    /// it in the error.
     pub(super) fn add(
         &mut self,
         program: &Program,
@@ -54,7 +55,7 @@ impl Costs {
         }
     }
 
-    /// Refuses the schema at `path` when its rules are too expensive together.
+    /// Rejects the schema at `path` if the total cost of its rules exceeds the limit.
     pub fn validate_total(self, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         if self.total <= SCHEMA_MAX {
             return;
@@ -72,7 +73,7 @@ fn over_budget_message(what: &str, cost: u64, limit: u64) -> String {
     #[expect(clippy::cast_precision_loss, reason = "a factor that people read")]
     let factor = cost as f64 / limit as f64;
     let factor = match factor {
-        // So much that figures say no more.
+        // The exact factor is no longer informative.
         100.0.. => "more than 100x".to_owned(),
         1.5.. => format!("{factor:.1}x"),
         _ => format!("{factor:.6}x"),

@@ -53,18 +53,18 @@ fn is_match(pattern: &LazyLock<Option<Regex>>, text: &str) -> bool {
 
 /// The longest host name.
 const HOSTNAME_BYTES_MAX: usize = 255;
-/// The longest label of one.
+/// The longest label of a host name.
 const LABEL_BYTES_MAX: usize = 63;
-/// Formats that are known but not looked into.
+/// Formats that are recognised but not validated.
 const UNCHECKED: [&str; 5] = ["int32", "int64", "float", "double", "password"];
 
-/// Whether a format is known at all: a definition with another gets a warning.
+/// Whether a format is recognised; a CRD with an unknown one gets a warning.
 #[must_use]
 pub fn is_known(format: &str) -> bool {
     UNCHECKED.contains(&format) || check(format, "").is_some()
 }
 
-/// Whether a text has a format; `None` when the format is not known. Dashes in the name mean nothing.
+/// Whether `text` is valid in `format`; `None` for an unknown format. Dashes in its name are ignored.
 pub(super) fn check(format: &str, text: &str) -> Option<bool> {
     Some(match format {
         "date" => is_date(text),
@@ -102,8 +102,8 @@ fn is_date(text: &str) -> bool {
     text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok()
 }
 
-/// Labels that end in one of letters only; or one word, which may have a dash behind its first sign and
-/// nowhere else.
+/// Dotted labels, the last of letters only; or a single label, which may have a dash only as its second
+/// character.
 fn is_hostname(text: &str) -> bool {
     if text.len() > HOSTNAME_BYTES_MAX || !is_match(&HOSTNAME, text) {
         return false;
@@ -131,7 +131,7 @@ fn is_rgb_color(text: &str) -> bool {
     parts.split(',').count() == 3 && parts.split(',').all(|part| is_part(part.trim()))
 }
 
-/// Whether a text says somewhere how many of a unit of time.
+/// Whether `text` contains a number followed by a time unit.
 fn has_amount(text: &str) -> bool {
     let is_unit =
         |word: &str| UNITS.iter().any(|(short, long)| short.contains(&word) || word.starts_with(long));
@@ -139,19 +139,19 @@ fn has_amount(text: &str) -> bool {
     amount.captures_iter(text).any(|found| is_unit(&found[1].to_lowercase()))
 }
 
-/// Whether a UUID says that it was made in this way. Random and hashed ones tell their variant, too.
+/// Whether a UUID has the given version, and for versions 4 and 5 the right variant.
 fn has_uuid_version(uuid: &str, version: &str) -> bool {
     let digits = uuid.replace('-', "").to_lowercase();
     digits[12..].starts_with(version) && (version == "3" || digits[16..].starts_with(['8', '9', 'a', 'b']))
 }
 
-/// The digits of a number that people group; `None` when there is something else in it.
+/// Returns the digits, skipping dashes and spaces; `None` on any other character.
 fn digits(text: &str) -> Option<Vec<u32>> {
     text.chars().filter(|c| !matches!(c, '-' | ' ')).map(|c| c.to_digit(10)).collect()
 }
 
 fn is_isbn10(text: &str) -> bool {
-    // The last may be ten, which is an X.
+    // The check digit may be X, meaning ten.
     let (front, last) = match text.strip_suffix('X') {
         Some(front) => (digits(front), Some(10)),
         None => (digits(text), None),
@@ -166,7 +166,7 @@ fn is_isbn13(text: &str) -> bool {
     all.len() == 13 && weighted.sum::<u32>() % 10 == 0
 }
 
-/// Whether a number has the length and the check digit of a card.
+/// Whether a number has the length and Luhn checksum of a credit card number.
 fn is_credit_card(text: &str) -> bool {
     let all = digits(text).unwrap_or_default();
     let weighted = all.iter().rev().zip([1_u32, 2].into_iter().cycle()).map(|(digit, factor)| {

@@ -1,4 +1,4 @@
-//! Whole objects within custom ones, and the uniqueness of what sets and maps hold.
+//! Validation of embedded resources, and of uniqueness in lists of type `set` and `map`.
 
 use std::collections::HashMap;
 
@@ -10,17 +10,17 @@ use serde_json::{Map, Value};
 
 use crate::metadata::validate_embedded;
 
-/// What is wrong with the whole objects within `object`.
+/// Validates the resources embedded in `object`.
 pub(super) fn validate_embedded_resources(object: &Value, schema: &Schema, errors: &mut FieldErrors) {
     walk(object, schema, &FieldPath::ROOT, &mut |value, of, path| {
-        // The outermost has been looked at.
+        // The root object is already validated.
         if of.embedded && value.is_object() && !std::ptr::eq(value, object) {
             validate_resource(value, path, errors);
         }
     });
 }
 
-/// The items that are in `object` more often than their list allows.
+/// Returns errors for the duplicate items in the set and map lists of `object`.
 pub(super) fn duplicate_errors(object: &Value, schema: &Schema) -> FieldErrors {
     let mut errors = FieldErrors::new();
     walk(object, schema, &FieldPath::ROOT, &mut |value, of, path| {
@@ -31,7 +31,7 @@ pub(super) fn duplicate_errors(object: &Value, schema: &Schema) -> FieldErrors {
     errors
 }
 
-/// Shows all values that a schema describes, outer ones first.
+/// Visits every value that the schema describes, parents first.
 fn walk(
     value: &Value,
     schema: &Schema,
@@ -58,7 +58,7 @@ fn walk(
     }
 }
 
-/// What an embedded resource must have.
+/// Validates the `apiVersion`, `kind` and `metadata` of an embedded resource.
 fn validate_resource(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let required = ["apiVersion", "kind"].into_iter().filter(|name| object.get(name).is_none());
     errors.extend(required.map(|name| FieldError::required(path.child(name), "")));
@@ -86,7 +86,7 @@ fn validate_resource(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
     );
 }
 
-/// What tells an item of a list from the others, where there is such a thing.
+/// Returns the key that identifies a list item; `None` in an atomic list.
 pub(super) fn item_key(item: &Value, list_type: &ListType) -> Option<Value> {
     match list_type {
         ListType::Atomic => None,
@@ -98,7 +98,7 @@ pub(super) fn item_key(item: &Value, list_type: &ListType) -> Option<Value> {
     }
 }
 
-/// Tells of items that are there again, each once.
+/// Reports each duplicated item once.
 fn validate_unique(items: &[Value], list_type: &ListType, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut times: HashMap<String, usize> = HashMap::new();
     for (at, item) in items.iter().enumerate() {

@@ -1,9 +1,9 @@
-//! Custom resources: whether an object is what its definition says.
+//! Validation of custom resources against their CRD's schema.
 //!
-//! The schema's rules come first ([`values`]), then what every whole object inside must have, then
-//! the uniqueness of sets and maps, and last the CEL rules ([`rules`]), which can rely on the rest.
-//! Errors are those of kube-apiserver. Of an update only what changed is judged (KEP-4008): objects
-//! that were stored before a rule was made can still be changed elsewhere.
+//! The order is: OpenAPI value validations ([`values`]), embedded resources, uniqueness in set and map lists,
+//! and last the CEL rules ([`rules`]), which can rely on the rest. Errors match kube-apiserver's. An update
+//! validates only what changed (ratcheting, KEP-4008), so an object stored before a rule was added can still
+//! be changed elsewhere.
 
 mod costs;
 mod formats;
@@ -24,8 +24,8 @@ pub use costs::Costs;
 pub use formats::is_known as is_known_format;
 pub use rules::{Rules, check as check_rule};
 
-/// What is wrong with an object that is written; `old` is what is stored. Rules that it breaks where nothing
-/// has changed become warnings.
+/// Validates a custom resource; `old` is the stored object on update. CEL rules that fail on unchanged values
+/// produce warnings.
 #[must_use]
 pub fn validate(
     object: &Value,
@@ -36,12 +36,12 @@ pub fn validate(
 ) -> FieldErrors {
     let mut errors = FieldErrors::new();
     values::validate(object, old, schema, &FieldPath::ROOT, &mut errors);
-    // What several parts of a schema say is told once.
+    // Several parts of a schema may produce the same error.
     let mut seen = HashSet::new();
     errors.retain(|error| seen.insert(error.to_string()));
     inside::validate_embedded_resources(object, schema, &mut errors);
     let duplicates = inside::duplicate_errors(object, schema);
-    // Lists that were wrong already may stay so.
+    // Duplicates are allowed if the stored object already had some.
     if !duplicates.is_empty() && old.is_none_or(|old| inside::duplicate_errors(old, schema).is_empty()) {
         errors.extend(duplicates);
     }
@@ -68,8 +68,8 @@ pub fn validate(
     errors
 }
 
-/// What is wrong with the default of a schema, whose compiled rules are given; paths are below the default.
-/// The budget is for all defaults of a schema together: each is run through again with those around it.
+/// Validates a schema's default, given its compiled `rules`. Error paths are relative to the default. All
+/// defaults of a schema share `budget`, since each is evaluated again as part of the enclosing ones.
 #[must_use]
 pub fn validate_default(default: &Value, schema: &Schema, rules: &Rules, budget: &mut Budget) -> FieldErrors {
     let mut errors = FieldErrors::new();
@@ -86,9 +86,9 @@ pub fn validate_default(default: &Value, schema: &Schema, rules: &Rules, budget:
     errors
 }
 
-/// The path of what is wrong with no field in particular.
+/// The path of an error that belongs to no particular field.
 const NIL_PATH: &str = "<nil>";
-/// Faults after which nobody looks for more: a list may have a million items, and each error a long text.
+/// Validation stops after this many errors: a list may have a million items, each with a long message.
 pub(crate) const ERRORS_MAX: usize = 1_000;
 
 #[cfg(test)]

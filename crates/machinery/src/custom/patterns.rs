@@ -7,27 +7,26 @@ use regex::Regex;
 
 use crate::pattern;
 
-/// Bytes that a compiled pattern may take: it is tried with the least, which does for most. One that needs
-/// more than the most matches nothing.
+/// Size limits for a compiled pattern, tried in order; the smallest is enough for most. A pattern that
+/// exceeds the largest matches nothing.
 const PATTERN_BYTES: [usize; 4] = [1 << 14, 1 << 17, 1 << 20, 1 << 22];
-/// Bytes that a pattern may take beside that when it has groups with names.
+/// Extra bytes counted for a pattern with named groups.
 const NAMES_BYTES: usize = 1 << 20;
-/// Most bytes that the patterns that are kept may take together; beyond it all are forgotten and compiled
-/// anew.
+/// The cache's size limit. Exceeding it clears the cache.
 const CACHE_BYTES_MAX: usize = 16 << 20;
 
-/// Whether a text matches a pattern; nothing matches one that is no regular expression.
+/// Whether `text` matches `pattern`. An invalid pattern matches nothing.
 pub(super) fn matches(pattern: &str, text: &str) -> bool {
     static CACHE: LazyLock<Mutex<PatternCache>> = LazyLock::new(Mutex::default);
     let compiled = CACHE.lock().unwrap_or_else(PoisonError::into_inner).get(pattern);
     compiled.is_some_and(|pattern| pattern.is_match(text))
 }
 
-/// Compiled patterns, and those that are none.
+/// Compiled patterns; invalid ones are cached as `None`.
 #[derive(Default)]
 struct PatternCache {
     patterns: HashMap<String, Option<Arc<Regex>>>,
-    /// What they may take together.
+    /// An upper bound on their total size.
     bytes: usize,
 }
 
@@ -46,7 +45,7 @@ impl PatternCache {
     }
 }
 
-/// Compiles a pattern, if it is one, and answers how many bytes that may take.
+/// Compiles a pattern (`None` if invalid), and returns an upper bound on its size in bytes.
 fn compile(pattern: &str) -> (Option<Arc<Regex>>, usize) {
     for bytes in PATTERN_BYTES {
         match pattern::compile(pattern, bytes) {

@@ -10,10 +10,10 @@ use super::costs::Costs;
 use super::values::correlate;
 use crate::cel::{self, Budget, Program, Type};
 
-/// Warnings that one object can earn; the rest would not fit into an answer.
+/// Maximum warnings per object; more would not fit in a response.
 const WARNINGS_MAX: usize = 100;
 
-/// The rules of a schema, compiled: only branches that have some.
+/// The compiled rules of a schema, as a tree that omits branches without rules.
 #[derive(Debug, Default)]
 pub struct Rules {
     own: Vec<Rule>,
@@ -24,17 +24,17 @@ pub struct Rules {
 
 #[derive(Debug)]
 struct Rule {
-    /// What it says; its error where it does not compile, which a stored definition may have.
+    /// The program, or its compilation error: a stored CRD may have a rule that does not compile.
     program: Result<Program, String>,
     source: String,
     message: String,
     message_expression: Option<Program>,
     kind: ErrorType,
-    /// Below the value, as `.spec.replicas`.
+    /// The rule's `fieldPath`, relative to the value, such as `.spec.replicas`.
     field_path: String,
-    /// Whether it compares with what was.
+    /// Whether the rule references `oldSelf`.
     is_transition: bool,
-    /// Whether it runs although there was nothing.
+    /// `optionalOldSelf`: whether the rule also runs without an old value.
     old_is_optional: bool,
 }
 
@@ -58,42 +58,43 @@ impl Rules {
         }
     }
 
-    /// None at all.
+    /// The empty rule set.
     const NONE: &'static Self = &Self { own: Vec::new(), fields: Vec::new(), items: None, additional: None };
 
-    /// Those for the values of a field.
+    /// The rules of a field.
     #[must_use]
     pub fn field(&self, name: &str) -> &Self {
         let found = self.fields.iter().find(|(known, _)| known == name);
         found.map_or(Self::NONE, |(_, rules)| rules)
     }
 
-    /// Those for the items of a list.
+    /// The rules of a list's items.
     #[must_use]
     pub fn items(&self) -> &Self {
         self.items.as_deref().unwrap_or(Self::NONE)
     }
 
-    /// Those for the values of fields that have no schema of their own.
+    /// The rules of `additionalProperties`.
     #[must_use]
     pub fn additional(&self) -> &Self {
         self.additional.as_deref().unwrap_or(Self::NONE)
     }
 
-    /// Whether there are none.
+    /// Whether there are no rules at any depth.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.own.is_empty() && self.fields.is_empty() && self.items.is_none() && self.additional.is_none()
     }
 
-    /// Whether all can be run; what is wrong with the others is told where they are written.
+    /// Whether all rules compiled. CRD validation reports those that did not.
     pub(super) fn all_compiled(&self) -> bool {
         let inner = self.items.iter().chain(&self.additional).map(|rules| &**rules);
         let mut below = self.fields.iter().map(|(_, rules)| rules).chain(inner);
         self.own.iter().all(|rule| rule.program.is_ok()) && below.all(Self::all_compiled)
     }
 
-    /// Finds the rules that an object breaks. Where nothing has changed that is told as a warning only.
+    /// Evaluates the rules on an object. A failure on an unchanged value is only a warning, except for
+    /// transition rules.
     pub(super) fn validate(
         &self,
         object: &Value,
@@ -106,8 +107,8 @@ impl Rules {
         validator.visit(self, object, (old, false), schema, &FieldPath::ROOT);
     }
 
-    /// Finds the rules that a default breaks: it must do for a new object, and stand beside itself in one that
-    /// is there. What is taken from the budget is the more expensive of the two, as by kube-apiserver.
+    /// Evaluates the rules on a default, once as a create and once as a no-op update. The more expensive of
+    /// the two is charged to the budget, as in kube-apiserver.
     pub(super) fn validate_default(
         &self,
         default: &Value,
@@ -169,7 +170,7 @@ struct Validator<'e> {
 }
 
 impl Validator<'_> {
-    /// `old` is what the value was, if that can be found, and `is_kept` whether what it lies in is as it was.
+    /// `old` is the correlated old value, if any; `is_unchanged` is whether an ancestor is unchanged.
     fn visit(
         &mut self,
         rules: &Rules,
@@ -225,7 +226,7 @@ impl Validator<'_> {
         let before = before.map(|old| cel::typed(old, schema));
         let sizes = [("self", value), ("oldSelf", old.unwrap_or(&Value::Null))];
         for rule in rules {
-            // Without something to compare with there is nothing to say, unless the rule knows what.
+            // A transition rule is skipped without an old value, unless `optionalOldSelf` is set.
             if rule.is_transition && old.is_none() && !rule.old_is_optional {
                 continue;
             }
@@ -257,7 +258,7 @@ impl Validator<'_> {
 }
 
 impl Rule {
-    /// What the rule has against a value.
+    /// Evaluates the rule and returns its error, if it fails.
     fn validate(
         &self,
         value: &Value,
@@ -312,9 +313,8 @@ fn non_null<'v>(object: &'v Value, name: &str) -> Option<&'v Value> {
     object.get(name).filter(|value| !value.is_null())
 }
 
-/// What is wrong with the expressions of a rule that a definition has for the values of `schema`. `path` is
-/// the rule's, and `count` says how many such values an object may have, if that has a limit. Answers
-/// whether the rule compares with what was.
+/// Validates the expressions of the CRD rule at `path`, which applies to values of `schema`. `cardinality` is
+/// the maximum number of such values per object, if bounded. Returns whether it is a transition rule.
 pub fn check(
     rule: &Value,
     schema: &Schema,

@@ -1,16 +1,16 @@
-//! Custom resources judged by their schema: what is kept, defaulted and refused.
+//! Pruning, defaulting and validation of custom resources.
 
 use coracle_api::schema::from_crd;
 use serde_json::json;
 
 use super::*;
 
-/// Paths and messages of what is wrong with `spec`, whose schema is given.
+/// Returns the paths and messages of the errors in `spec` under `schema`.
 fn spec_errors(schema: Value, spec: Value, old: Option<Value>) -> Vec<String> {
     validate_spec(schema, spec, old).0
 }
 
-/// The same, and the warnings.
+/// Like `spec_errors`, but also returns the warnings.
 fn validate_spec(schema: Value, spec: Value, old: Option<Value>) -> (Vec<String>, Vec<String>) {
     let schema = from_crd(&json!({"type": "object", "properties": {"spec": schema}})).unwrap();
     let whole =
@@ -217,7 +217,7 @@ fn rules_that_came_later_warn_where_nothing_changes() {
         "items": {"type": "string", "x-kubernetes-validations": [{"rule": "self == 'ok'"}]}}}});
     let on = |new: Value| validate_spec(schema.clone(), new, Some(json!({"l": ["bad", "bad"]})));
     let broken = |at: usize| format!("spec.l[{at}]: Invalid value: \"bad\": failed rule: self == 'ok'");
-    // A list without keys is kept as a whole or not at all.
+    // A list without keys is ratcheted as a whole or not at all.
     assert_eq!(on(json!({"n": 1, "l": ["bad", "bad"]})), (vec![], vec![broken(0), broken(1)]));
     assert_eq!(on(json!({"l": ["ok", "bad"]})), (vec![broken(1)], vec![]));
 }
@@ -321,7 +321,7 @@ fn rules_that_may_take_too_long_are_refused_with_their_definition() {
         "{found:?}"
     );
     assert_eq!(found.len(), 3);
-    // Defaults are run through when they are written, all of them together for no longer than one object.
+    // Defaults are validated when the CRD is written; together they get the budget of one object.
     let dear = json!([{"rule": "size(self) > 0 || self.all(a, self.exists_one(b, a == b))"}]);
     let filled = json!({"type": "array", "maxItems": 200, "items": {"type": "integer"},
         "default": (0..200).collect::<Vec<_>>(), "x-kubernetes-validations": dear});

@@ -12,8 +12,8 @@ use super::patterns::matches;
 use super::{ERRORS_MAX, NIL_PATH, formats};
 use crate::decode::exact_integer;
 
-/// Checks a value, unless it is as it was. What is wrong is told in the order in which kube-apiserver
-/// looks; only a wrong number of members ends the look into an object.
+/// Validates a value unless it is unchanged. Errors come in kube-apiserver's order; only a wrong property
+/// count stops the descent into an object.
 pub(super) fn validate(
     value: &Value,
     old: Option<&Value>,
@@ -43,8 +43,8 @@ pub(super) fn validate(
     }
 }
 
-/// Checks the members of an object, then tells which are missing. The metadata of whole objects is for
-/// others to check.
+/// Validates an object's properties, then reports missing required ones. The metadata of resources is
+/// validated elsewhere.
 fn validate_object(
     members: &Map<String, Value>,
     old: Option<&Value>,
@@ -93,13 +93,13 @@ fn type_name(value: &Value) -> &'static str {
     }
 }
 
-/// The integer that a number is, if one of 64 bits.
+/// Returns the number as an `i64`, if it is whole and in range.
 fn integer(number: &Number) -> Option<i64> {
     let fits = |float: &f64| float.fract() == 0.0 && (i64::MIN as f64..i64::MAX as f64).contains(float);
     number.as_i64().or_else(|| number.as_f64().filter(fits).map(|float| float as i64))
 }
 
-/// Tells when a value has not the type that the schema wants.
+/// Reports a value whose type differs from the schema's.
 fn validate_type(value: &Value, schema: &Schema, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let actual = type_name(value);
     let (expected, fits) = match schema.ty {
@@ -107,7 +107,7 @@ fn validate_type(value: &Value, schema: &Schema, path: &FieldPath<'_>, errors: &
         _ if value.is_null() && schema.nullable => return,
         Type::Object => ("object", actual == "object"),
         Type::Array => ("array", actual == "array"),
-        // As for kube-apiserver, a list will do where a text has a format.
+        // As in kube-apiserver, an array is accepted for a string that has a format.
         Type::String => ("string", actual == "string" || (actual == "array" && has_format(schema))),
         Type::Integer => ("integer", actual == "integer"),
         Type::Number => ("number", value.is_number()),
@@ -124,7 +124,7 @@ fn has_format(schema: &Schema) -> bool {
     schema.rules.as_ref().is_some_and(|rules| !rules.format.is_empty())
 }
 
-/// The value must be one of those listed, if some are.
+/// Checks the schema's `enum`, if it has one.
 fn validate_enum(value: &Value, rules: &Rules, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     // 3 and 3.0 are one number.
     let number = value.as_f64();
@@ -170,7 +170,7 @@ fn validate_number(
         errors.push(FieldError::invalid(NIL_PATH, "", message));
     }
     let Some(rules) = &schema.rules else { return };
-    // Floats do not tell large integers apart.
+    // Floats lose precision on large integers.
     let is_multiple = |factor: f64| match whole {
         Some(whole) if factor.fract() == 0.0 => whole % (factor as i64) == 0,
         _ => (number / factor).fract() == 0.0,
@@ -198,7 +198,7 @@ fn validate_number(
     }
 }
 
-/// The first thing wrong with a text.
+/// Returns the first length or pattern error of a string.
 fn length_or_pattern(text: &str, rules: &Rules, path: &FieldPath<'_>, value: &Value) -> Option<FieldError> {
     let length = text.chars().count() as u64;
     if let Some(max) = rules.max_length.filter(|max| length > *max) {
@@ -238,7 +238,7 @@ fn validate_array(
     }
 }
 
-/// For each item the one of an older list that is the same: by its keys, where the list has such.
+/// Returns the matching old item for each item. Only map lists correlate, by their keys.
 pub(super) fn correlate<'v>(
     items: &[Value],
     old: Option<&'v Value>,
@@ -254,17 +254,17 @@ pub(super) fn correlate<'v>(
     items.iter().map(|item| known.get(&name(item)).copied()).collect()
 }
 
-/// The rules that combine others. Each is told, and then what is wrong with the alternative that comes
-/// nearest.
+/// Checks `anyOf`, `oneOf`, `allOf` and `not`. If no alternative matches, the errors of the closest one are
+/// reported too.
 fn validate_junctors(value: &Value, rules: &Rules, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let invalid = |message: String| FieldError::invalid(NIL_PATH, "", format!("\"{path}\" must {message}"));
     let errors_for = |schema: &Schema| {
         let mut found = FieldErrors::new();
-        // What is as it was counts here, too: an alternative is chosen by all of a value.
+        // No ratcheting here: an alternative must match the whole value.
         self::validate(value, None, schema, path, &mut found);
         found
     };
-    // The first of those that look at most of the value.
+    // The first of the alternatives that cover most of the value.
     let nearest = |schemas: &[Schema], found: Vec<FieldErrors>| {
         let nearest = schemas.iter().zip(found).min_by_key(|(schema, _)| Reverse(coverage(value, schema)));
         nearest.map(|(_, found)| found).unwrap_or_default()
@@ -300,7 +300,7 @@ fn validate_junctors(value: &Value, rules: &Rules, path: &FieldPath<'_>, errors:
     }
 }
 
-/// How much of a value a schema looks at: the more, the nearer it is to what was meant.
+/// Counts the nodes of `value` that `schema` describes: the more, the closer the match.
 fn coverage(value: &Value, schema: &Schema) -> usize {
     let inside: usize = match value {
         Value::Object(members) => {

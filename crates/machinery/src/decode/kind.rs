@@ -1,11 +1,11 @@
-//! What an object says of its own kind, against the kind that a path serves.
+//! Checks an object's `apiVersion` and `kind` against the kind served at the request path.
 
 use coracle_api::resource::by_kind;
 use coracle_api::{Gvk, Status, meta};
 use serde_json::Value;
 
-/// Versions that are no longer served, and kinds of them that are read all the same, since their
-/// objects look like those of today.
+/// Versions that are no longer served, with those of their kinds that are still decoded because they look
+/// like the current ones.
 const RETIRED: &[(&str, &[&str])] = &[
     ("apps/v1beta1", &["ControllerRevision", "Deployment", "StatefulSet"]),
     ("apps/v1beta2", &["ControllerRevision", "DaemonSet", "Deployment", "ReplicaSet", "StatefulSet"]),
@@ -20,7 +20,7 @@ const RETIRED: &[(&str, &[&str])] = &[
     ("storage.k8s.io/v1beta1", &["CSIDriver", "CSINode", "StorageClass", "VolumeAttachment"]),
 ];
 
-/// How Go calls the list of all kinds.
+/// The name of kube-apiserver's scheme, as it appears in error messages.
 const SCHEME: &str = "pkg/api/legacyscheme/scheme.go:30";
 
 /// Checks that a body is of the kind that the path serves; an absent `apiVersion` or `kind` is
@@ -35,7 +35,7 @@ pub fn check_type(value: &mut Value, gvk: &Gvk) -> Result<(), Status> {
     let api_version = if api_version.is_empty() { expected.as_str() } else { api_version };
     let kind = if kind.is_empty() { &*gvk.kind } else { kind };
     let version = api_version.rsplit('/').next().unwrap_or_default();
-    // Of the kinds that definitions make nothing more is known here.
+    // Custom kinds cannot be looked up here.
     let is_known = by_kind(gvk).is_none() || is_registered(api_version, kind);
     if is_known && kind == gvk.kind {
         return Err(Status::bad_request(format!(
@@ -53,10 +53,10 @@ pub fn check_type(value: &mut Value, gvk: &Gvk) -> Result<(), Status> {
     )))
 }
 
-/// As [`check_type`], for what a patch has made: it may say that it is of a version that is retired.
+/// Like [`check_type`], for the result of a patch, which may name a retired version.
 ///
 /// # Errors
-/// As of [`check_type`].
+/// See [`check_type`].
 pub fn check_patched_type(value: &mut Value, gvk: &Gvk) -> Result<(), Status> {
     if meta::kind(value) == gvk.kind && is_retired(meta::api_version(value), &gvk.kind) {
         meta::set_type(value, &gvk.api_version(), &gvk.kind);
@@ -72,7 +72,7 @@ fn is_retired(api_version: &str, kind: &str) -> bool {
     RETIRED.iter().any(|(version, kinds)| *version == api_version && kinds.contains(&kind))
 }
 
-/// The Go package of a kind's internal form, which messages name.
+/// The Go package of a kind's internal version, for error messages.
 fn package(gvk: &Gvk) -> &str {
     match gvk.group.split('.').next() {
         None | Some("") => "core",

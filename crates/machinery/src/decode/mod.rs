@@ -1,10 +1,9 @@
 //! Decoding: bytes to an object that fits its schema, as kube-apiserver's decoder does.
 //!
-//! A value of the wrong type is refused. Unknown fields are removed and, with duplicates,
-//! refused (`Strict`), told as warnings (`Warn`) or passed over (`Ignore`). `null` means "not
-//! given", and what Go would not write (empty lists and maps, zero values of plain fields) is
-//! left out, so that stored objects have one form. Quantities become canonical and times are
-//! checked.
+//! A value of the wrong type is rejected. Unknown fields are pruned; they and duplicate fields are errors
+//! (`Strict`), warnings (`Warn`) or ignored (`Ignore`). `null` means unset, and what Go would omit (empty
+//! lists and maps, zero values of non-pointer fields) is dropped, so stored objects have one form. Quantities
+//! are canonicalised and times are validated.
 
 mod kind;
 mod parse;
@@ -25,10 +24,10 @@ pub use kind::{check_patched_type, check_type};
 pub use strict::StrictErrors;
 pub(crate) use strict::{Shape, field_errors};
 
-/// Bytes of a body that messages show.
+/// How many bytes of a body are quoted in error messages.
 const EXCERPT_BYTES: usize = 30;
 
-/// The form of a request body.
+/// The encoding of a request body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
     /// JSON.
@@ -40,12 +39,12 @@ pub enum Format {
     Protobuf,
 }
 
-/// What becomes of unknown and duplicate fields.
+/// How unknown and duplicate fields are handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FieldValidation {
     /// They are dropped.
     Ignore,
-    /// They are dropped, and told as warnings.
+    /// They are dropped and reported as warnings.
     #[default]
     Warn,
     /// The request is refused.
@@ -69,7 +68,7 @@ impl FieldValidation {
 pub struct Decoded {
     /// The object, pruned.
     pub value: Value,
-    /// What the client should be told in `Warning` headers.
+    /// Messages for the response's `Warning` headers.
     pub warnings: Vec<String>,
 }
 
@@ -104,11 +103,10 @@ pub fn object(
     Ok(Decoded { value, warnings: errors.into_warnings() })
 }
 
-/// Decodes what goes with a request and is no object of the API, such as the options of a deletion.
-/// Unknown fields are passed over.
+/// Decodes request options such as `DeleteOptions`. Unknown fields are ignored.
 ///
 /// # Errors
-/// What does not parse or fit, in the words of Go's decoder alone.
+/// The parse or type error, worded as by Go's decoder.
 pub fn options(bytes: &[u8], format: Format, schema: &Schema) -> Result<Value, String> {
     let parsed = match format {
         Format::Json => {
@@ -126,7 +124,7 @@ pub fn options(bytes: &[u8], format: Format, schema: &Schema) -> Result<Value, S
     Ok(value)
 }
 
-/// What a body that is no object stands for, if it stands for one.
+/// Requires a parsed body to be an object; `null` counts as an empty one.
 fn require_object(parsed: Value) -> Result<Value, String> {
     match parsed {
         Value::Null => Ok(Value::Object(Map::new())),
@@ -135,11 +133,11 @@ fn require_object(parsed: Value) -> Result<Value, String> {
     }
 }
 
-/// Fits an object that did not come as a body to its schema. Answers what is to be told of it: the
-/// unknown fields that were removed.
+/// Checks and prunes an already parsed object, such as a patch result. Returns warnings about the unknown
+/// fields that were removed.
 ///
 /// # Errors
-/// Why it does not fit, in the words of Go's decoder.
+/// The type error, worded as by Go's decoder.
 pub fn patched(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String> {
     if !value.is_object() {
         return Err(format!("json: cannot unmarshal {} into Go value", go_name(value)));
@@ -147,21 +145,21 @@ pub fn patched(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String
     fit::fit(value, schema)
 }
 
-/// As [`patched`], for what strategic merge patches and applications make. Go has that as values, not
-/// as JSON, and takes numbers less seriously in it.
+/// Like [`patched`], for the result of a strategic merge patch or an apply. Go converts these from
+/// unstructured values, not from JSON, and is more lenient about numbers.
 ///
 /// # Errors
-/// Why it does not fit, in the words of Go's converter.
+/// The type error, worded as by Go's unstructured converter.
 pub fn merged(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String> {
     restore::coerce(value, schema)?;
     patched(value, schema)
 }
 
-/// As [`merged`], for what a strategic merge patch has made of `before`, an object that fits its schema. Members with
-/// a value that they had are not looked at: where the status is patched that is the spec, often the larger part.
+/// Like [`merged`], for the result of a strategic merge patch on `before`, which matches its schema.
+/// Unchanged top-level fields are skipped: for a status patch that is the spec, often the larger part.
 ///
 /// # Errors
-/// As of [`merged`].
+/// See [`merged`].
 pub fn merged_into(value: &mut Value, before: &Value, schema: &Schema) -> Result<Vec<String>, String> {
     let Value::Object(members) = value else { return merged(value, schema) };
     let is_same = |(name, member): &(String, Value)| !member.is_null() && before.get(name) == Some(member);
@@ -175,15 +173,15 @@ pub fn merged_into(value: &mut Value, before: &Value, schema: &Schema) -> Result
     Ok(warnings)
 }
 
-/// Removes what is `null` in a custom resource where its schema allows no such value, unless there is a
-/// default to take its place: part of reading a body or what a patch has made, but not of an application.
+/// Removes `null`s from the non-nullable fields of a custom resource, unless a default replaces them. Used
+/// for request bodies and patch results, but not for server-side apply.
 pub fn drop_nulls(value: &mut Value, schema: &Schema) {
     if schema.from_crd {
         fit::drop_nulls(value, schema);
     }
 }
 
-/// Whether a value that did not come as a body fits a schema; it is pruned like one.
+/// Whether an already parsed value matches a schema. Prunes it like a request body.
 pub(crate) fn fits(value: &mut Value, schema: &Schema) -> bool {
     fit::fit(value, schema).is_ok()
 }
@@ -193,7 +191,7 @@ pub fn json(bytes: &[u8]) -> Result<Value, Status> {
     parse::json(bytes, DuplicateObject::Replaced).map(|p| p.value).map_err(Status::bad_request)
 }
 
-/// As [`json`]; answers whether there are fields more than once, too: [`field_errors`] tells which.
+/// Like [`json`], but also returns whether there are duplicate fields; [`field_errors`] lists them.
 pub(crate) fn json_document(bytes: &[u8]) -> Result<(Value, bool), String> {
     parse::json(bytes, DuplicateObject::Replaced).map(|parsed| (parsed.value, parsed.has_duplicates))
 }
@@ -203,10 +201,10 @@ pub fn yaml(bytes: &[u8]) -> Result<Value, Status> {
     parse::yaml(bytes).map(|p| p.value).map_err(Status::bad_request)
 }
 
-/// Parses one YAML document (JSON is YAML) without a schema; answers what strict decoding has against it, too.
+/// Parses one YAML (or JSON) document without a schema, and also returns its strict decoding errors.
 ///
 /// # Errors
-/// Why it does not parse, in the words of Go's YAML library where that is possible.
+/// The parse error, worded as by Go's YAML library where possible.
 pub fn yaml_document(bytes: &[u8]) -> Result<(Value, StrictErrors), String> {
     if bytes.iter().all(u8::is_ascii_whitespace) {
         return Ok((Value::Null, StrictErrors::default()));
@@ -215,7 +213,7 @@ pub fn yaml_document(bytes: &[u8]) -> Result<(Value, StrictErrors), String> {
     Ok((parsed.value, StrictErrors::for_yaml(bytes, parsed.has_duplicates)))
 }
 
-/// The value of a protobuf body. Its unknown fields are passed over, as by Kubernetes.
+/// Decodes a protobuf body. Unknown fields are ignored, as in Kubernetes.
 fn from_protobuf(bytes: &[u8], schema: &Schema) -> Result<Value, Status> {
     let envelope = protobuf::decode_envelope(bytes).map_err(|error| {
         let of = must_be(schema.short_definition());
@@ -234,7 +232,7 @@ fn must_be(expected: &str) -> String {
     if expected.is_empty() { String::new() } else { format!(" (must be of type {expected})") }
 }
 
-/// The start of a body that is no text, for messages.
+/// The start of a binary body, for messages.
 fn hex_excerpt(bytes: &[u8]) -> String {
     if bytes.is_empty() {
         return "<empty>".to_owned();

@@ -1,4 +1,4 @@
-//! Bytes to values: JSON and YAML through one visitor that notes whether fields are there twice.
+//! Parses JSON and YAML into values, through one visitor that detects duplicate fields.
 //!
 //! The JSON parser is serde_json's, which bounds nesting at 128; the YAML parser is
 //! serde-saphyr's, which bounds aliases and events. YAML is read as Kubernetes reads it, by the
@@ -19,22 +19,22 @@ const DEPTH_MAX: usize = 128;
 pub(super) struct Parsed {
     /// The value; of a duplicate field the last one counts.
     pub(super) value: Value,
-    /// Whether there are fields that are there more than once; [`super::strict`] tells which.
+    /// Whether there are duplicate fields; [`super::strict`] lists them.
     pub(super) has_duplicates: bool,
 }
 
-/// What becomes of an object under a key that is there again.
+/// How an object under a duplicate key is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DuplicateObject {
-    /// The later one is laid over it, as where Go decodes into a struct.
+    /// The later object is merged into the earlier, as when Go decodes into a struct.
     Merged,
-    /// The later one takes its place, as in a map of anything.
+    /// The later object replaces the earlier, as in an untyped map.
     Replaced,
 }
 
 /// Parses JSON. The error is worded as Go words it where that is possible.
 pub(super) fn json(bytes: &[u8], duplicates: DuplicateObject) -> Result<Parsed, String> {
-    // Where the whole body is text, the parser need not ask that of each key and value.
+    // Validating UTF-8 once saves the parser from doing it for each key and value.
     match std::str::from_utf8(bytes) {
         Ok(text) => document(Deserializer::from_str(text), duplicates),
         Err(_) => document(Deserializer::from_slice(bytes), duplicates),
@@ -94,7 +94,7 @@ struct Seed<'a> {
 }
 
 impl Seed<'_> {
-    /// For what lies in this.
+    /// The seed for a nested value.
     fn child(&mut self) -> Seed<'_> {
         Seed { has_duplicates: self.has_duplicates, duplicates: self.duplicates, depth: self.depth + 1 }
     }

@@ -1,14 +1,13 @@
-//! Values that a merge has made become the fields of an object without a way through JSON. Go's
-//! converter, which does that, takes numbers less seriously than its JSON decoder, and has other words
-//! for what it refuses.
+//! Mirrors Go's unstructured converter, which turns a merge result into a typed object without going through
+//! JSON. It is more lenient about numbers than the JSON decoder, and words its errors differently.
 
 use coracle_api::schema::{Format, Schema, Type};
 use serde_json::{Number, Value};
 
-/// Gives numbers the types of their fields: whole ones lose their fraction, and are cut to 32 bits where
-/// the field has no more. Answers the first value that has no way into its field.
+/// Coerces numbers to their fields' types: whole floats become integers, truncated to 32 bits for `int32`
+/// fields. Fails on the first value that cannot be converted.
 pub(super) fn coerce(value: &mut Value, schema: &Schema) -> Result<(), String> {
-    // Most values are texts where texts belong.
+    // Fast path: most values are strings in string fields.
     if value.is_string() && schema.ty == Type::String {
         return Ok(());
     }
@@ -44,14 +43,13 @@ pub(super) fn coerce(value: &mut Value, schema: &Schema) -> Result<(), String> {
     Ok(())
 }
 
-/// The whole number that a number is, if it is one.
+/// Returns the number as an integer, if it has no fraction.
 fn as_integer(number: &Number) -> Option<i64> {
     let float = || number.as_f64().filter(|float| float.fract() == 0.0);
     number.as_i64().or_else(|| float().map(|float| float as i64))
 }
 
-/// Why a value has no way into a field; `None` where it has one, or where the field reads itself from
-/// JSON.
+/// Why a value cannot be converted; `None` if it can, or if the type has its own JSON decoder.
 fn conversion_error(value: &Value, schema: &Schema) -> Option<String> {
     let found = match value {
         Value::Null => return None,

@@ -1,4 +1,4 @@
-//! Tables of bodies and what becomes of them.
+//! Table tests of request body decoding.
 
 use super::*;
 use coracle_api::{Gvk, schema};

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{Kind, ValidationStep, check};
 use crate::view::{at, entries, flag};
 
-/// Bytes that the values of a ConfigMap or Secret may have together.
+/// Maximum total size of the values of a ConfigMap or Secret.
 pub(super) const DATA_BYTES_MAX: usize = 1024 * 1024;
 const IMMUTABLE_MESSAGE: &str = "field is immutable when `immutable` is set";
 
@@ -29,7 +29,7 @@ impl Kind for ConfigMap {
             }
         }
         if size > DATA_BYTES_MAX {
-            // Both fields together: kube-apiserver names neither.
+            // The limit covers both fields, so kube-apiserver names neither.
             errors.push(FieldError::too_long("[]", DATA_BYTES_MAX));
         }
     }
@@ -48,13 +48,13 @@ impl Kind for ConfigMap {
     }
 }
 
-/// How many bytes a text in base64 stands for.
+/// The decoded length of a base64 string.
 pub(super) fn decoded_bytes(text: &str) -> usize {
     let padding = text.bytes().rev().take_while(|b| *b == b'=').count();
     (text.len() / 4 * 3).saturating_sub(padding)
 }
 
-/// What is marked immutable may not change, nor lose the mark.
+/// Once `immutable` is set, neither it nor `fields` may change.
 pub(super) fn validate_immutable(new: &Value, old: &Value, fields: &[&str], errors: &mut FieldErrors) {
     if !flag(old, "immutable") {
         return;

@@ -1,4 +1,4 @@
-//! `apps/v1 ControllerRevision`: what a controller once made of something, kept as it is.
+//! `apps/v1 ControllerRevision`: an immutable snapshot of a controller's state.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;

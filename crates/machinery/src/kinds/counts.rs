@@ -1,4 +1,4 @@
-//! The rules of the numbers and conditions in statuses.
+//! Validation of the counts and conditions in statuses.
 
 use std::collections::HashSet;
 
@@ -8,13 +8,13 @@ use serde_json::Value;
 use super::check;
 use crate::view::{at, int, list, text};
 
-/// Bytes that the reason of a condition may have.
+/// Maximum length of a condition's reason.
 const REASON_BYTES_MAX: usize = 1024;
-/// Bytes that the message of a condition may have.
+/// Maximum length of a condition's message.
 const MESSAGE_BYTES_MAX: usize = 32_768;
 const REASON_RULE: &str = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName',  or 'ReasonA,ReasonB',  or 'ReasonA:ReasonB', regex used for validation is '[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?')";
 
-/// A number of a status; an absent one is zero.
+/// Returns a status count; zero if absent.
 pub(super) fn count(status: &Value, name: &str) -> i64 {
     int(status, name).unwrap_or_default()
 }
@@ -41,7 +41,7 @@ pub(super) fn at_most(
     }
 }
 
-/// None of these numbers may be greater than that of all replicas.
+/// None of these counts may exceed `status.replicas`.
 pub(super) fn within_replicas(
     status: &Value,
     names: &[&str],
@@ -53,7 +53,7 @@ pub(super) fn within_replicas(
     }
 }
 
-/// The number `name` of the status, if it was there, may only grow.
+/// The status count `name`, once set, must not decrease.
 pub(super) fn not_decremented(new: &Value, old: &Value, name: &str, errors: &mut FieldErrors) {
     let (new, old) = (at(new, "status"), at(old, "status"));
     if let Some(before) = int(old, name) {
@@ -66,7 +66,7 @@ pub(super) fn not_decremented(new: &Value, old: &Value, name: &str, errors: &mut
     }
 }
 
-/// The rules of `metav1.Condition`s.
+/// Validates a list of `metav1.Condition`.
 pub(super) fn conditions(conditions: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut seen: HashSet<&str> = HashSet::new();
     for (i, condition) in conditions.iter().enumerate() {

@@ -84,7 +84,7 @@ fn time_zone(zone: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// The spec of jobs to come, whose selectors are always generated.
+/// Validates the job template's spec, whose selector is always generated.
 fn job_template(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     job::validate_spec(spec, path, errors);
     if has(spec, "selector") {

@@ -1,5 +1,4 @@
-//! `storage.k8s.io/v1`: CSI drivers, what nodes and storage pools know of them, and the attachment
-//! of volumes by them.
+//! `storage.k8s.io/v1`: CSIDriver, CSINode, CSIStorageCapacity and VolumeAttachment.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,18 +8,18 @@ use serde_json::Value;
 use super::{Kind, ValidationStep, check, naming, persistentvolumeclaim, pod, selector};
 use crate::view::{at, entries, get_mut, has, int, list, text};
 
-/// Bytes that a node may have as its name towards a driver.
+/// Maximum length of a driver's `nodeID`.
 const NODE_ID_BYTES_MAX: usize = 256;
-/// The shortest time between updates of what a node can allocate, in seconds.
+/// The minimum `nodeAllocatableUpdatePeriodSeconds`.
 const UPDATE_PERIOD_MIN_S: i64 = 10;
 const GROUP_POLICIES: [&str; 3] = ["File", "None", "ReadWriteOnceWithFSType"];
 const LIFECYCLES: [&str; 2] = ["Persistent", "Ephemeral"];
-/// Bytes that the message of a failed attachment may have.
+/// Maximum length of an attach or detach error message.
 const MESSAGE_BYTES_MAX: usize = 1024;
-/// Bytes that a driver may tell of an attachment.
+/// Maximum total size of `attachmentMetadata`.
 const METADATA_BYTES_MAX: usize = 256 * 1024;
 
-/// Whether a driver gets its tokens where it gets secrets.
+/// The field that has service account tokens passed to the driver with the secrets.
 const IN_SECRETS: &str = "serviceAccountTokenInSecrets";
 
 /// `storage.k8s.io/v1 CSIDriver`.
@@ -37,7 +36,7 @@ pub(super) struct VolumeAttachment;
 
 impl Kind for CsiDriver {
     fn prepare_create(&self, object: &mut Value) {
-        // Of a feature that is not offered.
+        // This field belongs to a disabled feature.
         if let Some(spec) = get_mut(object, "spec").and_then(Value::as_object_mut) {
             spec.remove("preventPodSchedulingIfMissing");
         }
@@ -169,7 +168,7 @@ impl Kind for CsiNode {
     }
 }
 
-/// What stays of a driver: all but how much its node can allocate.
+/// A driver's immutable fields: all but `allocatable`.
 fn immutable_fields(driver: &Value) -> impl Iterator<Item = (&String, &Value)> {
     driver.as_object().into_iter().flatten().filter(|(name, _)| name.as_str() != "allocatable")
 }
@@ -220,7 +219,7 @@ impl Kind for CsiStorageCapacity {
 
 impl Kind for VolumeAttachment {
     fn prepare_status_update(&self, new: &mut Value, old: &Value) {
-        // The drivers' controllers write the status, and nothing besides.
+        // CSI controllers may write only the status, not the metadata.
         let managers = at(new, "metadata.managedFields").clone();
         if let Some(metadata) = new.get_mut("metadata") {
             metadata.clone_from(at(old, "metadata"));
@@ -288,7 +287,7 @@ impl Kind for VolumeAttachment {
     }
 }
 
-/// The rules of a volume that only its attachment tells of: no more than where a driver finds it.
+/// Validates `inlineVolumeSpec`: a CSI source with access modes, and no claim or capacity.
 fn inline_volume(volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in ["claimRef", "capacity"].into_iter().filter(|name| has(volume, name)) {
         let detail = "may not be specified in the context of inline volumes";

@@ -1,5 +1,5 @@
-//! `certificates.k8s.io/v1 CertificateSigningRequest`. Who asked, and the times of conditions, are
-//! filled in by the API server.
+//! `certificates.k8s.io/v1 CertificateSigningRequest`. The API server fills in the requester and the
+//! timestamps of conditions.
 
 use std::collections::HashSet;
 
@@ -16,9 +16,9 @@ use x509_parser::prelude::FromDer;
 use super::{Kind, ValidationStep, check, naming};
 use crate::view::{at, int, list, list_mut, restore_field, text};
 
-/// The shortest lifetime that may be asked for.
+/// The minimum `expirationSeconds`.
 const LIFETIME_MIN_S: i64 = 600;
-/// What a certificate may be used for.
+/// The supported key usages.
 const USAGES: [&str; 23] = [
     "any",
     "cert sign",
@@ -44,11 +44,11 @@ const USAGES: [&str; 23] = [
     "signing",
     "timestamping",
 ];
-/// The name of a signer that this version does not take any more.
+/// A signer name that v1 no longer accepts.
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
-/// Conditions that the approval is about.
+/// The conditions that are set through the `approval` subresource.
 const DECISIONS: [&str; 2] = ["Approved", "Denied"];
-/// Conditions that stay once they are there, and are true.
+/// Conditions that must be `True` and cannot be removed.
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
 
 /// `certificates.k8s.io/v1 CertificateSigningRequest`.
@@ -129,8 +129,8 @@ impl Kind for CertificateSigningRequest {
     }
 }
 
-/// Everything that is wrong with a write of the approval of a CertificateSigningRequest: it may
-/// add decisions, which are true, exclude each other and stay.
+/// Validates an update of a CertificateSigningRequest's `approval`. It may add `Approved` or `Denied`, which
+/// must be `True`, are mutually exclusive and cannot be removed.
 pub fn validate_approval(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
     conditions(new, &mut errors);
@@ -138,7 +138,7 @@ pub fn validate_approval(new: &Value, old: &Value) -> FieldErrors {
     errors
 }
 
-/// A request must be one, signed with its own key.
+/// Checks that a PEM certificate request parses and is signed with its own key.
 fn verify_request(encoded: &str) -> Result<(), String> {
     let pem = decode_pem(encoded)?;
     let (rest, request) = X509CertificationRequest::from_der(&pem.contents).map_err(|e| e.to_string())?;
@@ -146,13 +146,13 @@ fn verify_request(encoded: &str) -> Result<(), String> {
         return Err("asn1: syntax error: trailing data".to_owned());
     }
     match request.verify_signature() {
-        // A key that cannot be checked here may still be one that the signer knows.
+        // The signer may support an algorithm that cannot be verified here.
         Ok(()) | Err(X509Error::SignatureUnsupportedAlgorithm) => Ok(()),
         Err(detail) => Err(detail.to_string()),
     }
 }
 
-/// What a signer left must be certificates and nothing else; nothing at all is fine.
+/// Checks that `status.certificate` is empty or holds only PEM certificates.
 fn check_certificates(encoded: &str) -> Result<(), String> {
     if encoded.is_empty() {
         return Ok(());
@@ -229,7 +229,7 @@ fn none_removed(new: &Value, old: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// A write of the status may neither add decisions nor change them.
+/// A status update may neither add nor change `Approved` or `Denied`.
 fn decisions_unchanged(new: &Value, old: &Value, errors: &mut FieldErrors) {
     for kind in DECISIONS {
         let (now, before) = (conditions_of_type(new, kind).count(), conditions_of_type(old, kind).count());

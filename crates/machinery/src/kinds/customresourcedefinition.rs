@@ -1,6 +1,5 @@
-//! `apiextensions.k8s.io/v1 CustomResourceDefinition`: names, versions, and schemas whose defaults
-//! fit and whose rules compile. A new definition is held to every rule; a stored one may keep some of the
-//! faults that it has.
+//! `apiextensions.k8s.io/v1 CustomResourceDefinition`: validation of names, versions and schemas, with their
+//! defaults and CEL rules. A new CRD must pass every check; an update may keep some existing violations.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -24,7 +23,7 @@ mod version;
 pub use approval::api_approval;
 use version::Versions;
 
-/// The kind.
+/// `apiextensions.k8s.io/v1 CustomResourceDefinition`.
 pub(super) struct CustomResourceDefinition;
 
 impl Kind for CustomResourceDefinition {
@@ -86,7 +85,7 @@ impl Kind for CustomResourceDefinition {
     }
 
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
-        // What is wrong with the fields depends on what was there before.
+        // Field validation depends on the old object.
         &[ValidationStep::MetadataChanges, ValidationStep::Changes]
     }
 
@@ -122,7 +121,7 @@ fn is_established(definition: &Value) -> bool {
     counts::is_true(at(definition, "status"), "Established")
 }
 
-/// Counts the version that objects are stored in among those that there may be stored objects of.
+/// Adds the storage version to `status.storedVersions`.
 fn record_storage_version(definition: &mut Value) {
     let storage = versions(definition).iter().find(|version| flag(version, "storage"));
     let Some(name) = storage.map(|version| at(version, "name").clone()) else { return };
@@ -133,14 +132,14 @@ fn record_storage_version(definition: &mut Value) {
     }
 }
 
-/// A definition is called by what it defines.
+/// A CRD must be named `<plural>.<group>`.
 fn metadata_name(object: &Value, errors: &mut FieldErrors) {
     const NAMES: [&str; 2] = ["metadata.generateName", "metadata.name"];
     let expected = format!("{}.{}", text(object, "spec.names.plural"), text(object, "spec.group"));
     for (i, path) in NAMES.into_iter().enumerate() {
         let name = text(object, path);
         if !name.is_empty() && name != expected {
-            // Told with what else is wrong with the name, before the rest of the metadata.
+            // Reported with the other name errors, before those of the remaining metadata.
             let index = errors.iter().take_while(|error| NAMES[..=i].contains(&error.path.as_str())).count();
             let detail = "must be spec.names.plural+\".\"+spec.group";
             errors.insert(index, FieldError::invalid(path, name, detail));
@@ -177,7 +176,7 @@ fn spec(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     conversion::validate(definition, old, &at_conversion, errors);
 }
 
-/// Validates names, which may be missing.
+/// Validates the names that are set.
 fn all_names(crd_names: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in ["plural", "singular", "kind", "listKind"] {
         let value = text(crd_names, name);
@@ -208,7 +207,7 @@ fn labels(crd_names: &Value, name: &str, path: &FieldPath<'_>, errors: &mut Fiel
     }
 }
 
-/// What is wrong with a label, as one error.
+/// Validates a DNS-1035 label, joining all messages into one error.
 fn label(value: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let messages = names::dns1035_label(value);
     if !messages.is_empty() {
@@ -221,7 +220,7 @@ fn accepted_names(definition: &Value, errors: &mut FieldErrors) {
     all_names(at(definition, "status.acceptedNames"), &status.child("acceptedNames"), errors);
 }
 
-/// Validates what follows the spec; `old` is the stored definition.
+/// Validates the status, the approval annotation and `preserveUnknownFields`; `old` is the stored CRD.
 fn remaining_fields(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     accepted_names(definition, errors);
     stored_versions(definition, errors);
@@ -233,8 +232,7 @@ fn remaining_fields(definition: &Value, old: Option<&Value>, errors: &mut FieldE
     }
 }
 
-/// Every version that there may be stored objects of must stay, and the one that they are stored in is
-/// one of them.
+/// Every stored version must stay in `spec.versions`, and the storage version must be among them.
 fn stored_versions(definition: &Value, errors: &mut FieldErrors) {
     const PATH: &str = "status.storedVersions";
     let stored = list(definition, PATH);
@@ -246,7 +244,7 @@ fn stored_versions(definition: &Value, errors: &mut FieldErrors) {
         stored.iter().enumerate().map(|(i, name)| (name.as_str().unwrap_or_default(), i)).collect();
     for version in versions(definition) {
         let name = text(version, "name");
-        // A second version of a name finds it gone.
+        // For a duplicate version name the entry is already removed.
         if left.remove(name).is_none() && flag(version, "storage") {
             let detail = format!("must have the storage version {name}");
             errors.push(FieldError::invalid(PATH, version.clone(), detail));

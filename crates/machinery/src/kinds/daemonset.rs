@@ -7,7 +7,7 @@ use super::{Kind, ValidationStep, check, counts, deployment, pod, selector, temp
 use crate::view::{at, object_mut, set_default, text};
 
 const GENERATION: &str = "deprecated.daemonset.template.generation";
-/// The numbers of its status.
+/// The counts in its status.
 const COUNTS: [&str; 9] = [
     "currentNumberScheduled",
     "numberMisscheduled",
@@ -25,7 +25,7 @@ pub(super) struct DaemonSet;
 
 impl Kind for DaemonSet {
     fn default(&self, object: &mut Value) {
-        // Always there, so that it is owned; what it says is the server's.
+        // Always set, so that it has a field manager; the server decides the value.
         if generation(object).is_none() {
             set_generation(object, 0);
         }

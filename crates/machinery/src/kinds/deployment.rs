@@ -9,7 +9,7 @@ use crate::view::{at, has, int, object_mut, restore_field, set_default, text};
 /// `apps/v1 Deployment`.
 pub(super) struct Deployment;
 
-/// The numbers of its status.
+/// The counts in its status.
 const COUNTS: [&str; 8] = [
     "observedGeneration",
     "replicas",

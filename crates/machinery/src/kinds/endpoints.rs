@@ -15,7 +15,7 @@ impl Kind for Endpoints {
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        // Endpoints that are older than a rule may still get labels.
+        // Endpoints that predate a rule can still be relabelled.
         if new.get("subsets") != old.get("subsets") {
             subsets(new, errors);
         }

@@ -14,9 +14,9 @@ const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;
 /// Ports that a slice may have.
 const PORTS_MAX: usize = 20_000;
-/// Labels of places that an endpoint may have.
+/// Maximum number of `deprecatedTopology` labels per endpoint.
 const TOPOLOGY_MAX: usize = 16;
-/// Zones, and nodes, that an endpoint may be meant for.
+/// Maximum number of zone hints, and of node hints, per endpoint.
 const HINTS_MAX: usize = 8;
 const FAMILIES: [&str; 3] = ["FQDN", "IPv4", "IPv6"];
 const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
@@ -79,7 +79,7 @@ impl Kind for EndpointSlice {
     }
 }
 
-/// The rules of what all endpoints of a slice have in common.
+/// Validates the fields that all endpoints of a slice share.
 fn address_type_and_ports(object: &Value, errors: &mut FieldErrors) {
     let family = text(object, "addressType");
     if family.is_empty() {
@@ -133,8 +133,8 @@ fn endpoint(endpoint: &Value, family: &str, path: &FieldPath<'_>, errors: &mut F
     }
 }
 
-/// The rules of the address at `index` of an endpoint's, which are at `path`. That one is of the other
-/// family is told of all of them, as by kube-apiserver.
+/// Validates the address at `index` in the list at `path`. A wrong IP family is reported on the whole list,
+/// as in kube-apiserver.
 fn address(endpoint: &Value, index: usize, family: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let address = list(endpoint, "addresses").get(index).and_then(Value::as_str).unwrap_or_default();
     let item = path.index(index);
@@ -151,13 +151,12 @@ fn address(endpoint: &Value, index: usize, family: &str, path: &FieldPath<'_>, e
             check::endpoint_ip(address, endpoint, &item, errors);
         }
         "FQDN" => naming::fqdn(address, &item, errors),
-        // An unknown family was told already.
+        // An unknown address type was already reported.
         _ => {}
     }
 }
 
-/// Finds what is wrong with the zones or nodes that an endpoint is for. Answers whether the rest is
-/// to be looked at.
+/// Validates zone or node hints. Returns `false` if there are too many, which ends hint validation.
 fn hints(
     hints: &[Value],
     rule: fn(&str) -> Vec<String>,

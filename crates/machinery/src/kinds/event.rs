@@ -1,6 +1,5 @@
-//! Events, in the form of `core/v1`: that of `events.k8s.io/v1` is converted, and held to more.
-//! The old group takes the events of old clients as they are; the new one insists on who reports
-//! what, when and why.
+//! Events, validated as `core/v1`. That group is lenient for the sake of old clients; `events.k8s.io/v1` is
+//! converted, and also requires the reporter, action, time and reason.
 
 use std::borrow::Cow;
 
@@ -10,11 +9,11 @@ use serde_json::Value;
 use super::{Kind, ValidationStep, check};
 use crate::view::{at, has, int, text};
 
-/// Bytes that the name of a reporter, an action or a reason may have.
+/// Maximum length of `reportingInstance`, `action` and `reason`.
 const FIELD_BYTES_MAX: usize = 128;
-/// Bytes that the message of an event may have.
+/// Maximum length of an event's message.
 const NOTE_BYTES_MAX: usize = 1024;
-/// Observations that make a series.
+/// The minimum `series.count`.
 const SERIES_MIN: i64 = 2;
 const FIELDS: [&str; 11] = [
     "involvedObject.kind",
@@ -41,8 +40,7 @@ const EVENTS_V1_FIELDS: [&str; 10] = [
     "reportingController",
     "type",
 ];
-/// What of an event of the new group may not change. The reason is looked at twice, as by
-/// kube-apiserver.
+/// The immutable fields in `events.k8s.io`. `reason` is checked twice, as in kube-apiserver.
 const IMMUTABLE_FIELDS: [&str; 14] = [
     "involvedObject",
     "reason",
@@ -89,7 +87,7 @@ impl Kind for Event {
     }
 
     fn create_validation_steps(&self) -> &'static [ValidationStep] {
-        // The metadata comes last, as of what is found right otherwise.
+        // The metadata is validated last, and only if there are no other errors.
         &[ValidationStep::Fields]
     }
 
@@ -160,7 +158,7 @@ impl Kind for EventsV1Event {
     }
 }
 
-/// The rules of both groups. `reporter` is how the group calls the field that says who reports.
+/// Validation common to both groups. `reporter` is the group's name for the reporting controller field.
 fn common(object: &Value, reporter: &str, errors: &mut FieldErrors) {
     let (namespace, involved) = (meta::namespace(object), text(object, "involvedObject.namespace"));
     let is_old = text(object, "eventTime").is_empty();

@@ -1,5 +1,4 @@
-//! The expressions of admission policies and match conditions: whether they compile, and come to
-//! what is wanted.
+//! Compiles the CEL expressions of admission policies and match conditions, and checks their result types.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
@@ -7,13 +6,13 @@ use serde_json::Value;
 use crate::cel::{Type, namespace_type, request_type, type_of};
 use crate::view::{has, list, text};
 
-/// What an expression must come to.
+/// The required result type of an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ResultType {
     Bool,
     String,
     StringOrNull,
-    /// An object with the fields that change.
+    /// An apply configuration: an `Object` with the fields to change.
     Object,
     Patches,
     Anything,
@@ -43,13 +42,12 @@ impl ResultType {
     }
 }
 
-/// What expressions know: the request, the parameters of a policy that has some, and the variables
-/// before them.
+/// The variables in scope: those of the request, a policy's `params`, and its earlier `variables`.
 #[derive(Clone)]
 pub(super) struct DeclaredVariables<'a>(Vec<(&'a str, Type<'static>)>);
 
 impl<'a> DeclaredVariables<'a> {
-    /// Of match conditions.
+    /// The variables of match conditions.
     pub(super) fn request(has_parameters: bool) -> Self {
         let mut declared = vec![
             ("object", Type::Dyn),
@@ -64,8 +62,8 @@ impl<'a> DeclaredVariables<'a> {
         Self(declared)
     }
 
-    /// Of a policy; checks its variables, of which each knows those before it. `name_errors` looks at
-    /// their names.
+    /// The variables of a policy. Validates `spec.variables`, each with the earlier ones in scope;
+    /// `name_errors` validates their names.
     pub(super) fn policy(
         spec: &Value,
         name_errors: fn(&str, &FieldPath<'_>, &mut FieldErrors),
@@ -90,13 +88,13 @@ impl<'a> DeclaredVariables<'a> {
         declared
     }
 
-    /// What expressions know that may not ask what the user is allowed to do.
+    /// Removes `authorizer`, for expressions that may not use it.
     pub(super) fn without_authorizer(mut self) -> Self {
         self.0.retain(|(name, _)| *name != "authorizer");
         self
     }
 
-    /// Tells why an expression does not do; an empty one is told of elsewhere. Answers its type.
+    /// Type-checks an expression and returns its type. An empty one is reported elsewhere.
     pub(super) fn check(
         &self,
         source: &str,

@@ -1,9 +1,9 @@
-//! The schemas and priority levels without which requests would have no place: nobody may change them.
+//! The mandatory FlowSchemas and priority levels, `exempt` and `catch-all`, whose specs are fixed.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta};
 use serde_json::{Value, json};
 
-/// The spec of such an object; `None` for all others.
+/// Returns the fixed spec of a mandatory object; `None` for all others.
 #[must_use]
 pub fn fixed_flow_spec(kind: &str, name: &str) -> Option<Value> {
     let match_all = |groups: &[&str]| {
@@ -41,7 +41,7 @@ pub fn fixed_flow_spec(kind: &str, name: &str) -> Option<Value> {
     Some(spec)
 }
 
-/// Finds that an object differs from its fixed form, but for the field `free`.
+/// Rejects a mandatory object whose spec differs from the fixed one, except in `mutable_field`.
 pub(super) fn validate(kind: &str, object: &Value, mutable_field: Option<&str>, errors: &mut FieldErrors) {
     let name = meta::name(object);
     let Some(mut fixed) = fixed_flow_spec(kind, name) else { return };

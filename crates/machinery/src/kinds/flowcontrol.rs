@@ -1,4 +1,4 @@
-//! `flowcontrol.apiserver.k8s.io/v1 FlowSchema`: which requests belong together.
+//! `flowcontrol.apiserver.k8s.io/v1 FlowSchema`: classifies requests for API Priority and Fairness.
 
 use std::collections::HashSet;
 
@@ -8,12 +8,12 @@ use serde_json::Value;
 use super::{Kind, ValidationStep, check, flow_fixed, lifecycle};
 use crate::view::{at, flag, has, int, list, text};
 
-/// The name of the schema and of the level that nothing limits.
+/// The name of the FlowSchema and priority level that are exempt from limits.
 pub(super) const EXEMPT: &str = "exempt";
 const PRECEDENCE_MAX: i64 = 10_000;
 const VERBS: [&str; 9] =
     ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
-/// Kinds of subjects and where each says who it is, in the order in which they are looked at.
+/// Subject kinds and their fields, in validation order.
 const SUBJECTS: [(&str, &str); 3] =
     [("ServiceAccount", "serviceAccount"), ("User", "user"), ("Group", "group")];
 
@@ -144,7 +144,7 @@ fn has_wildcard(values: &[Value]) -> bool {
     values.iter().any(|value| value.as_str() == Some("*"))
 }
 
-/// Finds what is wrong with a list that must say something, and nothing besides everything.
+/// A list must not be empty, and `*` must be its only entry if present.
 fn wildcard_list(
     values: &[Value],
     missing: &str,
@@ -214,7 +214,7 @@ fn resource_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// Finds what is wrong with the conditions of a schema or a level.
+/// Validates the conditions of a FlowSchema or priority level.
 pub(super) fn conditions(object: &Value, errors: &mut FieldErrors) {
     let status = FieldPath::new("status");
     let path = status.child("conditions");

@@ -1,17 +1,17 @@
-//! Kinds without rules of their own: what can differ among them is whether they have a status
-//! and whether their generation counts.
+//! Kinds without their own validation. They differ only in whether they have a status subresource and track
+//! `metadata.generation`.
 
 use serde_json::Value;
 
 use super::Kind;
 
-/// A kind known by its traits only.
+/// A kind with only the default behaviour.
 pub(super) struct Generic {
     status: bool,
     generation: bool,
 }
 
-/// Neither.
+/// A kind with neither a status subresource nor a generation.
 pub(super) static PLAIN: Generic = Generic { status: false, generation: false };
 
 impl Kind for Generic {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{Kind, ValidationStep, check, naming};
 use crate::view::{at, has, int, list, text};
 
-/// How classes were named before there was a field for it.
+/// The legacy annotation that `spec.ingressClassName` replaces.
 const CLASS: &str = "kubernetes.io/ingress.class";
 /// What a path may not contain, and may not end with.
 const BANNED: [&str; 5] = ["//", "/./", "/../", "%2f", "%2F"];
@@ -131,7 +131,7 @@ fn rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// A domain, or all below one.
+/// Validates a host name, which may be a wildcard.
 fn domain(host: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let rule = if host.contains('*') { names::wildcard_dns1123_subdomain } else { names::dns1123_subdomain };
     check::report_invalid(host, rule(host), path, errors);
@@ -183,7 +183,7 @@ fn backend(backend: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// The rules of a reference to an object of any kind in the same namespace.
+/// Validates a `TypedLocalObjectReference`.
 pub(super) fn local_reference(reference: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if has(reference, "apiGroup") {
         let group = text(reference, "apiGroup");

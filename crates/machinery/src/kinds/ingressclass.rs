@@ -1,4 +1,4 @@
-//! `networking.k8s.io/v1 IngressClass`: who serves Ingresses that name it.
+//! `networking.k8s.io/v1 IngressClass`: names the controller of the Ingresses that use the class.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{Kind, ValidationStep, check, ingress, lifecycle, naming};
 use crate::view::{at, has, text};
 
-/// Bytes that the name of a controller may have.
+/// Maximum length of `spec.controller`.
 const CONTROLLER_BYTES_MAX: usize = 250;
 
 /// `networking.k8s.io/v1 IngressClass`.

@@ -1,5 +1,5 @@
-//! `networking.k8s.io/v1 IPAddress`, which says who has an address of a service, and
-//! `ServiceCIDR`, which says where such addresses come from.
+//! `networking.k8s.io/v1 IPAddress`, which records the owner of a service IP, and `ServiceCIDR`, which
+//! defines the ranges that service IPs are allocated from.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;

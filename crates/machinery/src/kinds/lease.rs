@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{Kind, check};
 use crate::view::{at, object_mut};
 
-/// Fields of coordinated leader election, which is not on: they are not taken.
+/// The fields of coordinated leader election. The feature is disabled, so they are dropped.
 const COORDINATED: [&str; 2] = ["strategy", "preferredHolder"];
 
 /// `coordination.k8s.io/v1 Lease`.

@@ -1,4 +1,4 @@
-//! The order of things that a write goes through, the same for every kind.
+//! The preparation and validation steps of a write, common to all kinds.
 
 use std::collections::HashSet;
 
@@ -9,8 +9,8 @@ use serde_json::Value;
 use super::{Kind, ValidationStep, metadata};
 use crate::{defaults, view};
 
-/// Brings a new object, which has the defaults of its schema already, into the form that is stored. Name, uid
-/// and times are the caller's to set.
+/// Prepares a new object for storage. Schema defaults are already applied; the caller sets the name, UID and
+/// timestamps.
 pub fn create(rules: &dyn Kind, schema: &Schema, object: &mut Value) {
     metadata::reset(object);
     if rules.has_status() {
@@ -24,7 +24,7 @@ pub fn create(rules: &dyn Kind, schema: &Schema, object: &mut Value) {
     }
 }
 
-/// Brings an updated object into the form that is stored.
+/// Prepares an updated object for storage.
 pub fn update(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &Value) {
     metadata::restore(new, old);
     if rules.has_status() {
@@ -37,11 +37,11 @@ pub fn update(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &Value) {
     update_generation(rules, new, old);
 }
 
-/// Brings an object whose status was written into the form that is stored. The status has its defaults
-/// already, since they are there before it is known who owns what; all else has them as it is stored.
+/// Prepares a status update for storage. No defaulting is needed: the status was defaulted before managed
+/// fields were tracked, and the rest comes from the stored object.
 pub fn update_status(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &Value) {
     metadata::restore(new, old);
-    // Whoever tells how an object is does not say when it goes.
+    // A status update cannot change `deletionTimestamp`.
     if let Some(metadata) = new.get_mut("metadata") {
         view::restore_field(metadata, view::at(old, "metadata"), "deletionTimestamp");
     }
@@ -54,7 +54,7 @@ pub fn update_status(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &V
     defaults::nullify_empty_lists(new, schema);
 }
 
-/// Brings an object of which one part was written into the form that is stored.
+/// Prepares an update of a subresource other than the status for storage.
 pub fn update_subresource(
     rules: &dyn Kind,
     schema: &Schema,
@@ -69,7 +69,7 @@ pub fn update_subresource(
     update_generation(rules, new, old);
 }
 
-/// Counts a change of what is wanted in `metadata.generation`.
+/// Increments `metadata.generation` if the desired state changed.
 fn update_generation(rules: &dyn Kind, new: &mut Value, old: &Value) {
     if !rules.has_generation() {
         return;
@@ -81,7 +81,7 @@ fn update_generation(rules: &dyn Kind, new: &mut Value, old: &Value) {
     }
 }
 
-/// Everything that is wrong with a new object.
+/// Validates a new object and returns all errors.
 pub fn validate_create(rules: &dyn Kind, resource: &Resource, object: &Value) -> FieldErrors {
     let mut errors = Vec::new();
     let steps = rules.create_validation_steps();
@@ -95,7 +95,7 @@ pub fn validate_create(rules: &dyn Kind, resource: &Resource, object: &Value) ->
             ValidationStep::Changes => rules.validate_create(object, &mut errors),
         }
     }
-    // Whatever a kind lets pass, an object must be found by its name.
+    // Whatever the kind allows, the name must be usable as a URL path segment.
     if errors.is_empty() && steps.contains(&ValidationStep::Metadata) {
         metadata::validate_name(&names::path_segment, object, &mut errors);
     } else if errors.is_empty() {
@@ -104,8 +104,8 @@ pub fn validate_create(rules: &dyn Kind, resource: &Resource, object: &Value) ->
     errors
 }
 
-/// Everything that is wrong with an updated object. As from kube-apiserver, what is wrong with the
-/// metadata is told by the rules of all kinds and once more by those of this one.
+/// Validates an update and returns all errors. As in kube-apiserver, metadata errors are reported by the
+/// generic validation and again by the kind's.
 pub fn validate_update(rules: &dyn Kind, resource: &Resource, new: &Value, old: &Value) -> FieldErrors {
     let mut errors = common_update_errors(resource, new, old);
     for step in rules.update_validation_steps() {
@@ -123,7 +123,7 @@ pub fn validate_update(rules: &dyn Kind, resource: &Resource, new: &Value, old: 
     errors
 }
 
-/// Everything that is wrong with a write of the status.
+/// Validates a status update and returns all errors.
 pub fn validate_status(rules: &dyn Kind, resource: &Resource, new: &Value, old: &Value) -> FieldErrors {
     let mut errors = common_update_errors(resource, new, old);
     metadata_changes(resource, new, old, &mut errors);
@@ -131,7 +131,7 @@ pub fn validate_status(rules: &dyn Kind, resource: &Resource, new: &Value, old: 
     errors
 }
 
-/// Everything that is wrong with a write of another part.
+/// Validates an update of a subresource other than the status, and returns all errors.
 pub fn validate_subresource(
     rules: &dyn Kind,
     resource: &Resource,
@@ -146,8 +146,7 @@ pub fn validate_subresource(
     errors
 }
 
-/// Drops what was wrong before: an object that was stored when the rules were laxer can still be
-/// changed.
+/// Drops errors that `old` already had, so an object stored under laxer rules can still be updated.
 fn ratchet(rules: &dyn Kind, old: &Value, errors: &mut FieldErrors) {
     if errors.is_empty() {
         return;
@@ -161,7 +160,7 @@ fn ratchet(rules: &dyn Kind, old: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// What all kinds have against an update.
+/// The update validation common to all kinds.
 fn common_update_errors(resource: &Resource, new: &Value, old: &Value) -> FieldErrors {
     let mut errors = Vec::new();
     metadata::validate(&names::path_segment, resource, new, &mut errors);

@@ -100,7 +100,7 @@ fn limit(limit: &Value, ty: &str, path: &FieldPath<'_>, errors: &mut FieldErrors
     }
 }
 
-/// The names in one of the maps of a limit.
+/// Validates the resource names in the limit's map `name`.
 fn resource_names(limit: &Value, name: &str, ty: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child(name);
     for (key, _) in entries(limit, name) {
@@ -113,7 +113,7 @@ fn resource_names(limit: &Value, name: &str, ty: &str, path: &FieldPath<'_>, err
     }
 }
 
-/// How the bounds and defaults of one resource fit together.
+/// Checks that the bounds and defaults of one resource are consistent.
 fn bounds(limit: &Value, ty: &str, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let of = |kind: &str| at(limit, kind).get(name).and_then(|v| Quantity::from_value(v).ok());
     let (min, max) = (of("min"), of("max"));
@@ -146,8 +146,7 @@ fn bounds(limit: &Value, ty: &str, name: &str, path: &FieldPath<'_>, errors: &mu
     }
 }
 
-/// A limit may be at most so many times the request: at least as much, and no more than the bounds
-/// allow anyway.
+/// `maxLimitRequestRatio` must be at least 1 and at most `max / min`.
 fn ratio(
     limit: &Value,
     name: &str,
@@ -167,7 +166,7 @@ fn ratio(
     if let (Some(min), Some(max)) = (min, max)
         && !min.is_zero()
     {
-        // Bounds of this size lose nothing that matters as floats, and the message shows six digits.
+        // Floats are precise enough for bounds of this size, and the message shows six decimals.
         let allowed = max.nano() as f64 / min.nano() as f64;
         if ratio.nano() as f64 / 1e9 > allowed {
             refuse(format!("ratio {ratio} is greater than max/min = {allowed:.6}"));

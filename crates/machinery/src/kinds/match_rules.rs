@@ -1,4 +1,4 @@
-//! Which requests a webhook or an admission policy is about: rules, selectors and conditions.
+//! Validation of how webhooks and admission policies match requests: rules, selectors and conditions.
 
 use std::collections::HashSet;
 
@@ -14,12 +14,12 @@ const CONDITIONS_MAX: usize = 64;
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 const SCOPES: [&str; 3] = ["*", "Cluster", "Namespaced"];
 
-/// What fails a request that a webhook or policy could not judge.
+/// The values of `failurePolicy`.
 pub(super) const FAILURE_POLICIES: [&str; 2] = ["Fail", "Ignore"];
-/// How a rule is compared with a request.
+/// The values of `matchPolicy`.
 pub(super) const MATCH_POLICIES: [&str; 2] = ["Equivalent", "Exact"];
 
-/// Finds what is wrong with a rule: operations, groups, versions, resources and scope.
+/// Validates a rule: operations, groups, versions, resources and scope.
 pub(super) fn rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let operations = list(rule, "operations");
     let at_operations = path.child("operations");
@@ -45,7 +45,7 @@ pub(super) fn rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors)
     }
 }
 
-/// Finds what is wrong with a rule that may name objects.
+/// Validates a rule that may have `resourceNames`.
 pub(super) fn named_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let at_names = path.child("resourceNames");
     let mut seen = HashSet::new();
@@ -113,7 +113,7 @@ fn resources(resources: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors
     }
 }
 
-/// Finds what is wrong with the resources that a policy or a binding is about.
+/// Validates the `MatchResources` of a policy or binding.
 pub(super) fn match_resources(constraints: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !has(constraints, "matchPolicy") {
         errors.push(FieldError::required(path.child("matchPolicy"), ""));
@@ -134,7 +134,7 @@ pub(super) fn match_resources(constraints: &Value, path: &FieldPath<'_>, errors:
     }
 }
 
-/// Finds what is wrong with the conditions under which a webhook or policy is asked at all.
+/// Validates the `matchConditions` of a webhook or policy.
 pub(super) fn conditions(
     conditions: &[Value],
     variables: &DeclaredVariables<'_>,

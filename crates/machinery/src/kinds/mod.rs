@@ -1,9 +1,8 @@
-//! What a schema cannot say about a kind: computed defaults, what clients may not set, and the
-//! rules of its fields. One file per kind; a kind without a file has only the general rules.
+//! Per-kind behaviour that a schema cannot express: computed defaults, server-set fields and validation. One
+//! file per kind; a kind without a file gets only the generic rules.
 //!
-//! The API server calls [`create`], [`update`] and [`update_status`] to bring an object into
-//! the form that is stored, and [`validate_create`], [`validate_update`] and
-//! [`validate_status`] to learn all that is wrong with it.
+//! The API server calls [`create`], [`update`] and [`update_status`] to prepare an object for storage, and
+//! [`validate_create`], [`validate_update`] and [`validate_status`] to validate it.
 
 use crate::{check, metadata};
 use std::borrow::Cow;
@@ -78,51 +77,49 @@ pub use priorityclass::is_system_class;
 pub use scale::{scale_of, set_scale, validate_scale};
 pub use service::init_ip_families;
 
-/// The rules of a kind. Every method has the answer of a kind without rules of its own.
+/// A kind's create and update strategy. The default methods suit a kind without rules of its own.
 pub trait Kind: Sync {
-    /// Fills in what follows from other fields. Called on every write, and on reads of objects
-    /// that an older version stored; doing it twice changes nothing.
+    /// Applies defaults that depend on other fields. Called on every write, and on reads of objects that an
+    /// older version stored; must be idempotent.
     fn default(&self, _object: &mut Value) {}
 
-    /// Sets what clients may not choose in a new object; its status is gone already.
+    /// Sets the server-controlled fields of a new object; its status is already reset.
     fn prepare_create(&self, _object: &mut Value) {}
 
-    /// Sets what follows from the name and uid of a new object, which the API server gives after
-    /// [`create`].
+    /// Sets fields derived from a new object's name and UID, which the API server assigns after [`create`].
     fn derive_from_identity(&self, _object: &mut Value) {}
 
-    /// Fills in what a new object gets only after it was found valid.
+    /// Fills in the fields that a new object gets only after validation.
     fn finish_create(&self, _object: &mut Value) {}
 
-    /// Restores what clients may not change; the status is the stored one already.
+    /// Restores fields that clients may not change; the status is already the stored one.
     fn prepare_update(&self, _new: &mut Value, _old: &Value) {}
 
-    /// Restores what a write of the status may not change; everything but metadata and status
-    /// is the stored one already.
+    /// Restores fields that a status update may not change; everything but metadata and status is already the
+    /// stored one.
     fn prepare_status_update(&self, _new: &mut Value, _old: &Value) {}
 
-    /// Restores what a write of another part, such as `resize`, may not change.
+    /// Restores fields that an update of another subresource, such as `resize`, may not change.
     fn prepare_subresource_update(&self, _subresource: &str, _new: &mut Value, _old: &Value) {}
 
-    /// Finds what is wrong with an object.
+    /// Validates an object's fields.
     fn validate(&self, _object: &Value, _errors: &mut FieldErrors) {}
 
-    /// Finds what is wrong with a changed object. A value that was there before may stay, even where
-    /// a new one of its sort would be refused by now.
+    /// Validates an updated object's fields. May allow unchanged values that would now be rejected.
     fn validate_changed(&self, new: &Value, _old: &Value, errors: &mut FieldErrors) {
         self.validate(new, errors);
     }
 
-    /// Finds what is wrong with a new object only; it is validated besides.
+    /// Additional validation on create.
     fn validate_create(&self, _object: &Value, _errors: &mut FieldErrors) {}
 
-    /// Finds changes that may not be made; the new object is validated besides.
+    /// Additional validation on update: rejects forbidden changes.
     fn validate_update(&self, _new: &Value, _old: &Value, _errors: &mut FieldErrors) {}
 
-    /// Finds what is wrong with a new status.
+    /// Validates a status update.
     fn validate_status(&self, _new: &Value, _old: &Value, _errors: &mut FieldErrors) {}
 
-    /// Finds what is wrong with a write of another part.
+    /// Validates an update of a subresource other than the status.
     fn validate_subresource_update(
         &self,
         _subresource: &str,
@@ -158,7 +155,7 @@ pub trait Kind: Sync {
         new.get("spec") != old.get("spec")
     }
 
-    /// What is wrong with a name; for a prefix (generateName) a trailing dash is gone already.
+    /// Validates a name. For a `generateName` prefix, a trailing dash is already gone.
     fn name_errors(&self, name: &str) -> Vec<String> {
         names::dns1123_subdomain(name)
     }
@@ -173,23 +170,22 @@ pub trait Kind: Sync {
         Vec::new()
     }
 
-    /// The name among [`Kind::field_names`] of the stored version, of a field that field selectors
-    /// know under another name in this version.
+    /// Maps a field selector name of this version to its name in the storage version's [`Kind::field_names`].
     fn stored_field<'a>(&self, name: &'a str) -> Cow<'a, str> {
         Cow::Borrowed(name)
     }
 
-    /// What a client that makes the object should be warned of.
+    /// Warnings for the client on create.
     fn warnings(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }
 
-    /// What a client that changes the object should be warned of.
+    /// Warnings for the client on update.
     fn warnings_on_update(&self, new: &Value, _old: &Value) -> Vec<String> {
         self.warnings(new)
     }
 
-    /// What a client that writes the status should be warned of.
+    /// Warnings for the client on a status update.
     fn warnings_on_status(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }
@@ -200,29 +196,29 @@ pub trait Kind: Sync {
 pub enum ValidationStep {
     /// The new metadata, as if the object were new.
     Metadata,
-    /// What changed in the metadata, and the rest of it.
+    /// The metadata, compared with the old object's.
     MetadataChanges,
-    /// The rules of the fields.
+    /// The kind's field validation.
     Fields,
-    /// What may not change.
+    /// Forbidden changes.
     Changes,
 }
 
 impl ValidationStep {
-    /// As if the object were new.
+    /// Validates as on create.
     const AS_CREATE: &'static [Self] = &[Self::Metadata, Self::Fields];
-    /// As if the object were new, and what changed in it.
+    /// Validates as on create, then the changes.
     const AS_CREATE_THEN_CHANGES: &'static [Self] =
         &[Self::Metadata, Self::Fields, Self::MetadataChanges, Self::Changes];
-    /// The same; what changed is looked for together with the rules of the fields.
+    /// Like `AS_CREATE_THEN_CHANGES`, but validates the fields again along with the changes.
     const FIELDS_TWICE: &'static [Self] =
         &[Self::Metadata, Self::Fields, Self::MetadataChanges, Self::Fields, Self::Changes];
-    /// Twice as if the object were new, and then what may not change.
+    /// Validates twice as on create, then the changes.
     const AS_CREATE_TWICE: &'static [Self] =
         &[Self::Metadata, Self::Fields, Self::Metadata, Self::Fields, Self::Changes];
 }
 
-/// The rules of a kind.
+/// Returns the strategy of a kind.
 pub fn rules(group: &str, kind: &str) -> &'static dyn Kind {
     match (group, kind) {
         ("", "ConfigMap") => &config::ConfigMap,

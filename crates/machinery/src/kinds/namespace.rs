@@ -41,7 +41,7 @@ impl Kind for Namespace {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        // Their places in the list are not told, as by kube-apiserver.
+        // The error path has no index, as in kube-apiserver.
         let spec = FieldPath::new("spec");
         let path = spec.child("finalizers");
         for name in list(object, "spec.finalizers").iter().filter_map(Value::as_str) {

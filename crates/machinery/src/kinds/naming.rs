@@ -1,15 +1,14 @@
-//! The rules of names that fields hold: of drivers, signers, handlers and whatever else is not an
-//! object's own name.
+//! Validation of names in fields other than `metadata.name`: drivers, signers, controllers and so on.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 
 use super::check;
 
-/// Parts between dots that make a name fully qualified.
+/// Minimum number of dot-separated segments in a fully qualified name.
 const QUALIFIED_PARTS_MIN: usize = 3;
-/// Bytes that the name of a CSI driver may have.
+/// Maximum length of a CSI driver name.
 const DRIVER_BYTES_MAX: usize = 63;
-/// Bytes that the path of a signer's name may have: a namespace and a name with a dot between.
+/// Maximum length of the path in a signer name: `<namespace>.<name>`.
 const SIGNER_PATH_BYTES_MAX: usize = names::SUBDOMAIN_BYTES_MAX + names::LABEL_BYTES_MAX + 1;
 const PATH_RULE: &str = "Invalid path (e.g. regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')";
 
@@ -28,7 +27,7 @@ pub(super) fn fully_qualified(name: &str, path: &FieldPath<'_>, errors: &mut Fie
     }
 }
 
-/// A host name with a dot in it, whole or with one at its end.
+/// A domain name of at least two segments, with an optional trailing dot.
 pub(super) fn fqdn(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
@@ -97,7 +96,7 @@ pub(super) fn signer(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors)
     }
 }
 
-/// The first part between dots that breaks a rule is told; what follows would say the same.
+/// Reports only the first invalid dot-separated label; later ones would repeat the message.
 fn labels(text: &str, rule: fn(&str) -> Vec<String>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for label in text.split('.') {
         let detail = rule(label);
@@ -122,7 +121,7 @@ pub(super) fn csi_driver(name: &str, path: &FieldPath<'_>, errors: &mut FieldErr
     check::report_invalid(name, names::dns1123_subdomain(&name.to_lowercase()), path, errors);
 }
 
-/// What provisions volumes of a class.
+/// The name of a storage class's provisioner.
 pub(super) fn provisioner(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
@@ -131,7 +130,7 @@ pub(super) fn provisioner(name: &str, path: &FieldPath<'_>, errors: &mut FieldEr
     }
 }
 
-/// A text that must be there and fit into a path of a URL.
+/// A required string that must be usable as a URL path segment.
 pub(super) fn path_segment(text: &str, missing: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if text.is_empty() {
         errors.push(FieldError::required(path, missing));

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use super::{Kind, ValidationStep, check, selector};
 use crate::view::{at, has, int, list, text};
 
-/// The sides of traffic that a policy may be about.
+/// The values of `policyTypes`.
 const TYPES: [&str; 2] = ["Ingress", "Egress"];
-/// The lists of rules, and where each rule has its peers.
+/// The rule lists, each with the field that holds a rule's peers.
 const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 
 /// `networking.k8s.io/v1 NetworkPolicy`.
@@ -59,7 +59,7 @@ impl Kind for NetworkPolicy {
     }
 }
 
-/// The ranges that a policy names. They may stay, whatever the rules are by now.
+/// Returns the CIDRs in a policy. An update may keep them even if they are no longer valid.
 fn cidrs(policy: &Value) -> HashSet<&str> {
     let rules = DIRECTIONS
         .iter()
@@ -71,7 +71,7 @@ fn cidrs(policy: &Value) -> HashSet<&str> {
         .collect()
 }
 
-/// Finds what is wrong with a policy; `kept` are ranges that it had before.
+/// Validates a policy's spec; `existing` holds the CIDRs of the old object.
 fn validate(spec: &Value, existing: &HashSet<&str>, errors: &mut FieldErrors) {
     let path = FieldPath::new("spec");
     selector::validate(at(spec, "podSelector"), &path.child("podSelector"), errors);

@@ -11,7 +11,7 @@ use crate::view::{at, entries, flag, has, int, list, object_mut, restore_field, 
 
 /// The annotation that held taints before there was a field for them.
 const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
-/// The annotation that says whose pods a node would rather not have.
+/// The annotation that lists the controllers whose pods should avoid the node.
 const PREFER_AVOID_PODS: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
 
 /// `core/v1 Node`.
@@ -22,7 +22,7 @@ impl Kind for Node {
         if let Some(spec) = object.get_mut("spec") {
             sync_pod_cidrs(spec);
         }
-        // What a node has is what pods may use, unless it keeps some for itself.
+        // `allocatable` defaults to `capacity`.
         if has(object, "status.capacity") && !has(object, "status.allocatable") {
             let capacity = at(object, "status.capacity").clone();
             if let Some(status) = object_mut(object, "status") {
@@ -46,7 +46,7 @@ impl Kind for Node {
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         annotations(object, errors);
-        // Taints are told as a part of the metadata, as by kube-apiserver.
+        // Taint errors are reported under `metadata`, as in kube-apiserver.
         taints(list(object, "spec.taints"), &FieldPath::new("metadata").child("taints"), errors);
         resources(object, errors);
         if let Some(capacity) = int(object, "status.nodeInfo.swap.capacity").filter(|bytes| *bytes <= 0) {
@@ -105,8 +105,7 @@ impl Kind for Node {
     }
 
     fn has_status(&self) -> bool {
-        // Special: kubelets register with their status, so that of a new node is kept, and
-        // `prepare_update` makes up for the rest.
+        // Kubelets register with a status, so it is kept on create. `prepare_update` protects it on update.
         false
     }
 
@@ -126,7 +125,7 @@ impl Kind for Node {
     }
 }
 
-/// Kubelets took their configuration from a ConfigMap once. The fields are there, but say nothing.
+/// Drops the fields of the removed dynamic kubelet configuration feature.
 fn drop_dynamic_config(object: &mut Value) {
     for (part, name) in [("spec", "configSource"), ("status", "config")] {
         if let Some(part) = object.get_mut(part).and_then(Value::as_object_mut) {
@@ -135,7 +134,7 @@ fn drop_dynamic_config(object: &mut Value) {
     }
 }
 
-/// What a kubelet says that it can do is a sorted set of names.
+/// `status.declaredFeatures` must be a sorted set of feature names.
 fn features(object: &Value, errors: &mut FieldErrors) {
     let status = FieldPath::new("status");
     let path = status.child("declaredFeatures");
@@ -161,7 +160,7 @@ fn features(object: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// Annotations that say in JSON what schedulers of old followed.
+/// Validates the legacy scheduler annotations, which hold JSON.
 fn annotations(object: &Value, errors: &mut FieldErrors) {
     let metadata = FieldPath::new("metadata");
     let path = metadata.child("annotations");
@@ -190,7 +189,7 @@ fn annotations(object: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// What an annotation says, which is a list or an object as its Go type `of` is; nothing if it is not there.
+/// Parses a JSON annotation, which must be an array or object to match `go_type`; `null` if absent.
 fn json_annotation(object: &Value, name: &str, go_type: &str) -> Result<Value, String> {
     let text = meta::annotation(object, name).unwrap_or_default();
     if text.is_empty() {
@@ -248,8 +247,7 @@ fn addresses(object: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// A node's pod range and the list of its ranges are one field with two names. Where they differ, the
-/// older one counts.
+/// Keeps `podCIDR` and `podCIDRs` in sync. If they differ, the older `podCIDR` wins.
 fn sync_pod_cidrs(spec: &mut Value) {
     let Some(spec) = spec.as_object_mut() else { return };
     let single = spec.get("podCIDR").and_then(Value::as_str).unwrap_or_default().to_owned();

@@ -9,9 +9,9 @@ use crate::view::{at, entries, has, list, list_mut, map, object_mut, text};
 
 mod sources;
 
-/// How a volume is mounted, as before there was a field for it.
+/// The legacy annotation that `spec.mountOptions` replaces.
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
-/// Labels of nodes that have got better names.
+/// Beta node labels and their GA names.
 const BETA_TO_GA_LABELS: [(&str, &str); 5] = [
     ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
     ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
@@ -75,7 +75,7 @@ impl Kind for PersistentVolume {
             let detail = "spec.persistentvolumesource is immutable after creation";
             errors.push(FieldError::forbidden("spec.persistentvolumesource", detail));
         }
-        // These two are told without `spec`, as by kube-apiserver.
+        // These two are reported without the `spec` prefix, as in kube-apiserver.
         check::immutable(after, before, "volumeMode", errors);
         if has(before, "nodeAffinity") {
             node_affinity_update(at(after, "nodeAffinity"), at(before, "nodeAffinity"), errors);
@@ -137,7 +137,7 @@ fn capacity(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// Not all sorts of volumes can be mounted with options.
+/// Only some volume types support mount options.
 fn mount_options(object: &Value, errors: &mut FieldErrors) {
     if meta::annotation(object, MOUNT_OPTIONS).is_some()
         && !sources::supports_mount_options(at(object, "spec"))
@@ -147,7 +147,7 @@ fn mount_options(object: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// The nodes of a volume stay, but their labels may be called by their new names.
+/// Node affinity is immutable, except for replacing beta labels with their GA names.
 fn node_affinity_update(after: &Value, before: &Value, errors: &mut FieldErrors) {
     let terms = "required.nodeSelectorTerms";
     let mut renamed = before.clone();

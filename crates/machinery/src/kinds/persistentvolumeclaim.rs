@@ -1,4 +1,4 @@
-//! `core/v1 PersistentVolumeClaim`, and the claims that pods make for themselves.
+//! `core/v1 PersistentVolumeClaim`, and the claim templates of ephemeral volumes.
 
 use std::fmt::Display;
 
@@ -9,10 +9,10 @@ use serde_json::Value;
 use super::{Kind, ValidationStep, check, metadata, resource, selector};
 use crate::view::{at, entries, get_mut, has, list, restore_field, text};
 
-/// The annotation that was a claim's storage class once.
+/// The legacy annotation that `spec.storageClassName` replaces.
 pub(super) const BETA_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
-/// How far the growth of a claim has come.
+/// The values of `status.allocatedResourceStatuses`.
 const RESIZE_STATUSES: [&str; 5] = [
     "ControllerResizeInProgress",
     "ControllerResizeInfeasible",
@@ -20,7 +20,7 @@ const RESIZE_STATUSES: [&str; 5] = [
     "NodeResizeInfeasible",
     "NodeResizePending",
 ];
-/// Metadata that a claim which a pod makes for itself may not have.
+/// Metadata fields that an ephemeral volume's claim template must not set.
 const NOT_IN_TEMPLATES: [&str; 13] = [
     "name",
     "generateName",
@@ -72,7 +72,7 @@ impl Kind for PersistentVolumeClaim {
             let detail = "field can not be less than status.capacity";
             errors.push(FieldError::forbidden("spec.resources.requests.storage", detail));
         }
-        // Told without `spec`, as by kube-apiserver.
+        // Reported without the `spec` prefix, as in kube-apiserver.
         check::immutable(at(new, "spec"), at(old, "spec"), "volumeMode", errors);
         let class = "spec.volumeAttributesClassName";
         if has(old, "status.currentVolumeAttributesClassName")
@@ -111,7 +111,7 @@ impl Kind for PersistentVolumeClaim {
     }
 }
 
-/// What a client should be warned of that asks for parts of a byte by the claim spec at `place`.
+/// Returns warnings about fractional byte values in the claim spec at `at_field`.
 pub(super) fn fractional_byte_warnings(spec: &Value, at_field: impl Display) -> Vec<String> {
     let resources = at(spec, "resources");
     let reported = ["requests", "limits"].into_iter().filter_map(|kind| {
@@ -123,7 +123,7 @@ pub(super) fn fractional_byte_warnings(spec: &Value, at_field: impl Display) -> 
     reported.collect()
 }
 
-/// Finds what is wrong with the claim that a pod makes for itself.
+/// Validates the claim template of an ephemeral volume.
 pub(super) fn validate_template(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("volumeClaimTemplate");
     let template = at(source, "volumeClaimTemplate");
@@ -135,14 +135,14 @@ pub(super) fn validate_template(source: &Value, path: &FieldPath<'_>, errors: &m
     metadata::annotations(metadata, &at_metadata, errors);
     metadata::labels(metadata, &at_metadata, errors);
     for name in NOT_IN_TEMPLATES.into_iter().filter(|name| has(metadata, name)) {
-        // One is told under another name, as by kube-apiserver.
+        // `uid` is reported as `uID`, as in kube-apiserver.
         let at_field = at_metadata.child(if name == "uid" { "uID" } else { name });
         errors.push(FieldError::forbidden(at_field, "cannot be set for an ephemeral volume"));
     }
     validate_spec(at(template, "spec"), &path.child("spec"), errors);
 }
 
-/// Finds what is wrong with the spec of a claim.
+/// Validates a claim's spec.
 pub(super) fn validate_spec(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if list(spec, "accessModes").is_empty() {
         let detail = "at least 1 access mode is required";
@@ -189,7 +189,7 @@ fn validate_status(status: &Value, errors: &mut FieldErrors) {
     for (name, size) in entries(status, "capacity") {
         resource::not_negative(size, &capacity.key(name), errors);
     }
-    // Told in the singular, as by kube-apiserver.
+    // The error path is singular, as in kube-apiserver.
     let at_field = path.child("allocatedResourceStatus");
     for (name, reported) in entries(status, "allocatedResourceStatuses") {
         resource_name(name, &at_field, errors);
@@ -205,7 +205,7 @@ fn validate_status(status: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// Of Kubernetes' own resources a claim gets storage only.
+/// Validates a resource name: the only native one allowed is `storage`. Returns whether it is valid.
 fn resource_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) -> bool {
     let (messages, before) = (names::qualified_name(name), errors.len());
     if messages.is_empty() && resource::is_native(name) && name != "storage" {
@@ -215,7 +215,7 @@ fn resource_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) -> 
     errors.len() == before
 }
 
-/// The rules of how a volume may be used.
+/// Validates `accessModes`.
 pub(super) fn access_modes(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if list(spec, "accessModes").is_empty() {
         errors.push(FieldError::required(path.child("accessModes"), ""));
@@ -248,17 +248,16 @@ fn data_source(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// Whether two names of where the first content comes from agree, if both are there.
+/// Whether `dataSource` and `dataSourceRef` agree, or one of them is unset.
 fn is_same_source(one: &Value, other: &Value) -> bool {
     let fields = ["apiGroup", "kind", "name"];
     one.is_null() || other.is_null() || fields.iter().all(|name| text(one, name) == text(other, name))
 }
 
-/// The two names of where the first content comes from say the same; the older one knows claims
-/// and snapshots only.
+/// Keeps `dataSource` and `dataSourceRef` in sync. The former supports only claims and snapshots.
 fn sync_data_sources(spec: &mut Value, old: &Value) {
     let Some(spec) = spec.as_object_mut() else { return };
-    // Content of other namespaces is not offered.
+    // Cross-namespace data sources are not supported.
     let is_cross_namespace =
         spec.get("dataSourceRef").is_some_and(|source| !text(source, "namespace").is_empty());
     if is_cross_namespace && !has(old, "dataSourceRef") {
@@ -281,7 +280,7 @@ fn sync_data_sources(spec: &mut Value, old: &Value) {
     };
 }
 
-/// The new spec, but for what may change.
+/// Returns the new spec with its mutable fields reset to their old values.
 fn mask_mutable_fields(new: &Value, old: &Value) -> Value {
     let mut spec = at(new, "spec").clone();
     let before = at(old, "spec");
@@ -301,7 +300,7 @@ fn mask_mutable_fields(new: &Value, old: &Value) -> Value {
     spec
 }
 
-/// Whether the claim names its class by the field now, and by the annotation alone before.
+/// Whether the update moves the storage class from the annotation to the field.
 fn migrates_class_annotation(new: &Value, old: &Value) -> bool {
     let class = "spec.storageClassName";
     !has(old, class)
@@ -313,7 +312,7 @@ fn size(object: &Value, path: &str) -> Option<Quantity> {
     Quantity::from_value(at(object, path).get("storage")?).ok()
 }
 
-/// Whether the claim wants less than it wanted, and no more than it already has.
+/// Whether the storage request shrinks to `status.capacity` or below.
 fn is_too_small(new: &Value, old: &Value) -> bool {
     let of = |object: &Value, at_field: &str| size(object, at_field).unwrap_or(Quantity::ZERO);
     let (after, before) = (of(new, "spec.resources.requests"), of(old, "spec.resources.requests"));

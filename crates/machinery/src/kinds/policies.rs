@@ -1,5 +1,4 @@
-//! `admissionregistration.k8s.io` admission policies: their form, and whether their expressions
-//! compile.
+//! `admissionregistration.k8s.io` admission policies: validation of their fields and CEL expressions.
 
 use std::collections::HashSet;
 
@@ -11,13 +10,13 @@ use super::expressions::{DeclaredVariables, ResultType};
 use super::{Kind, ValidationStep, check, counts, lifecycle, match_rules};
 use crate::view::{at, has, list, text};
 
-/// Audit annotations that a policy may make.
+/// Maximum number of audit annotations per policy.
 const ANNOTATIONS_MAX: usize = 20;
-/// Bytes of the expression of an audit annotation.
+/// Maximum length of an audit annotation's `valueExpression`.
 const ANNOTATION_BYTES_MAX: usize = 5 * 1024;
 const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
 const MUTATING_OPERATIONS: [&str; 4] = ["*", "CONNECT", "CREATE", "UPDATE"];
-/// Words that cannot be names in expressions.
+/// CEL's reserved words.
 const RESERVED: [&str; 21] = [
     "true",
     "false",
@@ -42,7 +41,7 @@ const RESERVED: [&str; 21] = [
     "while",
 ];
 
-/// A policy of either sort.
+/// A validating or mutating admission policy.
 pub(super) struct Policy {
     mutating: bool,
 }
@@ -93,7 +92,7 @@ impl Kind for Policy {
     }
 }
 
-/// What policies of both sorts share.
+/// Validation shared by validating and mutating policies.
 fn common(spec: &Value, mutating: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !has(spec, "failurePolicy") {
         errors.push(FieldError::required(path.child("failurePolicy"), ""));
@@ -282,7 +281,7 @@ fn mutation(mutation: &Value, known: &DeclaredVariables<'_>, path: &FieldPath<'_
     }
 }
 
-/// What is deleted cannot be changed.
+/// Mutating policies and their bindings cannot match `DELETE`.
 pub(super) fn mutating_operations(constraints: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let rules = path.child("resourceRules");
     for rule in list(constraints, "resourceRules") {

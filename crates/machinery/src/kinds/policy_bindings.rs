@@ -11,7 +11,7 @@ use crate::view::{at, has, list, text};
 
 const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
 
-/// A binding of a policy of either sort.
+/// The binding of a validating or mutating admission policy.
 pub(super) struct Binding {
     mutating: bool,
 }

@@ -11,7 +11,7 @@ const USER_VALUE_MAX: i64 = 1_000_000_000;
 const SYSTEM: [(&str, i64); 2] =
     [("system-cluster-critical", 2_000_000_000), ("system-node-critical", 2_000_001_000)];
 
-/// Whether a class is one that every cluster has, and keeps.
+/// Whether `name` is one of the built-in system priority classes.
 #[must_use]
 pub fn is_system_class(name: &str) -> bool {
     SYSTEM.iter().any(|(known, _)| *known == name)

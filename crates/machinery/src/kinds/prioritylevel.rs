@@ -1,5 +1,4 @@
-//! `flowcontrol.apiserver.k8s.io/v1 PriorityLevelConfiguration`: what share of the server requests
-//! get.
+//! `flowcontrol.apiserver.k8s.io/v1 PriorityLevelConfiguration`: a share of the server's concurrency.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta};
 use serde_json::Value;
@@ -9,9 +8,9 @@ use super::{Kind, ValidationStep, flow_fixed, lifecycle};
 use crate::view::{at, int, text};
 
 const QUEUES_MAX: i64 = 10_000_000;
-/// Bits of a hash that dealing a hand of queues may use up.
+/// The hash bits available for shuffle sharding.
 const HASH_BITS_MAX: f64 = 60.0;
-/// By which old clients once said that no shares are meant.
+/// The annotation by which old clients marked zero shares as intended.
 const ZERO_SHARES: &str = "flowcontrol.k8s.io/preserve-zero-concurrency-shares";
 const POSITIVE: &str = "must be positive";
 const NOT_NEGATIVE: &str = "must be a non-negative integer";
@@ -146,7 +145,7 @@ fn queues(queuing: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     errors.push(FieldError::invalid(path.child("handSize"), hand, detail));
 }
 
-/// Whether the bits of one hash are enough to deal a hand of different queues.
+/// Whether one hash has enough bits to pick `hand` distinct queues by shuffle sharding.
 fn has_enough_entropy(queues: i64, hand: i64) -> bool {
     let mut bits = 0.0;
     for dealt in 0..hand {

@@ -9,7 +9,7 @@ use crate::view::{at, int, map, object_mut};
 /// `apps/v1 ReplicaSet`.
 pub(super) struct ReplicaSet;
 
-/// The numbers of its status.
+/// The counts in its status.
 const COUNTS: [&str; 6] = [
     "replicas",
     "fullyLabeledReplicas",

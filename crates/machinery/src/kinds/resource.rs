@@ -1,5 +1,5 @@
-//! Names and amounts of compute resources: which names are known where, which amounts are whole
-//! numbers, and which may be promised more often than they are there.
+//! Validation of resource names and quantities: where each name is allowed, which quantities must be
+//! integers, and which resources can be overcommitted.
 
 use coracle_api::quantity::Quantity;
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::check;
 
 const NOT_WHOLE: &str = "must be an integer";
-/// Names without a domain that mean something anywhere.
+/// The standard resource names, which have no domain.
 const STANDARD: [&str; 20] = [
     "configmaps",
     "cpu",
@@ -31,7 +31,7 @@ const STANDARD: [&str; 20] = [
     "services.nodeports",
     "storage",
 ];
-/// Those that count objects.
+/// The standard resources that count objects.
 const COUNTED: [&str; 9] = [
     "configmaps",
     "persistentvolumeclaims",
@@ -44,7 +44,7 @@ const COUNTED: [&str; 9] = [
     "services.nodeports",
 ];
 
-/// Whether the resource is memory in pages of a size of its own.
+/// Whether the resource is `hugepages-<size>`.
 pub(super) fn is_huge_pages(name: &str) -> bool {
     name.starts_with("hugepages-")
 }
@@ -54,26 +54,26 @@ pub(super) fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
-/// Whether the resource is one that a device plugin offers.
+/// Whether it is an extended resource, such as a device plugin's.
 pub(super) fn is_extended(name: &str) -> bool {
     !is_native(name)
         && !name.starts_with("requests.")
         && names::qualified_name(&format!("requests.{name}")).is_empty()
 }
 
-/// Whether more of the resource may be allowed than is asked for.
+/// Whether the resource can be overcommitted: its limit may exceed its request.
 pub(super) fn allows_overcommit(name: &str) -> bool {
     is_native(name) && !is_huge_pages(name)
 }
 
-/// Whether a quota may limit the name, which has no domain.
+/// Whether the name is a standard quota resource.
 pub(super) fn is_quota(name: &str) -> bool {
     (STANDARD.contains(&name) && name != "storage")
         || is_huge_pages(name)
         || name.starts_with("requests.hugepages-")
 }
 
-/// The rules of any resource's name.
+/// Validates any resource name.
 pub(super) fn name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let messages = names::qualified_name(name);
     let is_qualified = messages.is_empty();
@@ -84,7 +84,7 @@ pub(super) fn name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// The rules of the name of a resource that a container asks for.
+/// Validates the name of a container resource.
 pub(super) fn container_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     self::name(name, path, errors);
     if !name.contains('/') {
@@ -96,7 +96,7 @@ pub(super) fn container_name(name: &str, path: &FieldPath<'_>, errors: &mut Fiel
     }
 }
 
-/// The rules of the name of a resource that a quota limits.
+/// Validates the name of a quota resource.
 pub(super) fn quota_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     self::name(name, path, errors);
     if !name.contains('/') && !is_quota(name) {
@@ -104,7 +104,7 @@ pub(super) fn quota_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErr
     }
 }
 
-/// The rules of an amount of the resource `name`. Answers it, if it is a quantity.
+/// Validates a quantity of the resource `name`. Returns it, if it parses.
 pub(super) fn amount(
     name: &str,
     value: &Value,
@@ -119,7 +119,7 @@ pub(super) fn amount(
     Some(quantity)
 }
 
-/// The rule of an amount of storage: there cannot be less than nothing.
+/// A storage quantity must not be negative.
 pub(super) fn not_negative(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(quantity) = Quantity::from_value(value).ok().filter(|quantity| quantity.is_negative()) {
         let detail = "must be a valid resource quantity";
@@ -127,7 +127,7 @@ pub(super) fn not_negative(value: &Value, path: &FieldPath<'_>, errors: &mut Fie
     }
 }
 
-/// The rules of an amount that must be more than nothing.
+/// A quantity must be greater than zero.
 pub(super) fn positive(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Ok(quantity) = Quantity::from_value(value) else { return };
     if quantity.is_negative() || quantity.is_zero() {
@@ -135,7 +135,7 @@ pub(super) fn positive(value: &Value, path: &FieldPath<'_>, errors: &mut FieldEr
     }
 }
 
-/// The rules of an amount of memory in huge pages: a whole number of them.
+/// A huge page quantity must be a multiple of the page size.
 pub(super) fn huge_pages(name: &str, quantity: Quantity, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Some(size) = name.strip_prefix("hugepages-").and_then(|size| size.parse::<Quantity>().ok()) else {
         return;

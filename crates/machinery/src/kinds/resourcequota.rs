@@ -1,4 +1,4 @@
-//! `core/v1 ResourceQuota`: what a namespace may use, of everything or of the pods in some scopes.
+//! `core/v1 ResourceQuota`: limits on a namespace's resource usage, overall or by scope.
 
 use coracle_api::quantity::Quantity;
 use coracle_api::{FieldError, FieldErrors, FieldPath};
@@ -16,7 +16,7 @@ const SCOPES: [&str; 7] = [
     "Terminating",
     "VolumeAttributesClass",
 ];
-/// Scopes of which no pod can be in both.
+/// Pairs of mutually exclusive scopes.
 const CONFLICTING_SCOPES: [[&str; 2]; 2] =
     [["BestEffort", "NotBestEffort"], ["NotTerminating", "Terminating"]];
 const POD_RESOURCES: [&str; 7] =
@@ -93,7 +93,7 @@ fn amounts(object: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldE
     }
 }
 
-/// The limited resources that a scope cannot be about.
+/// The resources in `spec.hard` that `scope` does not support.
 fn unsupported_resources<'a>(spec: &'a Value, scope: &'a str) -> impl Iterator<Item = &'a String> {
     entries(spec, "hard")
         .map(|(name, _)| name)

@@ -17,7 +17,7 @@ impl Kind for RuntimeClass {
         if !handler.is_empty() {
             check::report_invalid(handler, names::dns1123_label(handler), &FieldPath::new("handler"), errors);
         }
-        // The field is called podFixed; kube-apiserver takes it for the limits of a container.
+        // kube-apiserver validates `podFixed` as if it were a container's limits.
         let overhead = json!({"limits": at(object, "overhead.podFixed")});
         pod::container_resources(&overhead, &BTreeSet::new(), &FieldPath::new("overhead"), errors);
         let scheduling = FieldPath::new("scheduling");
@@ -50,7 +50,7 @@ impl Kind for RuntimeClass {
     }
 }
 
-/// What makes two tolerations the same: all but their time.
+/// A toleration's identity: all fields but `tolerationSeconds`.
 fn key(toleration: &Value) -> [&str; 4] {
     ["key", "operator", "value", "effect"].map(|name| text(toleration, name))
 }

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::check;
 use crate::view::{at, int, map};
 
-/// What of a workload's metadata its Scale shows.
+/// The metadata fields that a Scale copies from its workload.
 const METADATA: [&str; 5] = ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"];
 
 /// The Scale of a workload. Zero replicas are left out of the spec, as kube-apiserver does.
@@ -28,7 +28,7 @@ pub fn scale_of(object: &Value) -> Value {
     json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata, "spec": spec, "status": status})
 }
 
-/// Sets a workload's replicas to those of `scale`; absent ones are none.
+/// Sets a workload's replicas to those of `scale`; absent means zero.
 pub fn set_scale(object: &mut Value, scale: &Value) {
     if !at(object, "spec").is_object() {
         object["spec"] = json!({});
@@ -36,7 +36,7 @@ pub fn set_scale(object: &mut Value, scale: &Value) {
     object["spec"]["replicas"] = json!(int(scale, "spec.replicas").unwrap_or(0));
 }
 
-/// Finds what is wrong with a Scale.
+/// Validates a Scale.
 #[must_use]
 pub fn validate_scale(scale: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();

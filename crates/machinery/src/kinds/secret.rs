@@ -64,7 +64,7 @@ impl Kind for Secret {
     }
 }
 
-/// What the types that Kubernetes knows demand.
+/// Checks the keys and annotations that the built-in secret types require.
 fn type_requirements(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let value = |key: &str| at(object, "data").get(key).and_then(Value::as_str);
     match text(object, "type") {
@@ -95,7 +95,7 @@ fn type_requirements(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
     }
 }
 
-/// Credentials for registries are JSON; what is wrong with them is told without them.
+/// Registry credentials must be a JSON object. The error does not include them.
 fn docker_config(value: Option<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Some(value) = value else {
         errors.push(FieldError::required(path, ""));

@@ -1,4 +1,4 @@
-//! The rules of `LabelSelector` objects in specs.
+//! Validation of `LabelSelector` objects in specs.
 
 use coracle_api::selector::LabelSelector;
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{check, metadata};
 use crate::view::{at, list, text};
 
-/// Finds what is wrong with a selector.
+/// Validates a label selector.
 pub(super) fn validate(selector: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     metadata::label_map(at(selector, "matchLabels"), &path.child("matchLabels"), errors);
     let expressions = path.child("matchExpressions");
@@ -41,10 +41,9 @@ pub(super) fn validate(selector: &Value, path: &FieldPath<'_>, errors: &mut Fiel
     }
 }
 
-/// The rules of a workload's selector and its template's labels: the selector must be there,
-/// choose something, and choose the template's own pods. `noun` and `broken` are how messages call
-/// the workload and a selector that makes no sense. Answers whether it makes sense: where it does
-/// not, the template is not looked at.
+/// Validates a workload's selector: it must be present, non-empty and match the template's labels. `noun`
+/// names the workload in errors. A malformed selector is reported with `invalid_message` and returns `false`,
+/// so that the caller skips the template.
 pub(super) fn workload(
     spec: &Value,
     noun: &str,
@@ -70,7 +69,7 @@ pub(super) fn workload(
     true
 }
 
-/// A selector must say something.
+/// A selector must have at least one requirement.
 pub(super) fn not_empty(selector: &Value, noun: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let labels = at(selector, "matchLabels").as_object().is_none_or(serde_json::Map::is_empty);
     if labels && list(selector, "matchExpressions").is_empty() {
@@ -79,7 +78,7 @@ pub(super) fn not_empty(selector: &Value, noun: &str, path: &FieldPath<'_>, erro
     }
 }
 
-/// The selector of `spec` must choose the pods of its own template.
+/// The selector of `spec` must match its template's labels.
 pub(super) fn matches_template(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Ok(parsed) = LabelSelector::from_json(at(spec, "selector")) else { return };
     let labels = at(spec, "template.metadata.labels");

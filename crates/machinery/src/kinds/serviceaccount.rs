@@ -38,7 +38,7 @@ impl Kind for ServiceAccount {
     }
 }
 
-/// Of the secrets that an account refers to only their names are kept.
+/// Reduces an account's secret references to their names.
 fn clean_secret_references(account: &mut Value) {
     for kind in ["secrets", "imagePullSecrets"] {
         for secret in list_mut(account, kind) {

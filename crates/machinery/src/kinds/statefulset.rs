@@ -22,7 +22,7 @@ const MUTABLE: [&str; 7] = [
     "minReadySeconds",
 ];
 
-/// The numbers of its status.
+/// The counts in its status.
 const COUNTS: [&str; 7] = [
     "replicas",
     "readyReplicas",
@@ -33,8 +33,8 @@ const COUNTS: [&str; 7] = [
     "collisionCount",
 ];
 
-/// The pods' template as the controller uses it: claim templates become volumes, in place of those
-/// that have their names, and pods are called by their numbers.
+/// Returns the pod template as the controller uses it: claim templates replace the volumes of the same name,
+/// and `hostname` and `subdomain` are dropped, since the controller sets them.
 fn effective_template(spec: &Value) -> Value {
     let mut template = at(spec, "template").clone();
     let Some(pod) = template.get_mut("spec").and_then(Value::as_object_mut) else { return template };
@@ -87,7 +87,7 @@ impl Kind for StatefulSet {
     }
 
     fn validate_changed(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        // A template that was refused before, by newer rules, does not keep the rest from changing.
+        // A stored template that newer rules reject must not block other changes.
         let mut before = FieldErrors::new();
         self::spec(at(old, "spec"), Strictness::Update, &mut before);
         let strictness = if before.is_empty() { Strictness::Update } else { Strictness::Relaxed };
@@ -135,7 +135,7 @@ impl Kind for StatefulSet {
     }
 }
 
-/// What stays of a StatefulSet's spec.
+/// The immutable fields of a StatefulSet's spec.
 fn immutable_fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     entries(object, "spec").filter(|(name, _)| !MUTABLE.contains(&name.as_str()))
 }
@@ -145,9 +145,9 @@ fn immutable_fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 enum Strictness {
     /// With all rules.
     Create,
-    /// Without the rules of what cannot change.
+    /// Without validating immutable fields.
     Update,
-    /// Without those of the pods either.
+    /// Without validating the pod spec either.
     Relaxed,
 }
 
@@ -235,7 +235,7 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// The settings of rolling updates as Go shows them.
+/// `rollingUpdate` as Go prints it in errors.
 fn rolling_as_go_value(rolling: &Value) -> Value {
     if rolling.is_null() {
         return Value::Null;

@@ -1,5 +1,5 @@
-//! `storage.k8s.io/v1 StorageClass` and `VolumeAttributesClass`: what a driver is told about the
-//! volumes that name them.
+//! `storage.k8s.io/v1 StorageClass` and `VolumeAttributesClass`: driver parameters for the volumes of a
+//! class.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{Kind, ValidationStep, check, naming, pod};
 use crate::view::{at, entries, list, map, text};
 
-/// Bytes that the parameters of a class may have.
+/// Maximum total size of a class's parameters.
 const PARAMETERS_BYTES_MAX: usize = 256 * 1024;
 /// Parameters that a class may have.
 const PARAMETERS_MAX: usize = 512;
@@ -96,8 +96,8 @@ fn parameters(object: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// The rules of where volumes may be: in places that are named once. An empty term is told once for each
-/// term of the list besides, as by kube-apiserver.
+/// Validates `allowedTopologies`, whose terms must be unique. An empty term is also reported as a duplicate
+/// once per term in the list, as in kube-apiserver.
 fn topologies(terms: &[Value], errors: &mut FieldErrors) {
     let path = FieldPath::new("allowedTopologies");
     let mut before: HashMap<BTreeMap<&str, BTreeSet<&str>>, usize> =

@@ -33,15 +33,15 @@ impl Kind for PodTemplate {
     }
 }
 
-/// Fills in what a template's pod spec leaves out.
+/// Applies defaults to a template's pod spec.
 pub(super) fn default(template: &mut Value) {
     if let Some(spec) = template.get_mut("spec") {
         pod::default_spec(spec);
     }
 }
 
-/// Finds what is wrong with a template. Its labels and annotations are told as its own fields, as
-/// by kube-apiserver.
+/// Validates a pod template. Label and annotation errors have no `metadata` in their path, as in
+/// kube-apiserver.
 pub(super) fn validate(template: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     validate_metadata(template, path, errors);
     let spec = at(template, "spec");
@@ -53,7 +53,7 @@ pub(super) fn validate(template: &Value, path: &FieldPath<'_>, errors: &mut Fiel
     }
 }
 
-/// Finds what is wrong with the labels and annotations of a template.
+/// Validates a template's labels and annotations.
 pub(super) fn validate_metadata(template: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let metadata = at(template, "metadata");
     metadata::labels(metadata, path, errors);
@@ -61,7 +61,7 @@ pub(super) fn validate_metadata(template: &Value, path: &FieldPath<'_>, errors: 
     pod::annotations(metadata, at(template, "spec"), &path.child("annotations"), errors);
 }
 
-/// What a client that makes a workload should be warned of; its template is at `place`.
+/// Returns the warnings for a new workload whose template is at `path`.
 pub(super) fn warnings(object: &Value, path: &str) -> Vec<String> {
     let mut out = Vec::new();
     let messages = names::dns1123_label(meta::name(object));
@@ -75,7 +75,7 @@ pub(super) fn warnings(object: &Value, path: &str) -> Vec<String> {
     out
 }
 
-/// What a client that changes a workload should be warned of: only changes of what is wanted count.
+/// Returns the warnings for an updated workload; none unless its generation changed.
 pub(super) fn warnings_on_update(new: &Value, old: &Value, path: &str) -> Vec<String> {
     if meta::generation(new) == meta::generation(old) {
         return Vec::new();
@@ -83,8 +83,7 @@ pub(super) fn warnings_on_update(new: &Value, old: &Value, path: &str) -> Vec<St
     pod::warnings(at(new, path), &FieldPath::new(path))
 }
 
-/// Finds what is wrong with the template of a workload whose pods are always restarted. `noun` is
-/// how messages call the workload.
+/// Validates the template of a workload whose pods always restart. `noun` names the workload in errors.
 pub(super) fn validate_long_running(
     template: &Value,
     noun: &str,
@@ -99,7 +98,7 @@ pub(super) fn validate_long_running(
     require_restart_always(template, noun, path, errors);
 }
 
-/// The pods of a template must always be restarted. `noun` is how messages call the workload.
+/// Requires `restartPolicy: Always` and no `activeDeadlineSeconds`. `noun` names the workload in errors.
 pub(super) fn require_restart_always(
     template: &Value,
     noun: &str,

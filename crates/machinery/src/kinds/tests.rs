@@ -1,4 +1,4 @@
-//! Tables across kinds: what is made of a minimal object, what is refused, what may not change.
+//! Table tests across kinds: defaults, validation and immutability.
 
 use super::*;
 use coracle_api::{Resource, meta, resource, schema};

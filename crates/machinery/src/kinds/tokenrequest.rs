@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::Kind;
 use crate::view::object_mut;
 
-/// How long a token lives unless it is said, in seconds.
+/// The default token lifetime, in seconds.
 const EXPIRATION_S: i64 = 3600;
 
 /// `authentication.k8s.io/v1 TokenRequest`.

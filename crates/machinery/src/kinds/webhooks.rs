@@ -1,5 +1,4 @@
-//! `admissionregistration.k8s.io/v1` webhook configurations, and how webhooks of any kind are
-//! reached.
+//! `admissionregistration.k8s.io/v1` webhook configurations, and the client config of any webhook.
 
 use std::collections::HashSet;
 
@@ -10,14 +9,14 @@ use super::expressions::DeclaredVariables;
 use super::{Kind, ValidationStep, check, lifecycle, match_rules, naming, selector};
 use crate::view::{at, has, int, list, text};
 
-/// Seconds that a webhook may take.
+/// The allowed range of `timeoutSeconds`.
 const TIMEOUT_S: std::ops::RangeInclusive<i64> = 1..=30;
 /// Versions of reviews that this server can send.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
 const FORM: &str = "; desired format: https://host[/path]";
 
-/// A configuration of either sort.
+/// A mutating or validating webhook configuration.
 pub(super) struct Configuration {
     mutating: bool,
 }
@@ -95,8 +94,8 @@ pub(super) fn is_supported_version(version: &Value) -> bool {
     version.as_str().is_some_and(|version| REVIEW_VERSIONS.contains(&version))
 }
 
-/// Finds what is wrong with the versions of reviews that a webhook takes, of which there are some: this
-/// server must be able to send one of them, unless it `knew_none` before.
+/// Validates a non-empty list of review versions. Unless `allow_unknown`, this server must support at least
+/// one.
 pub(super) fn review_versions(
     versions: &[Value],
     allow_unknown: bool,
@@ -118,7 +117,7 @@ pub(super) fn review_versions(
     }
 }
 
-/// Finds what is wrong with how a webhook is reached: by URL or through a Service.
+/// Validates a `WebhookClientConfig`: a URL or a Service.
 pub(super) fn client_config(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match (has(config, "url"), has(config, "service")) {
         (true, false) => url(text(config, "url"), &path.child("url"), errors),
@@ -127,7 +126,7 @@ pub(super) fn client_config(config: &Value, path: &FieldPath<'_>, errors: &mut F
     }
 }
 
-/// What a URL consists of, as far as webhooks care.
+/// The components of a URL that webhook validation needs.
 #[derive(Debug, PartialEq, Eq)]
 struct UrlParts<'a> {
     scheme: &'a str,
@@ -204,7 +203,7 @@ fn url(url: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 fn service(service: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    // kube-apiserver takes one for the other, and clients see the cause where it puts it.
+    // kube-apiserver swaps these two field names in its errors, and clients see that.
     for (name, reported) in [("namespace", "name"), ("name", "namespace")] {
         if text(service, name).is_empty() {
             errors.push(FieldError::required(path.child(reported), ""));

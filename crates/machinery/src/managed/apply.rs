@@ -1,8 +1,8 @@
-//! Server-side apply (KEP-555): a manager states the fields that it cares about.
+//! Server-side apply (KEP-555): a manager declares the fields that it cares about.
 //!
-//! The statement is laid over the live object; what the manager stated last time and nobody else
-//! owns goes; fields that others own with another value are conflicts, unless they are forced. Two
-//! managers may own a field that both state with one value.
+//! The applied configuration is merged into the live object. Fields that the manager applied last time, now
+//! omits and nobody else owns are removed. Changing a field that another manager owns is a conflict, unless
+//! forced. Managers that apply the same value share ownership.
 
 use coracle_api::schema::Schema;
 use coracle_api::{Gvk, Status, meta};
@@ -22,17 +22,17 @@ use super::set::FieldSet;
 use super::update::{Writer, release_changed_fields, track};
 use crate::convert;
 
-/// The manager of what was there before the first application.
+/// The manager of the fields that existed before the first apply.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
-/// The manager whose applications take over from `kubectl apply` without `--server-side`.
+/// The manager that may take over fields from client-side `kubectl apply`.
 const KUBECTL: &str = "kubectl";
 
-/// Applies `applied` to `live`, or to nothing. Answers the object with its managers; it is as the
-/// client wrote it in parts, and must still be fitted, defaulted and validated.
+/// Applies `applied` to `live` (`None` on create). Returns the object with its `managedFields`. It contains
+/// raw client input, and must still be fitted to the schema, defaulted and validated.
 ///
 /// # Errors
-/// 400 when the statement is of another kind or names managers, 500 when it does not fit the
-/// schema, 409 with a cause for each field that others own with another value.
+/// 400 if `applied` is of another kind or has `managedFields`, 500 if it does not match the schema, 409 with
+/// a cause for each conflicting field.
 pub fn apply(
     live: Option<&Value>,
     applied: &Value,
@@ -71,7 +71,7 @@ pub fn apply(
     Ok(object)
 }
 
-/// Checks that a statement is of the kind, names no managers and fits the schema.
+/// Checks that an applied configuration has the right kind, has no `managedFields` and matches the schema.
 ///
 /// # Errors
 /// 400 for the first two, 500 for the last.
@@ -97,7 +97,7 @@ pub fn check_applied(applied: &Value, schema: &Schema, gvk: &Gvk) -> Result<(), 
     )))
 }
 
-/// The failure to make an object of its kind of what an application has made. `why` is that of
+/// The error for an apply result that does not convert to its kind. `reason` comes from
 /// [`crate::decode::merged`].
 pub fn conversion_failure(object: &Value, reason: &str) -> Status {
     internal_error(format!(
@@ -108,12 +108,12 @@ pub fn conversion_failure(object: &Value, reason: &str) -> Status {
     ))
 }
 
-/// What kube-apiserver takes for a failure of its own.
+/// kube-apiserver reports these as internal errors.
 fn internal_error(reason: String) -> Status {
     Status::failure(500, "", reason)
 }
 
-/// An object as failures name it.
+/// Names an object in error messages.
 fn describe_object(object: &Value) -> String {
     format!("{}/{}; {}", meta::namespace(object), meta::name(object), describe_type(object))
 }
@@ -150,7 +150,7 @@ impl ApplyRequest<'_> {
         }
         release_changed_fields(&mut managers, &changes);
         let fields = strip_unowned(applied_fields);
-        // An application that changes nothing leaves no time behind.
+        // A no-op apply does not update the entry's time.
         let time = if object == *self.live { last.and_then(|owner| owner.time) } else { self.writer.time() };
         if !fields.is_empty() {
             let api_version = self.writer.api_version.to_owned();
@@ -159,8 +159,8 @@ impl ApplyRequest<'_> {
         Ok((object, managers))
     }
 
-    /// `merged` without what the manager stated last time and nobody states or owns now. What it
-    /// stated is in the version of that time.
+    /// Removes from `merged` the fields that the manager applied last time and nobody applies or owns now.
+    /// Those fields are in the API version of that apply.
     fn prune_last_applied(
         &self,
         merged: Value,
@@ -182,7 +182,7 @@ impl ApplyRequest<'_> {
         let owned = others.fold(FieldSet::default(), |all, owner| all.union(&owner.fields));
         let pruned = prune(object, &last.fields, &owned, FieldContext::root(schema));
         match convert::to_version(&pruned, self.writer.api_version) {
-            // What is stated now comes back, whoever owned it in the other form.
+            // Merge again: pruning in the other version may have removed fields that are applied now.
             Some((object, _)) => merge(&object, self.applied, context),
             None => merged,
         }

@@ -1,9 +1,10 @@
-//! What an application replaces whole. Admission policies may not do that: what they leave unsaid would go.
+//! Finds the values that an apply would replace whole. Admission policies may not set these, since whatever
+//! they omit would be deleted.
 
 use coracle_api::schema::{ListType, MapType, Schema};
 use serde_json::Value;
 
-/// The paths of the lists and objects in `applied` that merge as one value.
+/// Returns the paths of the atomic lists and maps in `applied`.
 pub fn atomics(applied: &Value, schema: &Schema) -> Vec<String> {
     let mut found = Vec::new();
     collect(applied, schema, "", &mut found);

@@ -1,5 +1,5 @@
-//! What a write changed, in the form of each manager: a field may have another name or another
-//! place in another version of its kind.
+//! The changes of a write, in each manager's API version: a field may have another name or path in another
+//! version.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::set::FieldSet;
 use super::update::Writer;
 use crate::convert;
 
-/// The changes of one write, in every form that somebody owns fields in.
+/// The changes of one write, in every version in which a manager owns fields.
 pub(super) struct Changes {
     own: Comparison,
     /// By `apiVersion`, where that is not the writer's.
@@ -22,8 +22,8 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// What made `old` into `new`, both in the writer's form, of which `schema` is, and in the
-    /// forms of `managers`. Where there is no way to a manager's form, the writer's stands for it.
+    /// Diffs `old` and `new` in the writer's version, which `schema` describes, and in the version of each
+    /// manager. Where conversion is impossible, the writer's version is used.
     pub(super) fn compute(
         old: &Value,
         new: &Value,
@@ -52,18 +52,18 @@ impl Changes {
         self.others.get(api_version).unwrap_or(&self.own)
     }
 
-    /// What is new or has another value, in the writer's form.
+    /// The added and modified fields, in the writer's version.
     pub(super) fn into_writer_version(self) -> FieldSet {
         self.own.changed
     }
 
-    /// What is new or has another value, in the form of a version.
+    /// The added and modified fields, in `api_version`.
     pub(super) fn in_version(&self, api_version: &str) -> &FieldSet {
         &self.comparison(api_version).changed
     }
 
-    /// Takes from a manager what was found and what was removed. Of most writes it has nothing to fear, and what
-    /// it owns remains unread.
+    /// Removes the changed and removed fields from a manager's entry. Most writes do not overlap it, so its
+    /// fields stay unparsed.
     pub(super) fn subtract_from(&self, owner: &mut Entry) {
         let comparison = self.comparison(&owner.api_version);
         let sets = [&comparison.changed, &comparison.removed];
@@ -90,7 +90,7 @@ mod tests {
         Writer { manager, api_version, subresource: "", reset, now: Timestamp::UNIX_EPOCH }
     }
 
-    /// A write in the new form takes a field from a manager who knows it by its old name.
+    /// A write in v2 takes a field from a manager that owns it under its v1 name.
     #[test]
     fn managers_lose_fields_in_their_own_form() {
         let old_schema = schema::builtin("io.k8s.api.autoscaling.v1.HorizontalPodAutoscaler").unwrap();

@@ -1,5 +1,5 @@
-//! Whether an applied object can be laid over another at all: its fields are known, its values have
-//! the types of the schema, and no item of a list is there twice.
+//! Validates an applied configuration before merging: known fields, matching types, and no duplicate list
+//! keys.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,10 @@ use serde_json::{Map, Value};
 
 use super::form::{FieldContext, MergeShape, item_element, value_element};
 
-/// Problems that are told; beyond that an object is only wrong.
+/// Maximum number of problems reported.
 const PROBLEMS_MAX: usize = 100;
 
-/// What is wrong with an applied object, as `path: problem`.
+/// Returns the problems of an applied configuration, as `path: problem`.
 pub(super) fn check(applied: &Value, schema: &Schema) -> Vec<String> {
     let mut check = Check { problems: Vec::new() };
     check.value(applied, FieldContext::root(schema), "");

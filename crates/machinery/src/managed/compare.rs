@@ -1,8 +1,6 @@
-//! What changed between two objects: the paths that are new or have another value, and those that
-//! are gone.
+//! Diffs two objects into the paths that were added or modified, and those that were removed.
 //!
-//! A list or object that merges as one value is one path. An object that is new is a path, and so
-//! is everything in it.
+//! An atomic list or map is one path. An added object is a path, and so is everything in it.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +10,22 @@ use super::element::PathElement;
 use super::form::{FieldContext, MergeShape, elements, fields, is_null_or_empty, sorted};
 use super::set::{Branch, FieldSet, merge_join};
 
-/// What changed.
+/// The difference between two objects.
 #[derive(Debug)]
 pub(super) struct Comparison {
-    /// What is new or has another value.
+    /// The added and modified paths.
     pub(super) changed: FieldSet,
     pub(super) removed: FieldSet,
 }
 
 impl Comparison {
-    /// Changes each of the sets.
+    /// Applies `change` to both sets.
     pub(super) fn map(self, change: impl Fn(FieldSet) -> FieldSet) -> Self {
         Self { changed: change(self.changed), removed: change(self.removed) }
     }
 }
 
-/// Compares two objects at `place`.
+/// Compares two objects of the type `context`.
 pub(super) fn compare(old: &Value, new: &Value, context: FieldContext<'_>) -> Comparison {
     let diff = walk(Some(&*sorted(old)), Some(&*sorted(new)), context);
     Comparison { changed: diff.changed.children, removed: diff.removed.children }
@@ -41,7 +39,7 @@ struct Diff {
 }
 
 impl Diff {
-    /// Another value, or none.
+    /// A leaf that is modified, or unchanged.
     fn leaf(differs: bool) -> Self {
         Self {
             changed: Branch { member: differs, children: FieldSet::default() },
@@ -49,7 +47,7 @@ impl Diff {
         }
     }
 
-    /// What changed of an item that is its own value.
+    /// The diff of an item of a set.
     fn scalar(old: Option<&Value>, new: Option<&Value>) -> Self {
         let member = |member| Branch { member, children: FieldSet::default() };
         Self {
@@ -58,7 +56,7 @@ impl Diff {
         }
     }
 
-    /// Adds what changed at and below `element`, which sorts behind those before.
+    /// Appends the diff at `element`, which must sort after the earlier ones.
     fn push(&mut self, element: PathElement, child: Self) {
         // Most paths change in one way only.
         self.removed.children.push(&element, child.removed);
@@ -66,7 +64,7 @@ impl Diff {
     }
 }
 
-/// Everything at and below a path that only one side has.
+/// All paths at and below a value that only one side has.
 fn all_paths(value: &Value, context: FieldContext<'_>) -> Branch {
     let mut children = FieldSet::default();
     match context.shape(value) {
@@ -85,7 +83,7 @@ fn all_paths(value: &Value, context: FieldContext<'_>) -> Branch {
                     MergeShape::Items(_, _, context) if !items.contains_key(&element) => {
                         all_paths(item, *context)
                     }
-                    // Also for items that are there more than once: they count as one value.
+                    // Also for items with duplicate keys: they count as one value.
                     _ => Branch::leaf(),
                 };
                 items.insert(element, branch);
@@ -108,18 +106,18 @@ fn walk(old: Option<&Value>, new: Option<&Value>, context: FieldContext<'_>) -> 
     match context.shape(if new.is_null() { old } else { new }) {
         MergeShape::Leaf => {
             let mut diff = match context.shape(old) {
-                // Only without a schema: an object gave way to a scalar, and so did what was in it.
+                // Only without a schema: a scalar replaced an object, whose fields are thus removed.
                 MergeShape::Fields(context) => walk_fields(old, new, context),
                 _ => Diff::default(),
             };
             diff.changed.member = old != new;
             diff
         }
-        // Nothing on both sides: that it is empty may still be news.
+        // Both sides are empty, but `null` still differs from an empty collection.
         _ if is_null_or_empty(Some(old)) && is_null_or_empty(Some(new)) => Diff::leaf(old != new),
         MergeShape::Fields(context) => {
             let mut diff = walk_fields(old, new, context);
-            // Only without a schema: a scalar gave way to an object.
+            // Only without a schema: an object replaced a scalar.
             diff.changed.member |= !old.is_object() && !old.is_null();
             diff
         }
@@ -147,7 +145,7 @@ fn walk_fields(old: &Value, new: &Value, context: FieldContext<'_>) -> Diff {
     diff
 }
 
-/// Items that are there more than once count as one value.
+/// Items with duplicate keys count as one value.
 fn walk_items(old: &Value, new: &Value, shape: &MergeShape<'_>) -> Diff {
     let mut all: BTreeMap<PathElement, (Vec<&Value>, Vec<&Value>)> = BTreeMap::new();
     for (element, item) in elements(Some(old), shape) {

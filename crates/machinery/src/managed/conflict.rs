@@ -1,10 +1,10 @@
-//! The refusal of an application that would change what others own.
+//! Server-side apply conflicts and their error response.
 
 use coracle_api::Status;
 
 use super::set::FieldSet;
 
-/// What the application would take from one manager.
+/// The fields that an apply would take from one manager.
 #[derive(Clone, Debug)]
 pub(super) struct Conflict {
     /// The manager, as messages name it.
@@ -13,7 +13,7 @@ pub(super) struct Conflict {
 }
 
 impl Conflict {
-    /// What is left of the conflict when some fields may be taken.
+    /// Returns the conflict without the `allowed` fields; `None` if none remain.
     pub(super) fn without(&self, allowed: &FieldSet) -> Option<Self> {
         let fields = self.fields.difference(allowed);
         (!fields.is_empty()).then(|| Self { manager: self.manager.clone(), fields })

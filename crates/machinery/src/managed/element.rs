@@ -1,5 +1,5 @@
-//! One step of a path into an object: a field, an item by its keys, by its value or by its
-//! place. The text forms are those of `FieldsV1` (`f:`, `k:`, `v:`, `i:`) and of conflict messages.
+//! One step of a field path: a field, or a list item by keys, value or index. The text forms are those of
+//! `FieldsV1` (`f:`, `k:`, `v:`, `i:`) and of conflict messages.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -8,7 +8,7 @@ use coracle_api::resource::Str;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Bytes that there is room for from the start in the text of an item's keys; few are longer.
+/// The initial capacity for an encoded key; few are longer.
 const KEY_BYTES: usize = 64;
 
 /// One step of a path.
@@ -20,12 +20,12 @@ pub(super) enum PathElement {
     Key(Vec<(Str, Value)>),
     /// An item of a list of type set.
     Value(Value),
-    /// An item by its place. Nothing here makes them, but clients may send them.
+    /// An item by index. Never produced here, but clients may send one.
     Index(i64),
 }
 
 impl PathElement {
-    /// Reads the form that `FieldsV1` has.
+    /// Parses a `FieldsV1` key.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (kind, rest) = text.split_once(':')?;
         match kind {
@@ -43,7 +43,7 @@ impl PathElement {
         }
     }
 
-    /// The form that `FieldsV1` has.
+    /// Encodes the element as a `FieldsV1` key.
     pub(super) fn encode(&self) -> String {
         match self {
             Self::Field(name) => ["f:", name].concat(),
@@ -67,7 +67,7 @@ impl PathElement {
         }
     }
 
-    /// Appends the JSON of the form that `FieldsV1` has.
+    /// Appends the `FieldsV1` key as a JSON string.
     pub(super) fn write(&self, out: &mut String) {
         match self {
             Self::Field(name) => write_text("f:", name, out),
@@ -75,7 +75,7 @@ impl PathElement {
         }
     }
 
-    /// How it is sorted against a field.
+    /// Compares the element with the field named `field`.
     pub(super) fn cmp_field(&self, field: &str) -> Ordering {
         match self {
             Self::Field(name) => (**name).cmp(field),
@@ -93,7 +93,7 @@ impl PathElement {
     }
 }
 
-/// Appends the JSON of a text, which begins with `prefix`. Few texts have anything to be escaped.
+/// Appends `prefix` and `text` as one JSON string. Few strings need escaping.
 fn write_text(prefix: &str, text: &str, out: &mut String) {
     if text.bytes().any(|b| b < b' ' || matches!(b, b'"' | b'\\')) {
         out.push_str(&json(&[prefix, text].concat()));
@@ -107,7 +107,7 @@ fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default()
 }
 
-/// For those who have an element and hand it on where it may not be needed.
+/// Lets callers pass a reference that is cloned only if needed.
 impl From<&PathElement> for PathElement {
     fn from(element: &PathElement) -> Self {
         element.clone()
@@ -160,7 +160,7 @@ impl fmt::Display for PathElement {
     }
 }
 
-/// A total order of scalars: numbers, texts, booleans, then the rest.
+/// A total order of scalars: numbers, strings, booleans, then the rest.
 fn compare_values(a: &Value, b: &Value) -> Ordering {
     let rank = |value: &Value| match value {
         Value::Number(_) => 0,

@@ -1,4 +1,4 @@
-//! `metadata.managedFields`: who owns what, as it is stored.
+//! The entries of `metadata.managedFields`: decoding, encoding and capping.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -8,11 +8,11 @@ use serde_json::Value;
 
 use super::set::FieldSet;
 
-/// Update entries that are kept apart; of more, the oldest become one.
+/// Maximum number of update entries; beyond it the oldest are merged.
 const UPDATERS_MAX: usize = 10;
-/// The manager that the oldest updates become.
+/// The manager that the oldest update entries are merged into.
 const ANCIENT: &str = "ancient-changes";
-/// The only form of fields there is.
+/// The only supported `fieldsType`.
 const FIELDS_TYPE: &str = "FieldsV1";
 
 /// How a manager writes.
@@ -31,7 +31,7 @@ impl Operation {
     }
 }
 
-/// What makes an entry the same manager's. Appliers are the same in every version.
+/// Identifies an entry. An applier has one entry across all API versions.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ManagerId {
     pub(super) manager: String,
@@ -65,19 +65,19 @@ impl ManagerId {
     }
 }
 
-/// What one manager owns.
+/// One manager's entry.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Entry {
     pub(super) api_version: String,
     /// As stored; none for a manager that never changed anything.
     pub(super) time: Option<String>,
     pub(super) fields: FieldSet,
-    /// The JSON of the fields until somebody has to know them; `fields` is empty then.
+    /// The raw `fieldsV1` JSON, parsed lazily. While it is set, `fields` is empty.
     pub(super) unparsed: Option<String>,
 }
 
 impl Entry {
-    /// Finds out about the fields; `None` when they are not valid.
+    /// Parses `unparsed` into `fields`; `None` if it is invalid.
     pub(super) fn parse_fields(&mut self) -> Option<()> {
         if let Some(text) = self.unparsed.take() {
             self.fields = FieldSet::decode(&text.into())?;
@@ -102,7 +102,7 @@ impl Managers {
         Some(all)
     }
 
-    /// As [`Managers::decode`], but what is text is left unread.
+    /// Like [`Managers::decode`], but leaves `fieldsV1` strings unparsed.
     fn decode_lazy(entries: &Value) -> Option<Self> {
         let mut all = BTreeMap::new();
         for entry in entries.as_array().map(Vec::as_slice).unwrap_or_default() {
@@ -131,12 +131,12 @@ impl Managers {
         Some(Self(all))
     }
 
-    /// The managers of a stored object; what cannot be read is none.
+    /// The managers of a stored object; empty if they cannot be decoded.
     pub(super) fn from_object(object: &Value) -> Self {
         stored(object).and_then(Self::decode).unwrap_or_default()
     }
 
-    /// As [`Managers::of`], for who may not have to know what each of them owns: [`Owner::read`] finds that out.
+    /// Like [`Managers::from_object`], but defers parsing each entry's fields to [`Entry::parse_fields`].
     pub(super) fn from_object_lazy(object: &Value) -> Self {
         stored(object).and_then(Self::decode_lazy).unwrap_or_default()
     }
@@ -155,12 +155,12 @@ impl Managers {
         entries.into_iter().map(encode).collect()
     }
 
-    /// Forgets managers that own nothing.
+    /// Removes entries that own nothing.
     pub(super) fn drop_empty(&mut self) {
         self.0.retain(|_, owner| owner.unparsed.is_some() || !owner.fields.is_empty());
     }
 
-    /// Makes one of the oldest updaters when there are too many.
+    /// Merges the oldest update entries if there are too many.
     pub(super) fn cap_updaters(&mut self) {
         let updaters = || self.0.iter().filter(|(id, _)| id.operation == Operation::Update);
         let mut left = updaters().count();

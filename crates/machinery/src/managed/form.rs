@@ -1,7 +1,7 @@
 //! How a value merges, by its schema: as one value, field by field, or item by item.
 //!
-//! Where a custom resource keeps unknown fields there is no schema; a value there merges by what it
-//! is: objects field by field, everything else as one value.
+//! Unknown fields that a custom resource preserves have no schema. There, objects merge field by field and
+//! everything else is atomic.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,9 +11,9 @@ use serde_json::{Map, Value};
 
 use super::element::PathElement;
 
-/// Fields that are objects by value in Go, whatever the kind: never absent.
+/// Fields that are non-pointer structs in Go for every kind, and so never absent.
 const STRUCT_FIELDS: &[&str] = &["metadata", "spec", "status"];
-/// Further ones: the definition and the field.
+/// Further non-pointer structs, by definition and field.
 const STRUCT_FIELDS_BY_TYPE: &[(&str, &str)] = &[
     ("Container", "resources"),
     ("ContainerStatus", "lastState"),
@@ -43,18 +43,18 @@ const SELECTOR: &str = "LabelSelector";
 /// Required lists that Go leaves out when they are empty; it writes `null` for the others.
 const OMIT_EMPTY: &[(&str, &str)] = &[("ValidatingAdmissionPolicyBindingSpec", "validationActions")];
 
-/// What refers to an object by a name that Go leaves out when it is empty, and that is a key all the same.
+/// Its `name` is a list key, although Go omits it when empty.
 const REFERENCE: &str = "LocalObjectReference";
 
 static EMPTY_STRING: Value = Value::String(String::new());
 static EMPTY: std::sync::LazyLock<Value> = std::sync::LazyLock::new(|| Value::Object(Map::new()));
 static NULL: Value = Value::Null;
 
-/// Whether objects have their fields as they came. They do in a program of which any crate turns on
-/// serde_json's `preserve_order`, as tests that embed a cluster may: then their map is no `BTreeMap`.
+/// Whether JSON maps keep insertion order. They do if any crate in the program enables serde_json's
+/// `preserve_order`, as tests that embed a cluster may; the map is then not a `BTreeMap`.
 const KEEPS_ORDER: bool = size_of::<Map<String, Value>>() != size_of::<BTreeMap<String, Value>>();
 
-/// A value whose objects have their fields in the order of their names, by which they are walked.
+/// Returns the value with all object keys sorted, which the traversals rely on.
 pub(super) fn sorted(value: &Value) -> Cow<'_, Value> {
     if !KEEPS_ORDER {
         return Cow::Borrowed(value);
@@ -64,7 +64,7 @@ pub(super) fn sorted(value: &Value) -> Cow<'_, Value> {
     Cow::Owned(value)
 }
 
-/// The type of a place.
+/// The type at a position in an object.
 #[derive(Clone, Copy)]
 pub(super) struct FieldContext<'a> {
     /// The schema; `None` where there is none.
@@ -75,7 +75,7 @@ pub(super) struct FieldContext<'a> {
 
 /// How a value merges.
 pub(super) enum MergeShape<'a> {
-    /// As one value.
+    /// Atomically.
     Leaf,
     /// Field by field.
     Fields(FieldContext<'a>),
@@ -86,7 +86,7 @@ pub(super) enum MergeShape<'a> {
 }
 
 impl<'a> FieldContext<'a> {
-    /// The place of a whole object.
+    /// The context of a whole object.
     pub(super) fn root(schema: &'a Schema) -> Self {
         Self { schema: Some(schema), custom: schema.from_crd }
     }
@@ -114,12 +114,12 @@ impl<'a> FieldContext<'a> {
         Self { schema: Some(schema), custom: self.custom || schema.from_crd }
     }
 
-    /// The place of a field.
+    /// The context of a field.
     pub(super) fn child(self, name: &str) -> Self {
         Member { parent: self, field: self.schema.and_then(|schema| schema.field(name)) }.context()
     }
 
-    /// The parts of an object here.
+    /// Returns a cursor over the fields of an object here.
     pub(super) fn cursor(self) -> FieldCursor<'a> {
         FieldCursor {
             parent: self,
@@ -127,7 +127,7 @@ impl<'a> FieldContext<'a> {
         }
     }
 
-    /// The place of a list's items.
+    /// The context of a list's items.
     pub(super) fn item(self) -> Self {
         match self.schema.and_then(Schema::item) {
             Some(schema) => self.at(schema),
@@ -135,7 +135,7 @@ impl<'a> FieldContext<'a> {
         }
     }
 
-    /// Whether `name` is a field that the schema names, not an entry of a map.
+    /// Whether `name` is a declared field rather than a map entry.
     pub(super) fn declares(self, name: &str) -> bool {
         self.schema.is_some_and(|schema| schema.field(name).is_some())
     }
@@ -146,20 +146,19 @@ impl<'a> FieldContext<'a> {
     }
 }
 
-/// The parts of an object, which are asked for in the order of their names, so that one walk over the
-/// schema's fields finds them all.
+/// Looks up an object's members in name order, so that one pass over the schema's fields finds them all.
 pub(super) struct FieldCursor<'a> {
     parent: FieldContext<'a>,
-    /// The fields that do not sort before the last name that was asked for.
+    /// The fields that do not sort before the last name looked up.
     fields: &'a [Field],
 }
 
 impl<'a> FieldCursor<'a> {
-    /// Fields that are passed one by one before the rest is searched: a custom resource may have
-    /// thousands, of which each item of a long list names the last.
+    /// Fields scanned linearly before a binary search: a custom resource may have thousands, and each item of
+    /// a long list may set only the last.
     const LINEAR_SCAN_MAX: usize = 8;
 
-    /// The part called `name`, which sorts behind those before.
+    /// Looks up `name`, which must sort after the previous one.
     pub(super) fn seek(&mut self, name: &str) -> Member<'a> {
         let is_before = |field: &Field| *field.name < *name;
         let mut skipped =
@@ -172,7 +171,7 @@ impl<'a> FieldCursor<'a> {
     }
 }
 
-/// A part of an object: a field, or an entry of a map.
+/// A member of an object: a field, or a map entry.
 #[derive(Clone, Copy)]
 pub(super) struct Member<'a> {
     parent: FieldContext<'a>,
@@ -181,7 +180,7 @@ pub(super) struct Member<'a> {
 }
 
 impl<'a> Member<'a> {
-    /// The place of its value.
+    /// The context of its value.
     pub(super) fn context(self) -> FieldContext<'a> {
         let additional = || self.parent.schema.and_then(|schema| schema.additional.as_ref());
         match self.field.map(|field| &field.node).or_else(additional) {
@@ -190,20 +189,20 @@ impl<'a> Member<'a> {
         }
     }
 
-    /// The step of a path that leads to it; `name` is its name.
+    /// The path element of this member, which is called `name`.
     pub(super) fn element(self, name: &str) -> PathElement {
-        // The names of built-in fields are there as long as the program runs: nothing is copied.
+        // Built-in field names are `'static`, so this does not allocate.
         PathElement::Field(self.field.map_or_else(|| name.to_owned().into(), |field| field.name.clone()))
     }
 
-    /// What it counts as where it is absent from an object that is there, and the other side has
-    /// `other`: Go has values where JSON may leave a field out.
+    /// The value that the member counts as when it is absent and the other side has `other`: Go has zero
+    /// values where JSON omits a field.
     pub(super) fn implicit_value(self, other: &Value) -> Option<&'static Value> {
         let schema = self.parent.schema.filter(|_| !self.parent.custom)?;
         let field = self.field?;
         let is_left_out = || OMIT_EMPTY.contains(&(schema.short_definition(), &*field.name));
         match field.schema().ty {
-            // Go writes `null` for the same fields on both sides. Any other was stated by an applier.
+            // Go writes `null` for the same fields on both sides. Any other `null` came from an applier.
             _ if other.is_null() => (field.required || field.node.default.is_some()).then_some(&NULL),
             Type::Object if is_struct_value(schema, field) => Some(&EMPTY),
             Type::Array if field.required && !is_left_out() => Some(&NULL),
@@ -215,7 +214,7 @@ impl<'a> Member<'a> {
     }
 }
 
-/// Whether Go has an object there even when it is empty.
+/// Whether the field is a non-pointer struct in Go, which exists even when empty.
 fn is_struct_value(schema: &Schema, field: &Field) -> bool {
     !field.schema().is_map()
         && ((field.required && field.schema().short_definition() != SELECTOR)
@@ -223,7 +222,7 @@ fn is_struct_value(schema: &Schema, field: &Field) -> bool {
             || STRUCT_FIELDS_BY_TYPE.contains(&(schema.short_definition(), &*field.name)))
 }
 
-/// Whether Go writes the field even when it is zero, which is then what an absent one becomes.
+/// Whether Go serialises the field even when it is zero, which is then its default.
 fn is_always_serialized(field: &Field) -> bool {
     field.zero_is_absent && field.node.default.is_some()
 }
@@ -234,11 +233,11 @@ fn zero(value: &Value) -> Option<&'static Value> {
     ZEROS.iter().find(|zero| *zero == value)
 }
 
-/// The element of an item in a list of type map. A missing key has its default; one without a default
-/// may be missing where others are there.
+/// Returns the path element of an item in a map list. A missing key takes its default; one without a default
+/// may be missing if others are present.
 ///
 /// # Errors
-/// Why the item has no element.
+/// If the item is not an object or has none of the keys.
 pub(super) fn item_element(
     item: &Value,
     keys: &[Cow<'static, str>],
@@ -273,7 +272,7 @@ pub(super) fn item_element(
 /// The element of an item in a list of type set.
 ///
 /// # Errors
-/// Why the item has no element.
+/// If the item is `null`, a list or an object.
 pub(super) fn value_element(item: &Value) -> Result<PathElement, String> {
     match item {
         Value::Object(_) => Err("associative list without keys has an element that's a map type".to_owned()),
@@ -293,7 +292,7 @@ pub(super) fn elements<'v>(list: Option<&'v Value>, shape: &MergeShape<'_>) -> V
     items.iter().filter_map(|item| Some((element_of(item).ok()?, item))).collect()
 }
 
-/// Whether a value is nothing or an empty list or object.
+/// Whether a value is absent, `null`, or an empty list or object.
 pub(super) fn is_null_or_empty(value: Option<&Value>) -> bool {
     match value {
         None | Some(Value::Null) => true,

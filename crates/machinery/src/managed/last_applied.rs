@@ -1,5 +1,5 @@
-//! The annotation of `kubectl apply` without `--server-side`: what it holds may be taken over by
-//! kubectl's server-side applications without conflict, and they keep it up to date.
+//! The last-applied annotation of client-side `kubectl apply`. A server-side apply by kubectl takes over its
+//! fields without conflict, and keeps it up to date.
 
 use coracle_api::meta;
 use coracle_api::schema::Schema;
@@ -12,10 +12,10 @@ use super::set::FieldSet;
 
 /// The annotation.
 const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// Bytes that all annotations of an object may have.
+/// Maximum total size of an object's annotations.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
-/// What the annotation says as the live object still has it; `None` without one in this version.
+/// The annotation's fields that are unchanged in `live`; `None` without an annotation in `api_version`.
 pub(super) fn owned_by_annotation(live: &Value, schema: &Schema, api_version: &str) -> Option<FieldSet> {
     let last: Value = serde_json::from_str(meta::annotation(live, ANNOTATION)?).ok()?;
     if !last.is_object() || meta::api_version(&last) != api_version {
@@ -26,7 +26,7 @@ pub(super) fn owned_by_annotation(live: &Value, schema: &Schema, api_version: &s
     Some(field_set(&last, context).difference(&changes.changed).difference(&changes.removed))
 }
 
-/// Writes what was applied into the annotation, if there is one and it has room.
+/// Updates an existing annotation to `applied`. Removes it if the annotations would be too large.
 pub(super) fn refresh(object: &mut Value, applied: &Value) {
     if meta::annotation(object, ANNOTATION).is_none() {
         return;
@@ -48,7 +48,7 @@ pub(super) fn refresh(object: &mut Value, applied: &Value) {
     }
 }
 
-/// JSON as Go writes it, which is safe to stand in HTML and in scripts.
+/// Escapes JSON for HTML and scripts, as Go's encoder does.
 fn escape_html(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     for c in json.chars() {

@@ -1,8 +1,7 @@
-//! Laying an applied object over a live one.
+//! Merges an applied configuration into a live object.
 //!
-//! Where both say something the applied one counts; lists of type map and set merge item by item.
-//! The applied items come in the order of the application, and live items that it does not name
-//! keep their place among their neighbours.
+//! Where both set a value, the applied one wins; map and set lists merge item by item. Applied items keep
+//! their applied order, and other live items keep their position among their neighbours.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,7 +10,7 @@ use serde_json::{Map, Value};
 use super::element::PathElement;
 use super::form::{FieldContext, MergeShape, elements, fields, is_null_or_empty};
 
-/// The live object with the applied one laid over it.
+/// Returns `live` with `applied` merged into it.
 pub(super) fn merge(live: &Value, applied: &Value, context: FieldContext<'_>) -> Value {
     walk(Some(live), Some(applied), context).unwrap_or_default()
 }
@@ -28,7 +27,7 @@ fn walk(live: Option<&Value>, applied: Option<&Value>, context: FieldContext<'_>
             for (name, value) in live.into_iter().flatten() {
                 let merged = match applied.and_then(|map| map.get(name)) {
                     None => Some(value.clone()),
-                    // Both are nothing: it stays what it is.
+                    // `null` on both sides stays `null`.
                     Some(Value::Null) if value.is_null() => Some(Value::Null),
                     found => walk(Some(value), found, context.child(name)),
                 };
@@ -62,13 +61,13 @@ fn walk_items(
         MergeShape::Items(_, _, context) => walk(live, applied, *context),
         _ => applied.or(live).cloned(),
     };
-    // An item that is there twice is not merged with: it gives way as a whole.
+    // Live items with duplicate keys are replaced, not merged.
     let mut known: BTreeMap<&PathElement, Option<&Value>> = BTreeMap::new();
     for (element, item) in live {
         known.entry(element).and_modify(|found| *found = None).or_insert(Some(item));
     }
     let named: BTreeSet<&PathElement> = applied.iter().map(|(element, _)| element).collect();
-    // The items on both sides, in applied order: the next of them is the one to meet.
+    // The items on both sides, in applied order; the front one is merged next.
     let mut shared: VecDeque<&PathElement> =
         applied.iter().map(|(element, _)| element).filter(|element| known.contains_key(element)).collect();
     let mut done: BTreeSet<&PathElement> = BTreeSet::new();

@@ -1,15 +1,14 @@
 //! Field management: which manager owns which fields of an object, for every write.
 //!
-//! `metadata.managedFields` has an entry per manager, operation, version and subresource with the
-//! set of paths that it owns. [`update`] keeps it for creates, updates and patches; [`apply`] is
-//! server-side apply (KEP-555), which is decided by it; [`update_scale`] and [`apply_scale`] are
-//! the same for the `scale` subresource. How values merge is the schema's to say (list types, map
-//! keys, atomic and granular maps); built-in kinds and custom resources go through the same code.
-//! Entries stay in the version in which their manager wrote: what a write in another version
-//! changes is found out in each of them.
+//! `metadata.managedFields` has an entry per manager, operation, version and subresource with the set of
+//! paths that it owns. [`update`] maintains it for creates, updates and patches; [`apply`] is server-side
+//! apply (KEP-555), which relies on it; [`update_scale`] and [`apply_scale`] do the same for the `scale`
+//! subresource. The schema decides how values merge (list types, map keys, atomic and granular maps);
+//! built-in kinds and custom resources share the code. An entry stays in the version that its manager wrote,
+//! so a write is diffed in each of those versions.
 //!
-//! The work is done at one point of a write: after decoding and defaulting, before admission and
-//! before the kind's own rules. What those set nobody owns.
+//! Fields are tracked after decoding and defaulting, and before admission and the kind's strategy. Fields set
+//! by those two have no owner.
 
 mod apply;
 mod atomics;

@@ -1,4 +1,4 @@
-//! What an applied object states: the set of paths that its manager comes to own.
+//! The field set of an applied configuration: the paths that its manager will own.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::element::PathElement;
 use super::form::{FieldContext, MergeShape, elements, is_null_or_empty, sorted};
 use super::set::{Branch, FieldSet};
 
-/// The set of an object at `place`.
+/// Returns the field set of a value of the type `context`.
 pub(super) fn field_set(value: &Value, context: FieldContext<'_>) -> FieldSet {
     branch(&sorted(value), context).children
 }
@@ -34,7 +34,7 @@ fn fields(value: &Value, context: FieldContext<'_>) -> FieldSet {
     set
 }
 
-/// Items that are there more than once are owned as one, without what is in them.
+/// Items with duplicate keys are owned as one, without their contents.
 fn items(value: &Value, shape: &MergeShape<'_>) -> FieldSet {
     let mut all: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
     for (element, item) in elements(Some(value), shape) {

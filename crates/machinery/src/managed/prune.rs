@@ -8,14 +8,14 @@ use super::form::{FieldContext, MergeShape, item_element, value_element};
 use super::owned::field_set;
 use super::set::{Branch, FieldSet};
 
-/// `merged` without what `last` owned and `others` (all managers, with what is applied now) do not.
+/// Removes from `merged` the fields in `last` but not in `others`, which includes the current apply.
 pub(super) fn prune(merged: Value, last: &FieldSet, others: &FieldSet, context: FieldContext<'_>) -> Value {
     if last.is_empty() {
         return merged;
     }
     let last = with_parent_fields(last, context);
     let all = with_parent_fields(&field_set(&merged, context), context);
-    // Back comes what somebody owns, and what was never the manager's.
+    // Keep fields that some manager owns, and those that this one never owned.
     let kept = remaining_fields(&merged, &last, context).union(&with_parent_fields(others, context));
     let abandoned = all.difference(&kept);
     if abandoned.is_empty() {
@@ -27,15 +27,15 @@ pub(super) fn prune(merged: Value, last: &FieldSet, others: &FieldSet, context: 
     out
 }
 
-/// What there is in a value without the members of a set.
+/// The field set of `value` after removing the members of `without`.
 fn remaining_fields(value: &Value, without: &FieldSet, context: FieldContext<'_>) -> FieldSet {
     let mut rest = value.clone();
     remove_members(&mut rest, without, context);
     with_parent_fields(&field_set(&rest, context), context)
 }
 
-/// The set with the fields on the way to its members, but not the entries of maps and items of
-/// lists: who owns `spec.replicas` has a hand on `spec`.
+/// Adds the declared fields that lead to the set's members, but not map entries or list items: the owner of
+/// `spec.replicas` also holds `spec`.
 fn with_parent_fields(set: &FieldSet, context: FieldContext<'_>) -> FieldSet {
     let mut out = FieldSet::default();
     for node in set.nodes() {
@@ -50,7 +50,7 @@ fn with_parent_fields(set: &FieldSet, context: FieldContext<'_>) -> FieldSet {
     out
 }
 
-/// Takes the members of a set out of a value. What they leave empty stays: it may have an owner.
+/// Removes the members of a set from a value. Emptied parents stay, since they may have an owner.
 fn remove_members(value: &mut Value, set: &FieldSet, context: FieldContext<'_>) {
     match (context.shape(value), &mut *value) {
         (MergeShape::Fields(context), Value::Object(map)) => {
@@ -117,7 +117,7 @@ mod tests {
         let others = json!({"f:metadata": name, "f:data": {".": {}, "f:a": {}, "f:c": {}}});
         let got = run("io.k8s.api.core.v1.ConfigMap", merged.clone(), last.clone(), others);
         assert_eq!(got, json!({"metadata": {"name": "x"}, "data": {"a": "1", "c": "1"}}));
-        // A field that only this manager had goes with all that is in it.
+        // A field that only this manager owned is removed with all its contents.
         let none = run("io.k8s.api.core.v1.ConfigMap", merged, last, json!({"f:metadata": name}));
         assert_eq!(none, json!({"metadata": {"name": "x"}}));
     }

@@ -1,12 +1,11 @@
-//! What a write may not change whatever it says, and so nobody comes to own by it: the status for
-//! writes of the object, the spec for writes of the status, and what else the parts of kinds leave
-//! alone.
+//! Reset fields: those that a write cannot change, and so cannot come to own. For example the status in a
+//! write of the main resource, and the spec in a write of the status.
 
 use std::sync::LazyLock;
 
 use super::set::FieldSet;
 
-/// The fields that writes through one part of a kind leave alone.
+/// The fields that writes to a resource or subresource cannot change.
 #[derive(Clone, Copy, Debug)]
 pub enum ResetFields {
     /// These paths and all below them.
@@ -18,7 +17,7 @@ pub enum ResetFields {
 const STATUS: ResetFields = ResetFields::Except(&[&["status"]]);
 const SPEC: ResetFields = ResetFields::Except(&[&["spec"]]);
 const NOTHING: ResetFields = ResetFields::Except(&[]);
-/// What a resize of a pod is about.
+/// The fields that a pod resize may change.
 const RESIZE: ResetFields = ResetFields::Only(&[
     &["spec", "containers", "*", "resources"],
     &["spec", "containers", "*", "resizePolicy"],
@@ -26,7 +25,7 @@ const RESIZE: ResetFields = ResetFields::Only(&[
     &["spec", "initContainers", "*", "resizePolicy"],
 ]);
 
-/// Fields that nobody owns: the server gives them, or they say which object it is.
+/// Fields that are never owned: they are set by the server or identify the object.
 static NEVER_OWNED: LazyLock<FieldSet> = LazyLock::new(|| {
     let paths: &[&[&str]] = &[
         &["apiVersion"],
@@ -45,8 +44,8 @@ static NEVER_OWNED: LazyLock<FieldSet> = LazyLock::new(|| {
 });
 
 impl ResetFields {
-    /// What writes of `subresource` (empty: the object) of a kind leave alone. `has_status` says
-    /// whether the status is a part of its own.
+    /// Returns the reset fields of `subresource` (empty for the main resource). `has_status` is whether the
+    /// kind has a status subresource.
     #[must_use]
     pub fn for_resource(group: &str, plural: &str, subresource: &str, has_status: bool) -> Self {
         match (group, plural, subresource) {
@@ -64,7 +63,7 @@ impl ResetFields {
             | ("admissionregistration.k8s.io", "validatingadmissionpolicies", "status") => {
                 Self::Except(&[&["spec"], &["metadata"]])
             }
-            // Nobody owns what a request asks for: it can never change.
+            // A CSR's spec is immutable, so nobody owns it.
             ("certificates.k8s.io", "certificatesigningrequests", "") => {
                 Self::Except(&[&["spec"], &["status"]])
             }
@@ -82,7 +81,7 @@ impl ResetFields {
         }
     }
 
-    /// The set without what writes leave alone.
+    /// Removes the reset fields from a set.
     pub(super) fn filter(self, mut set: FieldSet) -> FieldSet {
         match self {
             Self::Except(paths) => {
@@ -94,7 +93,7 @@ impl ResetFields {
     }
 }
 
-/// The set without what nobody owns.
+/// Removes the fields that are never owned.
 pub(super) fn strip_unowned(mut set: FieldSet) -> FieldSet {
     set.subtract(&NEVER_OWNED);
     set

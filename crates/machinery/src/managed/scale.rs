@@ -1,8 +1,7 @@
-//! Who owns the replicas of a workload whose Scale is written.
+//! Managed fields for writes to the `scale` subresource.
 //!
-//! The Scale has one field that anybody can own, and it is a field of the workload. Its entries
-//! are in the workload's version, of subresource `scale`, and have no time: that is what
-//! kube-apiserver leaves there.
+//! A Scale has one ownable field, which maps to the workload's replicas. As in kube-apiserver, its entries
+//! are in the workload's version, have the subresource `scale`, and have no time.
 
 use coracle_api::Status;
 use serde_json::Value;
@@ -17,8 +16,7 @@ const SCALE_REPLICAS: &[&str] = &["spec", "replicas"];
 /// The version that conflicts name.
 const SCALE_VERSION: &str = "autoscaling/v1";
 
-/// Writes down in `new` who owns the replicas at `path` after a plain write of the Scale made
-/// `old` into `new`.
+/// Records in `new` who owns the replicas at `path` after an update or patch of the Scale.
 pub fn update_scale(old: &Value, new: &mut Value, path: &[String], writer: &Writer<'_>) {
     let mut managers = Managers::from_object(old);
     if !managers.is_empty() && at(old, path) != at(new, path) {
@@ -28,11 +26,11 @@ pub fn update_scale(old: &Value, new: &mut Value, path: &[String], writer: &Writ
     managers.write_to(new);
 }
 
-/// Writes down in `new` who owns the replicas at `path` after the Scale was applied. `stated` is
-/// whether the application said a number.
+/// Records in `new` who owns the replicas at `path` after an apply of the Scale. `sets_replicas` is whether
+/// the applied configuration had them.
 ///
 /// # Errors
-/// 409 when others own another number.
+/// 409 if the replicas change, another manager owns them and `force` is not set.
 pub fn apply_scale(
     old: &Value,
     new: &mut Value,

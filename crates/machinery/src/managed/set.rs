@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::element::PathElement;
 
-/// Bytes that there is room for from the start in the text of a set; few are longer.
+/// The initial capacity for a serialised set; few are longer.
 const TEXT_BYTES: usize = 512;
 
 /// A set of paths.
@@ -72,8 +72,8 @@ impl FieldSet {
         }
     }
 
-    /// The set of nodes that come in any order; those of one element are put together. Costs no
-    /// more than sorting them, since lists may be as long as a request.
+    /// Builds a set from unordered nodes, merging those with equal elements. Must cost no more than sorting,
+    /// since a list may be as long as a request.
     fn from_unsorted(mut nodes: Vec<PathNode>) -> Self {
         nodes.sort_by(PathNode::order);
         nodes.dedup_by(|next, last| {
@@ -88,7 +88,7 @@ impl FieldSet {
         Self(nodes)
     }
 
-    /// The set of one path of fields.
+    /// The set that contains only this field path.
     pub(super) fn from_path<S: AsRef<str>>(path: &[S]) -> Self {
         let mut set = Self::default();
         if let Some((first, rest)) = path.split_first() {
@@ -103,7 +103,7 @@ impl FieldSet {
         self.0.binary_search_by(|node| node.element.cmp(element)).ok().map(|at| &self.0[at])
     }
 
-    /// Where the node of a field is, or would be.
+    /// Binary-searches for the node of a field.
     fn field(&self, name: &str) -> Result<usize, usize> {
         self.0.binary_search_by(|node| node.element.cmp_field(name))
     }
@@ -118,7 +118,7 @@ impl FieldSet {
         }
     }
 
-    /// Members of one or the other.
+    /// The union of both sets, consuming them.
     pub(super) fn into_union(self, other: Self) -> Self {
         match (self.is_empty(), other.is_empty()) {
             (true, _) => return other,
@@ -139,7 +139,7 @@ impl FieldSet {
         Self(out)
     }
 
-    /// As [`Set::join`], and leaves both.
+    /// Like [`FieldSet::into_union`], but borrows both.
     pub(super) fn union(&self, other: &Self) -> Self {
         self.clone().into_union(other.clone())
     }
@@ -151,7 +151,7 @@ impl FieldSet {
         left
     }
 
-    /// Forgets the members of another set.
+    /// Removes the members of `other`.
     pub(super) fn subtract(&mut self, other: &Self) {
         let mut others = other.0.iter().peekable();
         self.0.retain_mut(|node| {
@@ -164,8 +164,8 @@ impl FieldSet {
         });
     }
 
-    /// Whether it may have members in common with the set that has this JSON: there are none where that does not
-    /// name any element with which a path begins here.
+    /// A cheap overlap test against a serialised set: `false` if `json` contains none of this set's top-level
+    /// keys.
     pub(super) fn may_intersect(&self, json: &str) -> bool {
         self.0.iter().any(|node| {
             let mut key = String::new();
@@ -187,7 +187,7 @@ impl FieldSet {
         out
     }
 
-    /// Takes a path of fields and everything below it out.
+    /// Removes a field path and everything below it.
     pub(super) fn remove_subtree<S: AsRef<str>>(&mut self, path: &[S]) {
         let Some((first, rest)) = path.split_first() else { return };
         let Ok(at) = self.field(first.as_ref()) else { return };
@@ -199,7 +199,7 @@ impl FieldSet {
         }
     }
 
-    /// Takes one path of fields out, and leaves what is below.
+    /// Removes a field path, but keeps what is below it.
     pub(super) fn remove<S: AsRef<str>>(&mut self, path: &[S]) {
         let Some((first, rest)) = path.split_first() else { return };
         let Ok(at) = self.field(first.as_ref()) else { return };
@@ -213,7 +213,7 @@ impl FieldSet {
         }
     }
 
-    /// What lies at or below one of the paths of fields; `*` in a path is any element.
+    /// Returns the members at or below one of `paths`; `*` matches any element.
     pub(super) fn restricted_to(&self, paths: &[&[&str]]) -> Self {
         let mut out = Self::default();
         for node in &self.0 {
@@ -253,7 +253,7 @@ impl FieldSet {
         }
     }
 
-    /// The JSON of the form that is stored.
+    /// Serialises the set as `FieldsV1` JSON.
     pub(super) fn to_json(&self) -> String {
         let mut out = String::with_capacity(TEXT_BYTES);
         self.write(false, &mut out);
@@ -275,7 +275,7 @@ impl FieldSet {
         out.push('}');
     }
 
-    /// Reads the form that is stored, as an object or its JSON; `None` for what is no set.
+    /// Parses `FieldsV1`, given as an object or a string of JSON; `None` if invalid.
     pub(super) fn decode(fields: &Value) -> Option<Self> {
         let branch = match fields {
             Value::String(text) => serde_json::from_str(text),
@@ -325,7 +325,7 @@ impl<'de> Deserialize<'de> for Branch {
     }
 }
 
-/// A key of the form that is stored; none for `.`, the path itself.
+/// A `FieldsV1` key; `None` for `.`, the path itself.
 struct Step(Option<PathElement>);
 
 impl<'de> Deserialize<'de> for Step {
@@ -352,7 +352,7 @@ impl<'de> Deserialize<'de> for Step {
     }
 }
 
-/// Walks two sorted lists at once: what is in both comes together.
+/// Iterates over two sorted sequences, pairing up equal items.
 pub(super) fn merge_join<T>(
     a: impl IntoIterator<Item = T>,
     b: impl IntoIterator<Item = T>,
@@ -376,7 +376,7 @@ pub(super) fn merge_join<T>(
 
 #[cfg(test)]
 impl FieldSet {
-    /// The form that is stored.
+    /// The set as a `FieldsV1` value.
     pub(super) fn encode(&self) -> Value {
         serde_json::from_str(&self.to_json()).unwrap()
     }

@@ -1,9 +1,9 @@
-//! `fieldsV1` as text.
+//! Keeps `fieldsV1` as an unparsed string.
 //!
-//! What managers own is half of the JSON of many objects, and only this module looks at it. So an
-//! object that the server works on has the JSON of each set as one string, as kube-apiserver keeps it
-//! as bytes: [`read`] leaves it so, every write of managers makes it so, and the store gets what it stands
-//! for. Whoever else is to see such an object gets it by way of [`parse_fields_v1`].
+//! Managed fields are half the JSON of many objects, and only field management reads them. So inside the
+//! server each set is one string of JSON, much as kube-apiserver keeps raw bytes: [`parse_stored`] leaves it
+//! unparsed, every update of the managers produces a string, and the store receives the JSON in it. Call
+//! [`parse_fields_v1`] before showing such an object to anything else.
 
 use std::fmt;
 
@@ -11,10 +11,10 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-/// Reads the JSON of an object that the server wrote, and leaves `fieldsV1` as text.
+/// Parses an object that the server stored, leaving each `fieldsV1` as a string.
 ///
 /// # Errors
-/// What is no JSON object.
+/// If `json` is not a JSON object.
 pub fn parse_stored(json: &[u8]) -> Result<Value, serde_json::Error> {
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     let object = ObjectSection::Object.deserialize(&mut deserializer)?;
@@ -22,7 +22,7 @@ pub fn parse_stored(json: &[u8]) -> Result<Value, serde_json::Error> {
     Ok(object)
 }
 
-/// Makes JSON objects of all `fieldsV1` that are text.
+/// Parses every `fieldsV1` string into a JSON object.
 pub fn parse_fields_v1(object: &mut Value) {
     let managers = object.get_mut("metadata").and_then(|metadata| metadata.get_mut("managedFields"));
     let entries = managers.and_then(Value::as_array_mut);
@@ -43,7 +43,7 @@ enum ObjectSection {
 }
 
 impl ObjectSection {
-    /// What is on the way below a key.
+    /// The section under `key`, if it leads to `fieldsV1`.
     fn child(self, key: &str) -> Option<Self> {
         match (self, key) {
             (Self::Object, "metadata") => Some(Self::Metadata),

@@ -1,4 +1,4 @@
-//! Writes that are no applications: whoever changes a field owns it, and nobody else does.
+//! Managed fields for writes other than apply: the manager that changes a field becomes its only owner.
 
 use coracle_api::schema::Schema;
 use coracle_api::{meta, time};
@@ -10,16 +10,16 @@ use super::entries::{Entry, ManagerId, Managers, Operation};
 use super::reset::ResetFields;
 use crate::convert;
 
-/// Who writes, and through what.
+/// The field manager and context of a write.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer<'a> {
     /// The field manager; empty is `unknown`.
     pub manager: &'a str,
     /// The version in which the object is written.
     pub api_version: &'a str,
-    /// The part that is written; empty for the object itself.
+    /// The subresource that is written; empty for the main resource.
     pub subresource: &'a str,
-    /// What the write leaves alone whatever it says.
+    /// The fields that the write cannot change.
     pub reset: ResetFields,
     /// The time of the write.
     pub now: Timestamp,
@@ -35,9 +35,9 @@ impl Writer<'_> {
     }
 }
 
-/// Writes down in `new` who owns what after a create (`old` is `None`) or update that made `old`
-/// into `new`. A list of managers in `new` takes the place of the stored one, unless it is empty or
-/// not valid; one empty entry makes the object one whose managers are not tracked.
+/// Updates the `managedFields` of `new` for a create (`old` is `None`) or an update. Entries sent in `new`
+/// replace the stored ones, unless they are empty or invalid; a single empty entry turns tracking off for the
+/// object.
 pub fn update(old: Option<&Value>, new: &mut Value, schema: &Schema, writer: &Writer<'_>) {
     let sent = new.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.remove("managedFields"));
     let stored = || old.map(Managers::from_object_lazy).unwrap_or_default();
@@ -51,7 +51,7 @@ pub fn update(old: Option<&Value>, new: &mut Value, schema: &Schema, writer: &Wr
         return;
     }
     if !schema.from_crd {
-        // What is owned in a version that there is not means nothing.
+        // Drop the entries of versions that are not served.
         let known =
             |version: &str| version == writer.api_version || convert::is_served(version, meta::kind(new));
         managers.0.retain(|_, owner| known(&owner.api_version));
@@ -65,7 +65,7 @@ pub fn update(old: Option<&Value>, new: &mut Value, schema: &Schema, writer: &Wr
     managers.write_to(new);
 }
 
-/// Gives the writer what it changed.
+/// Makes the writer the owner of the fields that it changed.
 pub(super) fn track(managers: &mut Managers, old: &Value, new: &Value, schema: &Schema, writer: &Writer<'_>) {
     let changes = Changes::compute(old, new, schema, writer, managers);
     release_changed_fields(managers, &changes);
@@ -90,7 +90,7 @@ pub(super) fn release_changed_fields(managers: &mut Managers, changes: &Changes)
     managers.drop_empty();
 }
 
-/// Whether a client asks to forget the managers: one entry that says nothing.
+/// Whether the client asks to clear `managedFields`, by sending a single empty entry.
 fn is_reset(entries: &Value) -> bool {
     match entries.as_array().map(Vec::as_slice) {
         Some([one]) => {
@@ -123,8 +123,8 @@ fn entries(metadata: &Map<String, Value>) -> &[Value] {
     metadata.get("managedFields").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Whether two objects have the same members, one aside. The last ones are compared first: an object's status is
-/// among them, which changes most often.
+/// Whether two maps are equal except for the key `ignored`. Compares from the end, where the status is, which
+/// changes most often.
 fn equal_except(a: &Map<String, Value>, b: &Map<String, Value>, ignored: &str) -> bool {
     let count = |map: &Map<String, Value>| map.len() - usize::from(map.contains_key(ignored));
     count(a) == count(b) && a.iter().rev().all(|(name, value)| name == ignored || b.get(name) == Some(value))

@@ -1,4 +1,4 @@
-//! Values as Go's `%v` writes them, which is how messages of kube-apiserver show what a patch has.
+//! Formats values like Go's `%v`, as kube-apiserver's patch errors do.
 
 use serde_json::{Map, Value};
 
@@ -18,7 +18,7 @@ pub(super) fn list(items: &[Value]) -> String {
     format!("[{}]", items.iter().map(text).collect::<Vec<_>>().join(" "))
 }
 
-/// `map[a:1 b:2]`, by name.
+/// `map[a:1 b:2]`, sorted by key.
 pub(super) fn object(fields: &Map<String, Value>) -> String {
     let mut fields: Vec<(&String, &Value)> = fields.iter().collect();
     fields.sort_by_key(|(name, _)| *name);
@@ -26,7 +26,7 @@ pub(super) fn object(fields: &Map<String, Value>) -> String {
     format!("map[{}]", fields.join(" "))
 }
 
-/// What Go calls the type that JSON of this kind is read into.
+/// The Go type that this JSON value decodes to.
 pub(super) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "%!s(<nil>)",

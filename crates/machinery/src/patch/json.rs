@@ -1,6 +1,5 @@
-//! JSON Patch (RFC 6902) with the liberties that kube-apiserver's library takes: an object has `null`
-//! under every key, what is before the first slash of a path is passed over, and negative places count
-//! from the end of a list.
+//! JSON Patch (RFC 6902) with the quirks of kube-apiserver's library: a missing key reads as `null`, anything
+//! before a path's first slash is ignored, and negative indices count from the end.
 
 use coracle_api::Status;
 use serde_json::Value;
@@ -12,22 +11,22 @@ use crate::decode::{Shape, field_errors, go_name, json_document};
 const OPERATIONS_MAX: usize = 10_000;
 /// Bytes that `copy` operations may add in all, so that copies of copies stay small.
 const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// Items of lists that operations may push aside in all; each costs little, but a list may have a million.
+/// Maximum total of list items that inserts and removals may shift. Each is cheap, but a list may have a
+/// million.
 const SHIFTED_MAX: usize = 100_000_000;
-/// How often the levels of the whole object may be counted; only patches of deep ones need it at all.
+/// How often the whole object's depth may be recomputed; only patches of deep objects need that.
 const DEPTH_CHECKS_MAX: usize = 100;
-/// Objects and lists that may lie in each other: what is deeper cannot be read again.
+/// Maximum nesting depth: a deeper object could not be parsed again.
 const DEPTH_MAX: usize = 127;
-/// What an operation may say, each of it a text but the last.
+/// The fields of an operation; all but the last are strings.
 const MEMBERS: [&str; 4] = ["op", "path", "from", "value"];
 
 static NULL: Value = Value::Null;
 
-/// Looks at a JSON Patch as strict readers do. Answers which members its operations have twice, and
-/// which no operation has.
+/// Decodes a JSON Patch strictly, and returns messages for its duplicate and unknown fields.
 ///
 /// # Errors
-/// 400 for what is no list of operations.
+/// 400 if the body is not a list of operations.
 pub fn check_json(body: &[u8]) -> Result<Vec<String>, Status> {
     let (patch, mut has_strict_errors) = json_document(body).map_err(undecodable)?;
     let operations = operations(&patch, "[]handlers.jsonPatchOp", "handlers.jsonPatchOp");
@@ -47,18 +46,18 @@ pub fn check_json(body: &[u8]) -> Result<Vec<String>, Status> {
     Ok(errors.into_iter().map(|text| format!("json patch {text}")).collect())
 }
 
-/// Applies a JSON Patch, without a look at what [`check_json`] finds.
+/// Applies a JSON Patch, without the checks of [`check_json`].
 ///
 /// # Errors
-/// 400 for what is no patch, 413 for one of too many operations, 422 for one that cannot be done.
+/// 400 for a malformed patch, 413 for too many operations, 422 if an operation fails.
 pub fn json(object: &Value, body: &[u8]) -> Result<Value, Status> {
     json_if_tests_pass(object, body)?.ok_or_else(unprocessable)
 }
 
-/// As [`json`], but answers nothing where a `test` of the patch fails.
+/// Like [`json`], but returns `None` if a `test` operation fails.
 ///
 /// # Errors
-/// As of [`json`], for any other operation.
+/// As for [`json`], except for a failed `test`.
 pub fn json_if_tests_pass(object: &Value, body: &[u8]) -> Result<Option<Value>, Status> {
     let (patch, _) = json_document(body).map_err(Status::bad_request)?;
     let operations = operations(&patch, "jsonpatch.Patch", "jsonpatch.Operation");
@@ -90,21 +89,21 @@ pub fn json_if_tests_pass(object: &Value, body: &[u8]) -> Result<Option<Value>, 
 /// What operations have cost so far.
 #[derive(Default)]
 struct Cost {
-    /// Bytes.
+    /// Bytes copied.
     copied: usize,
-    /// Items of lists.
+    /// List items shifted.
     shifted: usize,
 }
 
 impl Cost {
-    /// Notes that so many items of a list are pushed aside; `None` when these are too many.
+    /// Counts shifted list items; `None` once there are too many.
     fn shift(&mut self, items: usize) -> Option<()> {
         self.shifted += items;
         (self.shifted <= SHIFTED_MAX).then_some(())
     }
 }
 
-/// The most levels that there can be where an operation has put something into an object of so many.
+/// An upper bound on the depth at an operation's target, in an object that is `depth` deep.
 fn depth_after(operation: &Value, depth: usize) -> usize {
     let steps = |member: &str| text(operation, member).map_or(0, |path| path.split('/').skip(1).count());
     let inserted = match text(operation, "op") {
@@ -115,7 +114,7 @@ fn depth_after(operation: &Value, depth: usize) -> usize {
     steps("path") + inserted
 }
 
-/// How many objects and lists lie in each other, the value among them.
+/// The nesting depth of a value: 0 for a scalar.
 fn depth_of(value: &Value) -> usize {
     match value {
         Value::Object(map) => 1 + map.values().map(depth_of).max().unwrap_or_default(),
@@ -140,7 +139,7 @@ fn operations<'a>(patch: &'a Value, list: &str, item: &str) -> Result<&'a [Value
     }
 }
 
-/// Does one operation; `None` when it cannot be done.
+/// Applies one operation; `None` if it fails.
 fn apply(object: &mut Value, operation: &Value, cost: &mut Cost) -> Option<()> {
     let path = text(operation, "path");
     let value = operation.get("value").unwrap_or(&NULL);
@@ -221,7 +220,7 @@ fn replace(object: &mut Value, path: &str, value: Value) -> Option<()> {
     Some(())
 }
 
-/// What is at a path; `null` where its parent, an object, has nothing.
+/// Returns the value at a path; `null` for a key that its parent object lacks.
 fn find<'a>(object: &'a mut Value, path: &str) -> Option<&'a Value> {
     let (parent, step) = parent(object, path)?;
     match parent {
@@ -231,7 +230,7 @@ fn find<'a>(object: &'a mut Value, path: &str) -> Option<&'a Value> {
     }
 }
 
-/// The value that holds the end of a path, and the last step to that.
+/// Returns the parent of a path's target, and the last path segment.
 fn parent<'a>(object: &'a mut Value, path: &str) -> Option<(&'a mut Value, String)> {
     let mut steps: Vec<&str> = path.split('/').skip(1).collect();
     let last = steps.pop()?;
@@ -253,7 +252,7 @@ fn unescaped(step: &str) -> String {
     step.replace("~1", "/").replace("~0", "~")
 }
 
-/// The place that a step names in a list of so many places; it may be behind the last.
+/// Resolves a segment to an index into a list of `len` items; it may be out of range.
 fn index(step: &str, len: usize) -> Option<usize> {
     let index: i64 = step.parse().ok()?;
     let from = if index < 0 { i64::try_from(len).ok()? } else { 0 };

@@ -1,7 +1,7 @@
 //! JSON merge patch (RFC 7396): objects merge, `null` removes, all else replaces.
 //!
-//! What is new, or takes the place of something that is no object, has no fields that are `null`, not
-//! even inside lists, where the RFC would keep them: kube-apiserver's library leaves them out.
+//! A value that is new, or replaces a non-object, loses its `null` fields even inside lists. The RFC keeps
+//! those, but kube-apiserver's library drops them.
 
 use coracle_api::Status;
 use serde_json::{Map, Value};
@@ -12,7 +12,7 @@ use crate::decode::go_name;
 /// Applies a merge patch.
 ///
 /// # Errors
-/// 400 for what is no object.
+/// 400 if the patch is not an object.
 pub fn merge(object: &Value, patch: &Value) -> Result<Value, Status> {
     match patch {
         Value::Object(patch) => {
@@ -20,7 +20,7 @@ pub fn merge(object: &Value, patch: &Value) -> Result<Value, Status> {
             merge_objects(&mut out, patch);
             Ok(Value::Object(out))
         }
-        // It has a type that Go takes, and no meaning.
+        // Go decodes `null` without error, but it is not a valid patch.
         Value::Null => Err(Status::bad_request("Invalid JSON Patch")),
         other => Err(undecodable(format!(
             "json: cannot unmarshal {} into Go value of type map[string]interface {{}}",

@@ -6,9 +6,9 @@
 //! a merged list is that of the patch (or of its `$setElementOrder`), with items that only the
 //! object has placed among them by the object's own order.
 //!
-//! What the object has nothing for is taken as it is, without nulls and directives, and without whatever
-//! has a `$patch` of its own. Which mistakes are the client's (400, 422) and which kube-apiserver answers as
-//! failures of its own (500, without a reason) is as there: clients tell them apart.
+//! A value that the object lacks is copied from the patch, without nulls, directives, or anything that has
+//! its own `$patch`. Status codes match kube-apiserver's, since clients depend on them: 400 or 422 for some
+//! mistakes, 500 without a reason for others.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -29,7 +29,7 @@ const DEPTH_MAX: usize = 128;
 /// Applies a strategic merge patch to an object of `schema`.
 ///
 /// # Errors
-/// 400 for what is no patch; 400, 422 and 500 for one that cannot be done.
+/// 400 if the patch is not an object; 400, 422 or 500 if it cannot be applied.
 pub fn strategic(object: &Value, patch: Value, schema: &Schema) -> Result<Value, Status> {
     let patch = match patch {
         Value::Object(patch) => patch,
@@ -104,13 +104,13 @@ fn merge_objects(
     Ok(original)
 }
 
-/// The field that a directive is about; `None` for names that are no such directive.
+/// Returns the field in `<directive>/<field>`; `None` if `name` is not that directive.
 fn directive_field<'a>(name: &'a str, directive: &str, malformed: &str) -> Result<Option<&'a str>, Status> {
     let Some(rest) = name.strip_prefix(directive) else { return Ok(None) };
     rest.strip_prefix('/').map(Some).ok_or_else(|| Status::bad_request(malformed))
 }
 
-/// What is known about the value under a name.
+/// A field's schema and its `$setElementOrder` list.
 #[derive(Clone, Copy)]
 struct FieldSchema<'a> {
     field: Option<&'a Field>,
@@ -118,7 +118,7 @@ struct FieldSchema<'a> {
     order: Option<&'a [Value]>,
 }
 
-/// `None` where the patch leaves nothing.
+/// `None` if the patch removes the value.
 fn merge_values(
     before: Option<Value>,
     patch: Value,
@@ -128,8 +128,7 @@ fn merge_values(
     let strategy = target.field.map(|f| f.patch).unwrap_or_default();
     let merged = match (before, patch) {
         (_, Value::Null) => return Ok(None),
-        // What does not merge is replaced by what the patch has, directives and all: they are fields
-        // that no kind knows.
+        // A value that does not merge is replaced verbatim; directives in it become unknown fields.
         (Some(Value::Object(_)), patch @ Value::Object(_)) if strategy.replace => patch,
         (Some(Value::Object(original)), Value::Object(patch)) => {
             Value::Object(merge_objects(original, patch, target.schema, depth + 1)?)
@@ -149,12 +148,12 @@ fn merge_values(
     Ok(Some(merged))
 }
 
-/// A value as a patch leaves it where nothing was.
+/// Prepares a patch value for insertion where the object has none.
 fn without_directives(mut value: Value) -> Option<Value> {
     strip_directives(&mut value).then_some(value)
 }
 
-/// Takes out what only means something where there is an object to patch. Answers whether the value stays.
+/// Removes directives and nulls. Returns `false` if the value itself must be dropped.
 fn strip_directives(value: &mut Value) -> bool {
     match value {
         Value::Object(object) => {
@@ -217,7 +216,7 @@ fn merge_lists(
     Ok(ordered(merged, &order, &live, key))
 }
 
-/// Takes out of a list what the patch deletes there. Answers whether the patch replaces the whole list.
+/// Removes the items marked `$patch: delete`. Returns whether the patch replaces the whole list.
 fn delete_items(items: &mut Vec<Value>, patch: &[Value], key: &str) -> Result<bool, Status> {
     let mut deleted: HashSet<&Value> = HashSet::new();
     let mut replace = false;
@@ -254,7 +253,7 @@ fn check_items(original: &[Value], patch: &[Value]) -> Result<(), Status> {
     Ok(())
 }
 
-/// Refuses a patch whose items are not in the order that it gives itself; there may be more in that.
+/// The patch's items must be a subsequence of its `$setElementOrder` list.
 fn check_order(patch: &[Value], order: &[Value], key: &str) -> Result<(), Status> {
     let key_of = |item: &Value| match item {
         Value::Object(object) if !key.is_empty() => merge_key(object, key).cloned(),
@@ -281,8 +280,8 @@ fn check_order(patch: &[Value], order: &[Value], key: &str) -> Result<(), Status
     Ok(())
 }
 
-/// Puts `items` into order: those in `order` as it says; the others, which only the live list
-/// has, before the first of them that the live list has behind them. `live` tells the places in that.
+/// Sorts `items` by `order`. An item that only the live list has goes before the first ordered item that
+/// followed it there; `live` holds the live indices.
 fn ordered(
     items: Vec<Value>,
     order: &HashMap<Value, usize>,
@@ -311,12 +310,12 @@ fn ordered(
     out
 }
 
-/// By what an item is told from others: the value of its key, or itself.
+/// An item's identity: the value of its merge key, or the item itself.
 fn identity<'a>(item: &'a Value, key: &str) -> Option<&'a Value> {
     if key.is_empty() { Some(item) } else { item.get(key) }
 }
 
-/// Where each item is; of several with one identity, the first.
+/// Maps each identity to its first index.
 fn positions(items: &[Value], key: &str) -> HashMap<Value, usize> {
     let mut indices = HashMap::with_capacity(items.len());
     for (at, item) in items.iter().enumerate() {
@@ -339,7 +338,7 @@ fn retain_keys(original: &mut Object, patch: &Object) -> Result<(), Status> {
     Ok(())
 }
 
-/// Takes values out of a list; `null` takes the list, and what is no list nothing.
+/// Applies `$deleteFromPrimitiveList`. `null` deletes the whole list; any other non-list is ignored.
 fn delete_from_list(original: &mut Object, field: &str, values: &Value) {
     match (original.get_mut(field), values) {
         (Some(_), Value::Null) => {
@@ -371,7 +370,7 @@ fn list(value: Value) -> Result<Vec<Value>, Status> {
     }
 }
 
-/// A mistake that kube-apiserver takes for one of its own.
+/// A bad patch that kube-apiserver reports as an internal error.
 fn internal_error(message: impl Into<String>) -> Status {
     Status::failure(500, "", message)
 }
@@ -380,7 +379,7 @@ fn unknown_directive(directive: &Value, object: &Object) -> Status {
     internal_error(format!("unknown patch type: {} in map: {}", go::text(directive), go::object(object)))
 }
 
-/// The value that tells an item from others.
+/// Returns the value of an item's merge key.
 fn merge_key<'a>(item: &'a Object, key: &str) -> Result<&'a Value, Status> {
     let is_scalar = |value: &&Value| !matches!(value, Value::Object(_) | Value::Array(_));
     item.get(key).filter(is_scalar).ok_or_else(|| {

@@ -1,8 +1,7 @@
 //! Messages to JSON values.
 //!
-//! Unknown numbers are skipped; the last of several values of a field counts, and messages given
-//! in parts are merged, as protobuf has it. Values that are there stay, zeros too: which of them
-//! mean "not given" is the schema's to say.
+//! As protobuf specifies, unknown fields are skipped, the last value of a field wins, and repeated
+//! occurrences of a message are merged. Zero values are kept: the schema decides which of them mean "unset".
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,27 +13,27 @@ use super::scalar;
 use super::wire::{Reader, Wire};
 use super::{DEPTH_MAX, DecodeError, VALUES_MAX, envelope};
 
-/// The schema of schemas, by which those inside unions lose their zeros.
+/// The definition by which zero values are pruned from schemas inside unions.
 const CRD_SCHEMA: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
-/// Whole floats up to here are exact, and shown as whole numbers, as Go shows them.
+/// Whole floats up to this are exact, and are written as integers, as in Go.
 const WHOLE_FLOAT_MAX: f64 = 9_007_199_254_740_992.0;
 
-/// The fields of a message.
+/// Decodes the fields of a message.
 ///
 /// # Errors
-/// When the bytes are no such message, or exceed the bounds.
+/// If the bytes are malformed or exceed the limits.
 pub(super) fn message(bytes: &[u8], message: &'static Message) -> Result<Map<String, Value>, DecodeError> {
     let mut map = Map::new();
     Decoder { values_left: VALUES_MAX }.fields(bytes, message, &mut map, 1)?;
     Ok(map)
 }
 
-/// Bytes as text; what is no UTF-8 is replaced, as by Go's JSON encoder.
+/// Decodes a string, replacing invalid UTF-8 as Go's JSON encoder does.
 pub(super) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// The error of a field with another wire type than its own; Go's names begin with a capital.
+/// The error for a wrong wire type. The field name is capitalised, as in Go.
 pub(super) fn wrong_wire_type(field: &str, wire: Wire<'_>) -> DecodeError {
     let mut letters = field.chars();
     let first = letters.next().map(|c| c.to_ascii_uppercase());
@@ -125,7 +124,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// An entry of a map: 1 key, 2 value, of which either may be missing for its zero.
+    /// Decodes a map entry: field 1 is the key, 2 the value. A missing one is zero.
     fn entry(
         &mut self,
         field: &Field,
@@ -185,7 +184,7 @@ impl Decoder {
         })
     }
 
-    /// Any JSON, as bytes: 1 the text. An object may also be there in an envelope of its own.
+    /// Decodes raw JSON from field 1, which may also hold an object in its own envelope.
     fn json(&mut self, bytes: &[u8], depth: usize) -> Result<Value, DecodeError> {
         let mut raw: &[u8] = &[];
         let mut reader = Reader::new(bytes, "RawExtension");
@@ -243,7 +242,7 @@ impl Decoder {
         })
     }
 
-    /// A schema within a union, where no schema of ours looks: it loses its zeros here.
+    /// Decodes a schema inside a union. Later pruning does not reach it, so drop its zero values here.
     fn crd_schema(&mut self, bytes: &[u8], depth: usize) -> Result<Value, DecodeError> {
         let mut map = Map::new();
         if let Some(message) = protobuf::crd_schema() {

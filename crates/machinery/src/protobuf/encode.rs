@@ -1,7 +1,7 @@
 //! JSON values to messages.
 //!
-//! A field that is there is written, with its zero too: a client tells a pointer to zero from
-//! none. One that is absent or null is not. Members that the table does not know are left out.
+//! Present fields are written even if zero, since clients distinguish a pointer to zero from nil. Absent and
+//! `null` fields are omitted, as are those missing from the field table.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +14,7 @@ use super::{EncodeError, scalar};
 /// Appends the fields of a message.
 ///
 /// # Errors
-/// When a value is not what its field holds.
+/// If a value does not match its field's type.
 pub(super) fn message(
     out: &mut Vec<u8>,
     message: &'static Message,
@@ -52,7 +52,7 @@ pub(super) fn message(
     Ok(())
 }
 
-/// A message whose fields stand among its parent's; not written when it has none.
+/// Appends a message whose fields are inlined in its parent's JSON; omitted if empty.
 fn inlined(out: &mut Vec<u8>, field: &Field, map: &Map<String, Value>) -> Result<(), EncodeError> {
     let Some(inner) = field.ty.message() else { return Ok(()) };
     let mut bytes = Vec::new();
@@ -94,7 +94,7 @@ fn field_value(
     Ok(())
 }
 
-/// Appends the inside of a value that is a message on the wire.
+/// Appends the body of a value that is a message on the wire.
 fn nested(
     out: &mut Vec<u8>,
     ty: Type,
@@ -142,7 +142,7 @@ fn union(
     match (ty, value) {
         (Type::SchemaOrBool, Value::Bool(flag)) => put_number(out, 1, (*flag).into()),
         (Type::SchemaOrBool, value) => {
-            // Whoever gives a schema allows what it allows.
+            // A schema implies `allows: true`.
             put_number(out, 1, 1);
             put_schema(out, 2, value)?;
         }

@@ -1,5 +1,4 @@
-//! What is around a message: the prefix and `runtime.Unknown` of objects, lists written item by
-//! item, and the frames of watches.
+//! Protobuf framing: the magic prefix and `runtime.Unknown` envelope, streamed lists, and watch frames.
 
 use coracle_api::meta;
 use coracle_api::protobuf::{self, Field, Message, Shape};
@@ -8,26 +7,26 @@ use serde_json::Value;
 use super::wire::{Reader, Wire, put_bytes, put_head, put_nested, varint_len};
 use super::{DecodeError, EncodeError, decode, encode};
 
-/// What a body begins with.
+/// The prefix of every protobuf body.
 pub(super) const MAGIC: &[u8] = b"k8s\0";
-/// What `Unknown` ends with: no content encoding, no content type. Go writes both.
+/// The end of `Unknown`: an empty content encoding and content type. Go writes both.
 const TAIL: &[u8] = &[0x1a, 0, 0x22, 0];
 
 /// The content of a `runtime.Unknown`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope<'a> {
-    /// The object's `apiVersion`; empty when not said.
+    /// The object's `apiVersion`; empty if absent.
     pub api_version: String,
-    /// The object's `kind`; empty when not said.
+    /// The object's `kind`; empty if absent.
     pub kind: String,
     /// The object's message.
     pub raw: &'a [u8],
 }
 
-/// Opens an envelope.
+/// Decodes the envelope of a protobuf body.
 ///
 /// # Errors
-/// When the prefix is missing or what follows is no `Unknown`.
+/// If the prefix is missing or the rest is not an `Unknown`.
 pub fn decode_envelope(bytes: &[u8]) -> Result<Envelope<'_>, DecodeError> {
     if bytes.is_empty() {
         return Err(DecodeError::Empty);
@@ -65,10 +64,10 @@ fn type_meta(bytes: &[u8], envelope: &mut Envelope<'_>) -> Result<(), DecodeErro
     Ok(())
 }
 
-/// Puts an object into its envelope, by its `apiVersion` and `kind`.
+/// Encodes an object in its envelope, choosing the message by `apiVersion` and `kind`.
 ///
 /// # Errors
-/// When the kind has no protobuf form, or a value is not what its field holds.
+/// If the kind has no protobuf form, or a value does not match its field's type.
 pub fn encode_object(object: &Value) -> Result<Vec<u8>, EncodeError> {
     let (api_version, kind) = (meta::api_version(object), meta::kind(object));
     let message = protobuf::for_kind(api_version, kind);
@@ -85,7 +84,7 @@ fn no_message(api_version: &str, kind: &str) -> EncodeError {
     EncodeError::NoMessage { api_version: api_version.to_owned(), kind: kind.to_owned() }
 }
 
-/// The prefix and the type.
+/// Encodes the prefix and the `TypeMeta`.
 fn head(api_version: &str, kind: &str) -> Vec<u8> {
     let mut types = Vec::with_capacity(api_version.len() + kind.len() + 4);
     put_bytes(&mut types, 1, api_version.as_bytes());
@@ -96,8 +95,8 @@ fn head(api_version: &str, kind: &str) -> Vec<u8> {
     out
 }
 
-/// A list that is written item by item, so that it need not be held as a value: first the items,
-/// then what comes before them, which says how long all of them are.
+/// Encodes a list item by item, so it need not be held as one value. Encode the items first, then the head,
+/// which includes their total length.
 #[derive(Debug)]
 pub struct ListEncoder<'a> {
     api_version: &'a str,
@@ -108,7 +107,7 @@ pub struct ListEncoder<'a> {
 }
 
 impl<'a> ListEncoder<'a> {
-    /// The list of a kind, such as `PodList`.
+    /// Returns the encoder for a list kind, such as `PodList`.
     ///
     /// # Errors
     /// When there is no such list with a protobuf form.
@@ -126,16 +125,16 @@ impl<'a> ListEncoder<'a> {
     /// Appends one item.
     ///
     /// # Errors
-    /// When a value is not what its field holds.
+    /// If a value does not match its field's type.
     pub fn item(&self, item: &Value, out: &mut Vec<u8>) -> Result<(), EncodeError> {
         let Value::Object(map) = item else { return Err(no_message(self.api_version, self.kind)) };
         put_nested(out, self.items.number, |out| encode::message(out, self.item, map))
     }
 
-    /// What comes before `items_bytes` bytes of items.
+    /// Returns the bytes that precede `items_bytes` bytes of items.
     ///
     /// # Errors
-    /// When the list's metadata is not what it must be.
+    /// If the list's metadata cannot be encoded.
     pub fn head(&self, metadata: &Value, items_bytes: usize) -> Result<Vec<u8>, EncodeError> {
         let mut first = Vec::new();
         if let (Some(message), Value::Object(map)) = (self.metadata.ty.message(), metadata) {
@@ -147,14 +146,14 @@ impl<'a> ListEncoder<'a> {
         Ok(out)
     }
 
-    /// What comes after the items.
+    /// Returns the bytes that follow the items.
     pub fn tail(&self) -> &'static [u8] {
         TAIL
     }
 }
 
-/// A frame of a watch: four bytes of length, the highest first, and a `WatchEvent` of type `kind`
-/// that holds an object in its envelope.
+/// Encodes a watch frame: a four-byte big-endian length, then a `WatchEvent` of type `kind` that holds an
+/// enveloped object.
 pub fn watch_event(kind: &str, object: &[u8]) -> Vec<u8> {
     let raw = 1 + varint_len(object.len() as u64) + object.len();
     let mut out = Vec::with_capacity(raw + kind.len() + 16);

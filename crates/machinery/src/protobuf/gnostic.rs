@@ -1,8 +1,8 @@
 //! Swagger 2.0 documents as protobuf (`openapi.v2.Document` of gnostic), which client-go reads
 //! `/openapi/v2` in.
 //!
-//! What is written is what our documents have: the version, the title, the paths with their operations, and
-//! every definition, with their extensions.
+//! Only what our documents contain is encoded: the version, the title, the paths with their operations, and
+//! the definitions, with their extensions.
 
 mod paths;
 
@@ -12,17 +12,17 @@ use serde_json::{Map, Value};
 
 use super::wire::{put_bytes, put_fixed64, put_nested, put_number};
 
-/// The media type under which documents are asked for.
+/// The media type that clients request.
 pub const ACCEPT_MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-/// The media type under which they are sent; clients may ask for it too.
+/// The media type of the response; clients may request it too.
 pub const RESPONSE_MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// Keywords of a schema that are text, and their numbers.
+/// String keywords of a schema, and their field numbers.
 const TEXTS: [(&str, u32); 5] =
     [("$ref", 1), ("format", 2), ("title", 3), ("description", 4), ("pattern", 13)];
-/// Keywords that are numbers of any kind.
+/// Floating-point keywords.
 const NUMBERS: [(&str, u32); 3] = [("multipleOf", 6), ("maximum", 7), ("minimum", 9)];
-/// Keywords that are whole numbers.
+/// Integer keywords.
 const COUNTS: [(&str, u32); 6] = [
     ("maxLength", 11),
     ("minLength", 12),
@@ -51,7 +51,7 @@ pub fn swagger(document: &Value) -> Vec<u8> {
     out
 }
 
-/// Schemas by name, as pairs.
+/// Writes schemas as pairs of name and value.
 fn named_schemas(out: &mut Vec<u8>, schemas: &Map<String, Value>) {
     for (name, value) in schemas {
         nested(out, 1, |out| {
@@ -84,7 +84,7 @@ fn schema(out: &mut Vec<u8>, schema: &Value) {
     composite(out, keywords);
 }
 
-/// The keywords whose values are lists, schemas or anything.
+/// Writes the keywords whose values are lists, schemas or arbitrary JSON.
 fn composite(out: &mut Vec<u8>, keywords: &Map<String, Value>) {
     for (keyword, value) in keywords {
         match (keyword.as_str(), value) {
@@ -153,7 +153,7 @@ mod tests {
     use crate::protobuf::wire::{Reader, Wire};
     use serde_json::json;
 
-    /// What stands under a number, message within message.
+    /// Returns the nested message at a path of field numbers.
     fn under<'a>(mut bytes: &'a [u8], path: &[u32]) -> &'a [u8] {
         for wanted in path {
             let mut reader = Reader::new(bytes, "Document");

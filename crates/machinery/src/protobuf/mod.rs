@@ -1,12 +1,12 @@
 //! Objects as protobuf (`application/vnd.kubernetes.protobuf`), transcoded from and to JSON values.
 //!
 //! The table of field numbers is [`coracle_api::protobuf`]. A body is the four bytes `k8s\0` and a
-//! `runtime.Unknown`: the object's apiVersion and kind, and its message as bytes. What is decoded
-//! here then takes the way of every JSON body ([`crate::decode`]), which also drops the zero
-//! values that Go's encoder writes for plain fields. Custom resources have no protobuf form.
+//! `runtime.Unknown`: the object's apiVersion and kind, and its message as bytes. A decoded value is then
+//! processed like a JSON body ([`crate::decode`]), which also drops the zero values that Go's encoder writes
+//! for non-pointer fields. Custom resources have no protobuf form.
 //!
-//! Decoding is bounded in depth and in values. What is encoded is deterministic: fields by number,
-//! map keys in order.
+//! Decoding limits the depth and the number of values. Encoding is deterministic: fields by number, map keys
+//! sorted.
 //!
 //! | concern | module |
 //! |---|---|
@@ -33,16 +33,16 @@ pub use envelope::{Envelope, ListEncoder, decode_envelope, encode_object, watch_
 /// The media type of objects as protobuf.
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
-/// Most values (fields, items, entries) in one body; beyond it: 400. As many as the smallest ones
-/// that fit a JSON body of 3 MiB, so that protobuf cannot make a larger object than JSON can.
+/// Maximum number of values (fields, items, entries) in a body; more is a 400. That many fit in a 3 MiB JSON
+/// body, so protobuf cannot produce a larger object than JSON.
 const VALUES_MAX: usize = 3 * 1024 * 1024 / 2;
 /// How deep the value of a body may nest, as for JSON; beyond it: 400.
 const DEPTH_MAX: usize = 128;
 
-/// Why bytes are no object. Texts that clients meet are those of Kubernetes' decoder.
+/// An error decoding protobuf. Messages that clients see match those of Kubernetes' decoder.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// There is nothing.
+    /// The input is empty.
     #[error("empty data")]
     Empty,
     /// There is nothing after the prefix.
@@ -63,7 +63,7 @@ pub enum DecodeError {
     /// A wire type that does not exist.
     #[error("proto: illegal wireType {0}")]
     IllegalWireType(u8),
-    /// A field number that cannot be.
+    /// An invalid field number.
     #[error("proto: {message}: illegal tag {number} (wire type {wire_type})")]
     IllegalTag {
         /// The message.
@@ -73,10 +73,10 @@ pub enum DecodeError {
         /// The wire type.
         wire_type: u8,
     },
-    /// A group ends that did not begin.
+    /// An end-group tag without a start.
     #[error("proto: {0}: wiretype end group for non-group")]
     EndGroup(&'static str),
-    /// A field has another wire type than its own.
+    /// A field has the wrong wire type.
     #[error("proto: wrong wireType = {wire_type} for field {field}")]
     WrongWireType {
         /// The wire type.
@@ -84,10 +84,10 @@ pub enum DecodeError {
         /// The field, as Go names it.
         field: String,
     },
-    /// A time that JSON cannot show.
+    /// A time outside the range of RFC 3339.
     #[error("time is out of range: {0} seconds")]
     Time(i64),
-    /// A field that holds JSON holds something else.
+    /// A raw JSON field holds invalid JSON.
     #[error("json: {0}")]
     Json(String),
     /// The object nests too deeply.
@@ -114,7 +114,7 @@ pub enum EncodeError {
         /// The value's `kind`.
         kind: String,
     },
-    /// A value is not what its field holds.
+    /// A value does not match its field's type.
     #[error("{message}.{field} cannot be written as protobuf")]
     Value {
         /// The message.
@@ -124,12 +124,12 @@ pub enum EncodeError {
     },
 }
 
-/// The object in an envelope. `schema` is what the path serves; when the envelope says another
-/// kind, its own message is read, and when it has none, only its type is answered, so that the
-/// caller can tell the client what does not fit.
+/// Decodes the object in an envelope. `schema` is the kind served at the request path. Another kind is
+/// decoded by its own message; if it has none, only its type is returned, so that the caller can report the
+/// mismatch.
 ///
 /// # Errors
-/// When the content is no message of the kind, or the kind has no protobuf form.
+/// If the message is malformed, or the served kind has no protobuf form.
 pub fn decode_object(envelope: &Envelope<'_>, schema: &Schema) -> Result<Value, DecodeError> {
     let mut map = Map::new();
     let expected = protobuf::message(&schema.definition).ok_or(DecodeError::NoMessage)?;
@@ -150,8 +150,8 @@ fn message_of(
     expected: &'static Message,
 ) -> Option<&'static Message> {
     let same_kind = envelope.kind.is_empty() || envelope.kind == schema.short_definition();
-    // Options are sent under the version of whatever they are about, and evictions are the same in
-    // policy/v1beta1, which old clients speak.
+    // Options carry the version of the resource that they apply to, and old clients send the identical
+    // policy/v1beta1 Eviction.
     let is_any_version = expected.name.starts_with("meta.v1.") || expected.name == "policy.v1.Eviction";
     if same_kind && (envelope.api_version.is_empty() || is_any_version) {
         return Some(expected);

@@ -1,5 +1,5 @@
-//! Types that are text or a number in JSON and a message on the wire: times, quantities,
-//! int-or-string, lists of text with a message of their own.
+//! Types that are plain values in JSON but messages on the wire: times, quantities, int-or-string and wrapped
+//! string lists.
 
 use coracle_api::time;
 use jiff::Timestamp;
@@ -15,10 +15,10 @@ const GO_ZERO_S: i64 = -62_135_596_800;
 /// The last second whose year has four digits, as RFC 3339 wants it.
 const LAST_S: i64 = 253_402_300_799;
 
-/// A time: 1 seconds, 2 nanos. A message without fields is no time.
+/// Reads a time: field 1 is seconds, 2 nanos. An empty message is `null`.
 ///
 /// # Errors
-/// When it is no such message, or a time beyond RFC 3339.
+/// If the message is malformed, or the time is outside the range of RFC 3339.
 pub(super) fn read_time(bytes: &[u8], micros: bool) -> Result<Value, DecodeError> {
     if bytes.is_empty() {
         return Ok(Value::Null);
@@ -43,7 +43,7 @@ pub(super) fn read_time(bytes: &[u8], micros: bool) -> Result<Value, DecodeError
     Ok(Value::String(if micros { time::micros(at) } else { time::seconds(at) }))
 }
 
-/// Writes a time; false when the text is none.
+/// Writes a time; `false` if `text` does not parse.
 pub(super) fn write_time(out: &mut Vec<u8>, text: &str, micros: bool) -> bool {
     if text.is_empty() {
         return true;
@@ -57,10 +57,10 @@ pub(super) fn write_time(out: &mut Vec<u8>, text: &str, micros: bool) -> bool {
     true
 }
 
-/// A quantity: 1 text. Without it, zero.
+/// Reads a quantity from the string in field 1; zero if absent.
 ///
 /// # Errors
-/// When it is no such message.
+/// If the message is malformed.
 pub(super) fn read_quantity(bytes: &[u8]) -> Result<Value, DecodeError> {
     let mut quantity = "0".to_owned();
     let mut reader = Reader::new(bytes, "Quantity");
@@ -74,7 +74,7 @@ pub(super) fn read_quantity(bytes: &[u8]) -> Result<Value, DecodeError> {
     Ok(Value::String(quantity))
 }
 
-/// Writes a quantity; false when the value is none.
+/// Writes a quantity; `false` if the value is not a string or a number.
 pub(super) fn write_quantity(out: &mut Vec<u8>, value: &Value) -> bool {
     match value {
         Value::String(text) => put_bytes(out, 1, text.as_bytes()),
@@ -84,10 +84,10 @@ pub(super) fn write_quantity(out: &mut Vec<u8>, value: &Value) -> bool {
     true
 }
 
-/// A whole number or text: 1 which (1 is text), 2 number, 3 text.
+/// Reads an `IntOrString`: field 1 is the type (1 for string), 2 the integer, 3 the string.
 ///
 /// # Errors
-/// When it is no such message.
+/// If the message is malformed.
 pub(super) fn read_int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
     let (mut is_text, mut number, mut string) = (false, 0_i32, String::new());
     let mut reader = Reader::new(bytes, "IntOrString");
@@ -105,7 +105,7 @@ pub(super) fn read_int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
     Ok(if is_text { Value::String(string) } else { number.into() })
 }
 
-/// Writes a whole number or text; false when the value is neither.
+/// Writes an `IntOrString`; `false` if the value is not an `i32` or a string.
 pub(super) fn write_int_or_string(out: &mut Vec<u8>, value: &Value) -> bool {
     let (kind, number, string) = match value {
         Value::String(text) => (1, 0, text.as_str()),
@@ -121,10 +121,10 @@ pub(super) fn write_int_or_string(out: &mut Vec<u8>, value: &Value) -> bool {
     true
 }
 
-/// A list of texts: 1 repeated text.
+/// Reads the repeated strings of field 1.
 ///
 /// # Errors
-/// When it is no such message.
+/// If the message is malformed.
 pub(super) fn read_strings(bytes: &[u8]) -> Result<Vec<Value>, DecodeError> {
     let mut items = Vec::new();
     let mut reader = Reader::new(bytes, "ExtraValue");
@@ -138,7 +138,7 @@ pub(super) fn read_strings(bytes: &[u8]) -> Result<Vec<Value>, DecodeError> {
     Ok(items)
 }
 
-/// Writes a list of texts under `number`; false when the value is none.
+/// Writes repeated strings as field `number`; `false` if the value is not a list of strings.
 pub(super) fn write_strings(out: &mut Vec<u8>, number: u32, value: &Value) -> bool {
     let Value::Array(items) = value else { return false };
     for item in items {

@@ -1,4 +1,4 @@
-//! Real bodies of kubectl, round trips of every kind, and bytes that mean harm.
+//! Real kubectl bodies, round trips of every kind, and malicious input.
 
 use super::*;
 use crate::decode::{self, FieldValidation, Format};
@@ -133,7 +133,7 @@ fn what_go_writes_without_zeros_is_written_byte_by_byte() {
     assert_eq!(encode_object(&value).unwrap(), body);
 }
 
-/// A small generator of numbers (xorshift), so that samples differ and a failure repeats.
+/// A small xorshift generator, so that samples vary and failures are reproducible.
 struct Dice(u64);
 
 impl Dice {
@@ -218,8 +218,7 @@ fn kinds() -> Vec<(String, String)> {
     kinds
 }
 
-/// Schemas inside unions lose what means nothing, as they do within JSON on the way in; so do the
-/// samples, before they are compared.
+/// Decoding prunes zero values from schemas inside unions, so prune the samples too before comparing.
 fn tidy(value: &mut Value) {
     let definition = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
     let schema = schema::builtin(definition).unwrap();
@@ -408,7 +407,7 @@ fn odd_but_lawful_bytes_are_read() {
         decode(&groups, builtin("core.v1.Pod")),
         json!({"spec": {"securityContext": {"supplementalGroups": [1, 129]}}})
     );
-    // An entry without value, and text that is no UTF-8.
+    // An entry without a value, and invalid UTF-8.
     let entries = [0x12, 3, 0x0a, 1, b'k', 0x12, 6, 0x0a, 1, b'l', 0x12, 1, 0xff];
     assert_eq!(decode(&entries, builtin("core.v1.ConfigMap")), json!({"data": {"k": "", "l": "\u{fffd}"}}));
 }

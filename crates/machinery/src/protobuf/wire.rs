@@ -2,7 +2,7 @@
 
 use super::DecodeError;
 
-/// Groups (a relic that no message of ours has) may nest this deep while they are skipped.
+/// Maximum nesting of skipped groups, a legacy feature that none of our messages uses.
 const GROUPS_MAX: usize = 64;
 
 const VARINT: u8 = 0;
@@ -12,18 +12,18 @@ const GROUP_START: u8 = 3;
 const GROUP_END: u8 = 4;
 const FIXED32: u8 = 5;
 
-/// What stands under a tag.
+/// A field's value on the wire.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Wire<'a> {
     /// A varint.
     Varint(u64),
     /// Eight bytes, little endian.
     Fixed64(u64),
-    /// Bytes with their length before them.
+    /// Length-delimited bytes.
     Bytes(&'a [u8]),
     /// Four bytes; none of our fields is one.
     Fixed32,
-    /// A group that was passed over; none of our fields is one.
+    /// A skipped group; none of our fields is one.
     Group,
 }
 
@@ -55,7 +55,7 @@ impl<'a> Reader<'a> {
     /// The next field: its number and what it holds. `None` at the end.
     ///
     /// # Errors
-    /// When the bytes are no fields.
+    /// If the bytes are malformed.
     pub(super) fn next(&mut self) -> Result<Option<(u32, Wire<'a>)>, DecodeError> {
         if self.bytes.is_empty() {
             return Ok(None);
@@ -75,7 +75,7 @@ impl<'a> Reader<'a> {
     /// The next varint alone, as packed lists hold them. `None` at the end.
     ///
     /// # Errors
-    /// When the bytes are no varint.
+    /// If the varint is truncated or too long.
     pub(super) fn next_varint(&mut self) -> Result<Option<u64>, DecodeError> {
         if self.bytes.is_empty() { Ok(None) } else { self.varint().map(Some) }
     }
@@ -173,17 +173,17 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, number: u32, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Appends what stands before `length` bytes of a field.
+/// Appends the tag and length of a length-delimited field.
 pub(super) fn put_head(out: &mut Vec<u8>, number: u32, length: usize) {
     put_varint(out, u64::from(number) << 3 | u64::from(BYTES));
     put_varint(out, length as u64);
 }
 
-/// Appends a field whose bytes `write` appends. Its length is known only then; one byte is kept
-/// for it, and what was written makes room when that is not enough.
+/// Appends a length-delimited field whose content `write` produces. One byte is reserved for the length; the
+/// content is shifted if it needs more.
 ///
 /// # Errors
-/// Those of `write`.
+/// The error of `write`.
 pub(super) fn put_nested<E>(
     out: &mut Vec<u8>,
     number: u32,

@@ -1,10 +1,10 @@
-//! Ages: how long ago something was, in the two most telling units.
+//! Ages, formatted in their two most significant units.
 
 use coracle_api::{meta, time};
 use jiff::Timestamp;
 use serde_json::Value;
 
-/// Stands for what nobody has said.
+/// The cell for a missing value.
 pub(super) const UNKNOWN: &str = "<unknown>";
 
 /// A duration in seconds as `5s`, `3m10s`, `2d3h`, `400d`, `2y35d`.
@@ -29,7 +29,7 @@ pub fn human_duration(seconds: i64) -> String {
     }
 }
 
-/// How long before `now` a written time was; `<unknown>` without one.
+/// The time from the timestamp `text` to `now`; `<unknown>` if it does not parse.
 pub(super) fn since(text: &str, now: Timestamp) -> String {
     match time::parse(text) {
         Some(then) => human_duration(now.duration_since(then).as_secs()),

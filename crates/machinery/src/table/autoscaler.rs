@@ -1,4 +1,4 @@
-//! HorizontalPodAutoscalers: what each metric is and should be.
+//! HorizontalPodAutoscaler cells, with the current and target value of each metric.
 
 use coracle_api::meta;
 use jiff::Timestamp;
@@ -29,7 +29,7 @@ pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     ]
 }
 
-/// The present and the wanted value of each metric, `cpu: 10%/80%`.
+/// The current and target value of each metric, as in `cpu: 10%/80%`.
 fn targets(object: &Value) -> String {
     let (desired, observed) = (list(object, "spec.metrics"), list(object, "status.currentMetrics"));
     if desired.is_empty() {
@@ -78,12 +78,12 @@ fn target(metric: &Value, observed: &Value) -> String {
     }
 }
 
-/// A quantity; one that is not there reads as Go writes it.
+/// A quantity, or Go's `<nil>` if it is absent.
 fn amount<'a>(value: &'a Value, name: &str) -> &'a str {
     if has(value, name) { text(value, name) } else { "<nil>" }
 }
 
-/// The average use in percent, or what stands for none.
+/// `averageUtilization` as a percentage, or `missing`.
 fn utilization(value: &Value, missing: &str) -> String {
     int(value, "averageUtilization").map_or_else(|| missing.to_owned(), |percent| format!("{percent}%"))
 }

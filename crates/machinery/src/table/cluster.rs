@@ -1,4 +1,4 @@
-//! Nodes, namespaces, storage and what else belongs to the whole cluster.
+//! Cells of nodes, namespaces, storage and other cluster-wide kinds.
 
 use coracle_api::meta;
 use jiff::Timestamp;
@@ -11,7 +11,7 @@ use crate::view::{at, flag, has, int, list, text};
 const ROLE_LABEL: &str = "node-role.kubernetes.io/";
 /// Names the class of a volume or claim, and wins over the field of the spec.
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
-/// Either marks the StorageClass that claims without one get.
+/// Either annotation marks the default StorageClass.
 const DEFAULT_CLASS: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 

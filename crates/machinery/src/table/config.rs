@@ -1,4 +1,4 @@
-//! Configuration, access and events.
+//! Cells of configuration kinds, RBAC and events.
 
 use coracle_api::meta;
 use jiff::Timestamp;
@@ -12,7 +12,7 @@ pub(super) fn name_and_age(object: &Value, now: Timestamp) -> Vec<Value> {
     vec![json!(meta::name(object)), json!(age(object, now))]
 }
 
-/// Name, Created At (as written, or Go's first moment).
+/// Name, Created At (verbatim, or Go's zero time).
 pub(super) fn name_and_created(object: &Value, _now: Timestamp) -> Vec<Value> {
     let created = meta::creation_timestamp(object).unwrap_or("0001-01-01T00:00:00Z");
     vec![json!(meta::name(object)), json!(created)]

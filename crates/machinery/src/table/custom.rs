@@ -1,4 +1,4 @@
-//! Custom resources: their columns name where the cells come from.
+//! Cells of custom resources, taken from the JSON paths of their printer columns.
 
 use coracle_api::resource::Column;
 use coracle_api::{Resource, meta, time};
@@ -53,13 +53,13 @@ fn follow<'a>(at: &'a Value, steps: &[String]) -> Option<&'a Value> {
     select(at, step).into_iter().find_map(|next| follow(next, rest))
 }
 
-/// Where one step leads to.
+/// The values that one path step selects.
 fn select<'a>(at: &'a Value, step: &str) -> Vec<&'a Value> {
     let Some(inner) = step.strip_prefix('[').and_then(|step| step.strip_suffix(']')) else {
         return at.get(step).into_iter().collect();
     };
     let items = at.as_array().map(Vec::as_slice).unwrap_or_default();
-    // Negative places are counted from the end.
+    // Negative indices count from the end.
     let index = |text: &str| {
         let index: i64 = text.trim().parse().ok()?;
         usize::try_from(if index < 0 { index + items.len() as i64 } else { index }).ok()
@@ -79,7 +79,7 @@ fn select<'a>(at: &'a Value, step: &str) -> Vec<&'a Value> {
     }
 }
 
-/// Whether a filter such as `?(@.type=="Ready")` takes an item.
+/// Whether an item matches a filter such as `?(@.type=="Ready")`.
 fn matches_filter(item: &Value, filter: &str) -> bool {
     let filter = filter.trim_start_matches('?').trim().trim_start_matches('(').trim_end_matches(')');
     let (path, expected, equal) = match (filter.split_once("=="), filter.split_once("!=")) {
@@ -98,7 +98,7 @@ fn matches_filter(item: &Value, filter: &str) -> bool {
     is == equal
 }
 
-/// Splits at dots and before brackets; a backslash takes the next character as it is.
+/// Splits at dots and before brackets; a backslash escapes the next character.
 fn steps(path: &str) -> Vec<String> {
     let (mut out, mut step) = (Vec::new(), String::new());
     let mut chars = path.chars();

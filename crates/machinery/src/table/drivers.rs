@@ -1,4 +1,4 @@
-//! What drivers bring and claims ask of them: storage by CSI, and devices.
+//! Cells of the CSI and dynamic resource allocation kinds.
 
 use coracle_api::meta;
 use jiff::Timestamp;

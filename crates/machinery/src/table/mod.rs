@@ -1,8 +1,7 @@
 //! The Table form of objects: the columns that `kubectl get` prints, rendered by the server.
 //!
-//! The columns are in the resource's row; the cells of each kind are in the files here, those of
-//! custom resources come from the JSON paths of their columns. Times are shown as ages relative
-//! to an instant that the caller gives.
+//! The columns come from the `Resource`. The submodules render the cells of built-in kinds; those of custom
+//! resources come from their columns' JSON paths. Times are shown as ages relative to the caller's `now`.
 
 use coracle_api::Resource;
 use jiff::Timestamp;
@@ -36,7 +35,7 @@ pub enum Include {
     Object,
 }
 
-/// The cells of one object.
+/// Renders the cells of one object.
 type Cells = fn(&Value, Timestamp) -> Vec<Value>;
 
 const POD: (&str, &str) = ("", "Pod");
@@ -45,10 +44,10 @@ const POD: (&str, &str) = ("", "Pod");
 const SCALE: [(&str, &str); 4] =
     [("Name", "string"), ("Desired", "integer"), ("Available", "integer"), ("Age", "string")];
 
-/// What a Table says of one object.
+/// The Table row of one object.
 #[derive(Debug)]
 pub struct Row {
-    /// Which of the objects it is.
+    /// The object's index in the input.
     pub index: usize,
     /// One for each column.
     pub cells: Vec<Value>,
@@ -77,7 +76,7 @@ pub fn columns(resource: &Resource) -> Vec<Value> {
     columns.collect()
 }
 
-/// The rows in the order of the objects, but for FlowSchemas: they are in the order in which they are tried.
+/// Returns the rows in input order, except that FlowSchemas are sorted by matching precedence.
 pub fn rows(resource: &Resource, objects: &[Value], now: Timestamp) -> impl Iterator<Item = Row> {
     let kind = (&*resource.group, &*resource.kind);
     let cells = renderer(kind.0, kind.1);
@@ -95,7 +94,7 @@ pub fn rows(resource: &Resource, objects: &[Value], now: Timestamp) -> impl Iter
 /// Parses a stored object of a built-in kind as far as [`rows`] needs it, and its `resourceVersion`.
 ///
 /// # Errors
-/// When it is no object.
+/// If `json` is not a JSON object.
 pub fn parse_for_rows(resource: &Resource, json: &[u8]) -> Result<Value, serde_json::Error> {
     match (&*resource.group, &*resource.kind) {
         POD => projection::read(json, pod::FIELDS),
@@ -126,7 +125,7 @@ fn table(columns: Vec<Value>, rows: Vec<Value>) -> Value {
     table
 }
 
-/// What renders the cells of a built-in kind.
+/// Returns the cell renderer of a built-in kind.
 fn renderer(group: &str, kind: &str) -> Option<Cells> {
     let cells: Cells = match (group, kind) {
         POD => pod::cells,

@@ -48,7 +48,7 @@ fn external(object: &Value) -> String {
     }
 }
 
-/// Where load balancers listen, sorted, each place once.
+/// The load balancer's IPs or host names, sorted and deduplicated.
 fn balancers(object: &Value) -> Vec<&str> {
     let mut all: Vec<&str> = list(object, "status.loadBalancer.ingress")
         .iter()
@@ -136,8 +136,8 @@ fn hosts(rules: &[Value]) -> String {
     let names: Vec<&str> = shown.iter().map(|(_, rule)| text(rule, "host")).collect();
     match shown.last() {
         None => "*".to_owned(),
-        // Any rule after the last one shown, whether it names a host or not, makes it a cut list;
-        // what is told then is by how much all the rules are too many.
+        // Any rule after the last one shown, with or without a host, marks the list as truncated; the count
+        // is then of rules, not hosts.
         Some((last, _)) if names.len() == SHOWN_MAX && last + 1 < rules.len() => {
             format!("{} + {} more...", names.join(","), rules.len() - SHOWN_MAX)
         }

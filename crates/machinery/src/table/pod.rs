@@ -1,5 +1,4 @@
-//! Pods: how many containers are ready, in one word what they are doing, and how often they
-//! were restarted.
+//! Pod cells: ready containers, status and restarts.
 
 use coracle_api::{meta, time};
 use jiff::Timestamp;
@@ -10,7 +9,7 @@ use super::projection::{Field, whole};
 use super::workload::or_none;
 use crate::view::{at, flag, has, int, list, text};
 
-/// All that this file looks at, and the version that a Table of one pod names.
+/// The fields that this file reads, plus `resourceVersion` for a single-pod Table.
 pub(super) const FIELDS: &[Field] = &[
     Field(
         "metadata",
@@ -80,7 +79,7 @@ pub(super) fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
     ]
 }
 
-/// What a row says besides its cells of a pod that has ended: such rows can be hidden.
+/// The `Completed` row condition of a finished pod, by which clients can hide the row.
 pub(super) fn row_condition(object: &Value) -> Option<Value> {
     let phase = text(object, "status.phase");
     let message = match phase {
@@ -137,8 +136,8 @@ fn summarize(object: &Value) -> Summary {
     summary
 }
 
-/// Looks at the init containers. Answers whether they still keep the pod, and how often and when
-/// last the sidecars among them were restarted.
+/// Adds the init containers to `summary`. Returns whether the pod is still initialising, and the sidecars'
+/// restart count and last restart time.
 fn init_containers(object: &Value, summary: &mut Summary) -> (bool, (i64, Option<Timestamp>)) {
     let specs = list(object, "spec.initContainers");
     let mut sidecar_restarts = 0;
@@ -193,7 +192,7 @@ fn main_containers(object: &Value, summary: &mut Summary) {
         }
     }
     if summary.reason == "Completed" {
-        // One container that is done does not speak for the others.
+        // One completed container does not make the pod `Completed`.
         if running && text(condition(object, "Ready"), "status") == "True" {
             summary.reason = "Running".to_owned();
         } else if let Some(failed) = failed {

@@ -5,10 +5,10 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-/// A member of an object, and what is read of it, or of its items if it is a list: all, if nothing is named.
+/// A field name and the subfields to read from it, or from its items if it is a list; empty for all.
 pub(super) struct Field(pub(super) &'static str, pub(super) &'static [Field]);
 
-/// A member with all that it has.
+/// A field that is read in full.
 pub(super) const fn whole(name: &'static str) -> Field {
     Field(name, &[])
 }

@@ -1,4 +1,4 @@
-//! What governs requests: admission policies, and the priority levels that share the server.
+//! Cells of admission policies, FlowSchemas and priority levels.
 
 use coracle_api::meta;
 use jiff::Timestamp;
@@ -70,7 +70,7 @@ fn go_selector(selector: &Value) -> String {
     )
 }
 
-/// By what FlowSchemas are sorted.
+/// The sort key of a FlowSchema.
 pub(super) fn precedence(schema: &Value) -> (i64, &str) {
     (int(schema, "spec.matchingPrecedence").unwrap_or_default(), meta::name(schema))
 }

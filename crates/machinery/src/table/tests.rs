@@ -17,7 +17,7 @@ fn row(group: &str, version: &str, plural: &str, object: Value) -> Value {
         "a cell needs a field that is not read"
     );
     let (columns, cells) = (&table["columnDefinitions"], table["rows"][0]["cells"].clone());
-    // The real server tells the age of an IPAddress without a column for it.
+    // kube-apiserver returns an age cell for an IPAddress, without a column for it.
     let columns = columns.as_array().unwrap().len() + usize::from(plural == "ipaddresses");
     assert_eq!(columns, cells.as_array().unwrap().len(), "{plural}");
     cells

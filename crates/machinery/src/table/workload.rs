@@ -1,4 +1,4 @@
-//! Workloads: wanted and present replicas, and what their pods are made of.
+//! Workload cells: desired and current replicas, containers and images.
 
 use coracle_api::selector::LabelSelector;
 use coracle_api::{meta, time};
@@ -26,7 +26,7 @@ fn containers(spec: &Value) -> (String, String) {
     (all("name"), all("image"))
 }
 
-/// A selector object as text; `<none>` if it chooses by nothing.
+/// Formats a label selector; `<none>` if it is empty.
 pub(super) fn selector(selector: &Value) -> String {
     match LabelSelector::from_json(selector) {
         Ok(parsed) => or_none(&parsed.to_string()).to_owned(),

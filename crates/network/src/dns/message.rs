@@ -1,4 +1,4 @@
-//! Messages: which are queries, how long their answers may be, and what others are asked.
+//! DNS messages: parsing queries, building size-limited responses and upstream queries.
 
 use hickory_proto::op::{
     Edns, Header, Message, MessageType, Metadata, OpCode, Query as QuestionEntry, ResponseCode,
@@ -9,58 +9,59 @@ use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder, BinEncoder
 
 use crate::datagram::DATAGRAM_BYTES_MAX;
 
-/// Bytes that everybody takes in a datagram (RFC 1035).
+/// The UDP payload size that every client accepts (RFC 1035).
 const DATAGRAM_BYTES_MIN: u16 = 512;
-/// Bytes of the shortest record: a compressed name, ten bytes and an IPv4 address. No more records are made than
-/// fit into an answer at that.
+/// Size of the smallest record: a compressed name, ten fixed bytes and an IPv4 address. Used to bound the
+/// number of records built for a response.
 const RECORD_BYTES_MIN: usize = 16;
-/// The bit of the third byte that marks an answer from which something is missing.
+/// The TC (truncation) bit in the third byte of the header.
 const TRUNCATED: u8 = 0b10;
 
-/// How a message came; its answer goes the same way.
+/// The transport of a query and its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transport {
     Udp,
     Tcp,
 }
 
-/// A question that the server may answer.
+/// A parsed, valid query.
 #[derive(Debug)]
 pub(super) struct Query {
-    /// As it was written: an answer repeats its upper and lower case.
+    /// In its original case, which the response echoes.
     pub(super) name: Name,
     pub(super) record_type: RecordType,
-    /// Without records yet.
+    /// The response, initially without records.
     pub(super) response: Response,
 }
 
-/// A message that is not such a question.
+/// The outcome for a message that is not a valid query.
 #[derive(Debug)]
 pub(super) enum Rejection {
     Ignored,
     Answered(Vec<u8>),
 }
 
-/// An answer that is being made.
+/// A response under construction.
 #[derive(Debug)]
 pub(super) struct Response {
     message: Message,
-    /// Bytes that the client takes.
+    /// The largest response the client accepts.
     bytes_max: u16,
 }
 
-/// What other name servers are asked, for an answer that needs theirs.
+/// A query for the upstream name servers, with the client response that depends on it.
 #[derive(Debug)]
 pub(crate) struct UpstreamQuery {
     message: Vec<u8>,
     response: Response,
-    /// Whether `response` has aliases, to which their records belong. Their answer is passed on as it is otherwise.
+    /// Whether `response` holds a CNAME chain to append the upstream records to. Otherwise the upstream
+    /// response is passed through.
     is_alias: bool,
     tcp_fallback: bool,
 }
 
 impl Query {
-    /// Reads a message. Which are refused, and how, follows CoreDNS.
+    /// Parses a query. Rejections and their response codes follow CoreDNS.
     pub(super) fn parse(message: &[u8], transport: Transport) -> Result<Self, Rejection> {
         let header = Header::read(&mut BinDecoder::new(message)).map_err(|_| Rejection::Ignored)?;
         let Header { metadata, counts } = header;
@@ -107,12 +108,12 @@ impl Response {
         Self { message, bytes_max }
     }
 
-    /// What the client calls the query; no two that are under way should have the same.
+    /// The client's transaction id, which should be unique among its in-flight queries.
     pub(super) fn id(&self) -> u16 {
         self.message.metadata.id
     }
 
-    /// The most records that may fit, and one more, so that it shows if they do not.
+    /// One more than the most records that can fit, so that truncation is detected.
     pub(super) fn records_max(&self) -> usize {
         usize::from(self.bytes_max) / RECORD_BYTES_MIN + 1
     }
@@ -125,24 +126,24 @@ impl Response {
         self.message.metadata.response_code = code;
     }
 
-    /// Adds to what answers the question.
+    /// Appends to the answer section.
     pub(super) fn add_answers(&mut self, records: impl IntoIterator<Item = Record>) {
         self.message.metadata.authoritative = true;
         self.message.answers.extend(records);
     }
 
-    /// Says who is responsible for a name without an answer.
+    /// Appends to the authority section of a negative response.
     pub(super) fn add_authorities(&mut self, records: impl IntoIterator<Item = Record>) {
         self.message.metadata.authoritative = true;
         self.message.authorities.extend(records);
     }
 
-    /// Adds what the client would ask for next.
+    /// Appends to the additional section.
     pub(super) fn add_additionals(&mut self, records: impl IntoIterator<Item = Record>) {
         self.message.additionals.extend(records);
     }
 
-    /// The answer of a query that failed.
+    /// Encodes an error response with `code`.
     pub(super) fn fail(mut self, code: ResponseCode) -> Vec<u8> {
         self.message.answers.clear();
         self.message.metadata.authoritative = false;
@@ -150,7 +151,8 @@ impl Response {
         self.encode()
     }
 
-    /// The message. Records that the client has no room for are left out, which is marked if they are answers.
+    /// Encodes the response, omitting records beyond the client's size limit. Only omitted answers count as
+    /// truncation.
     pub(super) fn encode(self) -> Vec<u8> {
         let Message { metadata, queries, answers, authorities, additionals, edns, .. } = &self.message;
         let mut bytes = Vec::new();
@@ -180,7 +182,7 @@ impl Response {
 }
 
 impl UpstreamQuery {
-    /// Asks what a client has asked.
+    /// Forwards the client's query unchanged.
     pub(super) fn forwarded(message: &[u8], response: Response, transport: Transport) -> Self {
         Self {
             message: message.to_owned(),
@@ -190,27 +192,27 @@ impl UpstreamQuery {
         }
     }
 
-    /// Asks what the last of the aliases in `response` leads to.
+    /// Queries for `target`, the end of the CNAME chain in `response`.
     pub(super) fn follow_alias(target: &Name, record_type: RecordType, response: Response) -> Self {
         let mut message = Message::new(0, MessageType::Query, OpCode::Query);
         message.metadata.recursion_desired = true;
         message.add_query(QuestionEntry::query(target.clone(), record_type));
-        // A question that is none gets no answer.
+        // If encoding fails, the empty message simply gets no response.
         let message = message.to_vec().unwrap_or_default();
         Self { message, response, is_alias: true, tcp_fallback: true }
     }
 
-    /// The message to send, with any transaction id.
+    /// The encoded query. The sender may replace its transaction id.
     pub(crate) fn message(&self) -> &[u8] {
         &self.message
     }
 
-    /// Whether an answer from which something is missing has to be asked for again by TCP.
+    /// Whether a truncated response must be retried over TCP.
     pub(crate) fn tcp_fallback(&self) -> bool {
         self.tcp_fallback
     }
 
-    /// The answer to the client once others have given theirs, or none.
+    /// Builds the client's response from the upstream one; SERVFAIL if there is none.
     pub(crate) fn into_response(self, upstream: Option<Vec<u8>>) -> Vec<u8> {
         let Self { mut response, is_alias, .. } = self;
         let Some(mut upstream) = upstream else { return response.fail(ResponseCode::ServFail) };
@@ -230,13 +232,13 @@ impl UpstreamQuery {
         }
     }
 
-    /// The answer to the client where too many questions are under way.
+    /// Builds a REFUSED response, for when too many upstream queries are in flight.
     pub(crate) fn refuse(self) -> Vec<u8> {
         self.response.fail(ResponseCode::Refused)
     }
 }
 
-/// An answer that is a header only.
+/// Encodes a response that consists of a header only.
 fn header_only(request: &Metadata, code: ResponseCode) -> Vec<u8> {
     let [first, second] = request.id.to_be_bytes();
     let mut bytes = vec![first, second, 0x80 | u8::from(request.op_code) << 3, code.low()];

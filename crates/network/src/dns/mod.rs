@@ -1,12 +1,12 @@
-//! Cluster DNS: queries and answers as messages, for guests that have a resolver of their own.
+//! Cluster DNS in wire format, for guests that bring their own resolver.
 //!
-//! [`respond`] is a function of a message and of the cluster's [`Names`], without I/O. What it cannot answer is a
-//! [`Question`] for the name servers of the node, which [`Upstream`] asks. `fabric::name_server` is the driver: it
-//! knows the pods.
+//! [`respond`] is a pure function of a message and the cluster's [`Names`]. What it cannot answer becomes an
+//! [`UpstreamQuery`], which [`Upstream`] sends to the node's name servers. `fabric::name_server` drives both
+//! on behalf of pods.
 //!
-//! Answers are those of CoreDNS as Kubernetes configures it: the plugin `kubernetes` with `pods insecure` and
-//! `ttl 30`, then `forward`. There are two differences. A name that exists never gets NXDOMAIN, whatever type is
-//! asked for (RFC 8020). And an alias whose target nobody could look up is a failure, which resolvers try again.
+//! Responses match CoreDNS as Kubernetes configures it: the `kubernetes` plugin with `pods insecure` and
+//! `ttl 30`, then `forward`. There are two differences. An existing name never gets NXDOMAIN, whatever the
+//! query type (RFC 8020). And a CNAME whose upstream lookup fails gets SERVFAIL, which resolvers retry.
 
 mod message;
 mod records;
@@ -25,18 +25,18 @@ use message::{Query, Rejection};
 pub(crate) use message::{Transport, UpstreamQuery};
 pub(crate) use upstream::{Upstream, framed};
 
-/// What becomes of a message that came to the name server.
+/// How the name server handles an incoming message.
 #[derive(Debug)]
 pub(crate) enum Reply {
-    /// This is the answer.
+    /// Send this response.
     Message(Vec<u8>),
-    /// Other name servers have to be asked first.
+    /// Query the upstream name servers first.
     Forward(UpstreamQuery),
-    /// It is itself an answer, or no message at all. Two servers that answered those would never end.
+    /// Drop it: it is a response, or not DNS at all. Replying could make two servers loop forever.
     Ignore,
 }
 
-/// Answers a message by what the cluster knows.
+/// Answers a query from the cluster's names.
 pub(crate) fn respond(names: &Names, message: &[u8], transport: Transport) -> Reply {
     let Query { name, record_type, mut response } = match Query::parse(message, transport) {
         Ok(query) => query,
@@ -69,7 +69,7 @@ pub(crate) fn respond(names: &Names, message: &[u8], transport: Transport) -> Re
                 return Reply::Forward(UpstreamQuery::follow_alias(&target, record_type, response));
             }
         }
-        // Aliases without an address at their end would be of no use.
+        // A CNAME chain is only useful if it ends in an address.
         Answer::Hosts(hosts) if records::has_address(record_type, &hosts) => {
             if let Some(target) = response.add_cname_chain(&name, &aliases) {
                 response.add_addresses(&target, record_type, &hosts);
@@ -83,7 +83,7 @@ pub(crate) fn respond(names: &Names, message: &[u8], transport: Transport) -> Re
     Reply::Message(response.encode())
 }
 
-/// The address that a name below `in-addr.arpa` or `ip6.arpa` stands for.
+/// Parses the address from a name under `in-addr.arpa` or `ip6.arpa`.
 fn parse_reverse_name(name: &Name) -> Option<IpAddr> {
     let range = name.parse_arpa_name().ok()?;
     (range.prefix_len() == range.max_prefix_len()).then(|| range.addr())

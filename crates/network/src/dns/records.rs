@@ -1,4 +1,4 @@
-//! What the cluster's names are as records.
+//! Builds resource records for the cluster's names.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -9,24 +9,24 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use super::message::Response;
 use crate::names::{Answer, Host, Names, VERSION_LABEL};
 
-/// How long clients may keep a record, in seconds.
+/// TTL of records, in seconds.
 const TTL_S: u32 = 30;
-/// The same for the version of the specification.
+/// TTL of the schema version's TXT record.
 const VERSION_TTL_S: u32 = 28_800;
-/// The version of the specification that the names follow.
+/// The implemented version of the Kubernetes DNS specification.
 const VERSION: &str = "1.1.0";
-/// What secondary servers would go by, if there were any: refresh, retry and expiry, in seconds.
+/// The SOA's refresh, retry and expire values, in seconds. There are no secondaries to use them.
 const SOA_TIMERS_S: (i32, i32, i32) = (7200, 1800, 86_400);
-/// Labels of the name of a Service or pod within the cluster's domain.
+/// Labels in a Service's or pod's name, not counting the cluster domain.
 const SERVICE_LABELS: usize = 3;
 
-/// Whether one of the hosts has an address of a record's type.
+/// Whether any host has an address of the given record type (A or AAAA).
 pub(super) fn has_address(record_type: RecordType, hosts: &[Host<'_>]) -> bool {
     hosts.iter().any(|host| matches_family(record_type, host.address))
 }
 
 impl Response {
-    /// Adds what a name of the cluster has of a type.
+    /// Adds a cluster name's records of the given type.
     pub(super) fn add_hosts(
         &mut self,
         name: &Name,
@@ -51,7 +51,8 @@ impl Response {
         }
     }
 
-    /// Adds each address once. Which comes first changes from query to query, for clients that take that one.
+    /// Adds one A or AAAA record per distinct address. The order rotates between queries, for clients that
+    /// only use the first.
     pub(super) fn add_addresses(&mut self, name: &Name, record_type: RecordType, hosts: &[Host<'_>]) {
         let mut seen = HashSet::new();
         let addresses = hosts.iter().map(|host| host.address);
@@ -64,7 +65,7 @@ impl Response {
         self.add_answers(addresses.into_iter().map(|address| record(name, address.into())));
     }
 
-    /// Adds where the hosts have their ports, and their addresses.
+    /// Adds SRV records for the hosts' ports, with their addresses as additional records.
     fn add_srv(&mut self, name: &Name, hosts: &[Host<'_>], names: &Names) {
         let service = name.trim_to(SERVICE_LABELS + domain_label_count(names));
         let weight = u16::try_from(100 / hosts.len().max(1)).unwrap_or_default().max(1);
@@ -73,7 +74,7 @@ impl Response {
             let label = host.label();
             let target =
                 label.as_ref().map_or(Ok(service.clone()), |label| service.prepend_label(label.as_bytes()));
-            // A name that would be too long is nobody's.
+            // Skip a target whose name would be too long.
             let Ok(target) = target else { continue };
             if located.insert((label.clone(), host.address)) {
                 self.add_additionals([record(&target, host.address.into())]);
@@ -84,7 +85,7 @@ impl Response {
         }
     }
 
-    /// Adds the server that is responsible for the cluster's names: this one.
+    /// Adds the cluster zone's NS record, which points to this server.
     fn add_ns(&mut self, zone: &Name, names: &Names) {
         let Some((text, server)) = names.server().and_then(|text| Some((fqdn(&text)?, text))) else {
             return;
@@ -96,14 +97,14 @@ impl Response {
         }
     }
 
-    /// Adds the names of an address.
+    /// Adds PTR records for a reverse lookup.
     pub(super) fn add_ptr(&mut self, name: &Name, targets: &[String]) {
         let targets = targets.iter().take(self.records_max()).filter_map(|target| fqdn(target));
         self.add_answers(targets.map(|target| record(name, RData::PTR(PTR(target)))).collect::<Vec<_>>());
     }
 
-    /// Adds a chain of aliases that begins at a name, and tells where it ends. Nothing is added where one of them is
-    /// no name.
+    /// Adds a CNAME chain starting at `name` and returns its final target. Adds nothing and returns `None` if
+    /// an alias is not a valid name.
     pub(super) fn add_cname_chain(&mut self, name: &Name, aliases: &[String]) -> Option<Name> {
         let (mut chain, mut end) = (Vec::new(), name.clone());
         for alias in aliases {
@@ -115,7 +116,7 @@ impl Response {
         Some(end)
     }
 
-    /// Says for how long clients may keep in mind that a name has no such record.
+    /// Adds the SOA record that lets clients cache a negative response.
     pub(super) fn add_negative_soa(&mut self, name: &Name, names: &Names) {
         self.add_authorities(soa_record(&name.trim_to(domain_label_count(names)), names));
     }
@@ -129,17 +130,17 @@ fn matches_family(record_type: RecordType, address: IpAddr) -> bool {
     record_type == if address.is_ipv4() { RecordType::A } else { RecordType::AAAA }
 }
 
-/// Labels of the cluster's domain.
+/// The number of labels in the cluster domain.
 fn domain_label_count(names: &Names) -> usize {
     names.domain().split('.').count()
 }
 
-/// An absolute name, given without its final dot.
+/// Parses a fully qualified name given without its trailing dot.
 fn fqdn(text: &str) -> Option<Name> {
     Name::from_ascii(format!("{text}.")).ok()
 }
 
-/// Who is responsible for the cluster's domain.
+/// The SOA record of the cluster zone.
 fn soa_record(zone: &Name, names: &Names) -> Option<Record> {
     let server = zone.prepend_label("dns").and_then(|name| name.prepend_label("ns")).ok()?;
     let mailbox = zone.prepend_label("hostmaster").ok()?;

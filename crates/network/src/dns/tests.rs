@@ -1,4 +1,4 @@
-//! Questions and their answers as text, and messages that are none.
+//! Queries with their expected responses as text, and malformed messages.
 
 use std::str::FromStr as _;
 
@@ -9,7 +9,7 @@ use super::*;
 use crate::fixtures::{ip, names};
 use crate::names::{NamedEndpoint, PortNames, ServiceNames};
 
-/// The authority of every answer without records.
+/// The authority section of every negative response.
 const ABSENT: &str =
     "| cluster.local. SOA ns.dns.cluster.local. hostmaster.cluster.local. 1700000000 7200 1800 86400 30";
 const ID: u16 = 0;
@@ -33,7 +33,7 @@ fn answer(message: &Message) -> Message {
     Message::from_vec(&bytes).unwrap()
 }
 
-/// The code, then the sections. What a record has in common with most is left out.
+/// Renders the response code and the sections, omitting the usual owner name and TTL.
 fn text(message: &Message) -> String {
     let asked = message.queries[0].name();
     let record = |record: &Record| {
@@ -55,7 +55,7 @@ fn text(message: &Message) -> String {
 #[test]
 fn answers_are_those_of_coredns() {
     let authority = ABSENT.replace("| cluster.local.", "NoError");
-    // A dash stands for the authority alone.
+    // A dash stands for a response with only the SOA record.
     let rows = [
         ("web.default.svc.cluster.local.", "A", "NoError A 10.0.0.9"),
         ("WEB.default.svc.Cluster.local.", "A", "NoError A 10.0.0.9"),
@@ -240,14 +240,14 @@ fn what_is_no_question_is_refused() {
     }
     let mut newer = Edns::new();
     newer.set_version(1);
-    // BADVERS has the number of BADSIG.
+    // BADVERS and BADSIG share a code.
     assert_eq!(with(&|message| message.edns = Some(newer.clone())), "BADSIG");
     let response = plain.clone().into_response();
     assert!(matches!(send(&response, Transport::Udp), Reply::Ignore));
     assert!(matches!(respond(&names(), &[0; 11], Transport::Udp), Reply::Ignore));
 }
 
-/// Bytes of questions are changed, cut off and repeated, always in the same way.
+/// Deterministic fuzzing: bytes of queries are mutated, truncated and repeated.
 #[test]
 fn hostile_messages_get_short_answers() {
     let names = names();
@@ -270,7 +270,7 @@ fn hostile_messages_get_short_answers() {
             match random(8) {
                 0 => message.truncate(at.max(1)),
                 1 => message.extend_from_within(at..),
-                // A pointer, which may lead to itself.
+                // A compression pointer, possibly to itself.
                 2 => message[at] = 0xc0,
                 _ => message[at] = random(256) as u8,
             }

@@ -1,7 +1,7 @@
-//! The name servers of the node, which know the names outside of the cluster.
+//! Client for the node's name servers, which resolve names outside the cluster.
 //!
-//! Each question has a socket and a transaction id of its own, so that nobody can answer it who has not seen it.
-//! There is nothing between two questions: no socket, no cache, no task.
+//! Each query gets its own socket and a random transaction id, to prevent off-path spoofing. No state is kept
+//! between queries: no socket, no cache, no task.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,25 +12,25 @@ use tokio::net::{TcpStream, UdpSocket};
 
 use crate::datagram::DATAGRAM_BYTES_MAX;
 
-/// Names the servers, by resolv.conf(5).
+/// Lists the name servers; see resolv.conf(5).
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// Where servers answer that are named without a port.
+/// The default port of a name server.
 const DNS_PORT: u16 = 53;
-/// Servers that are asked, as resolvers do; further ones are ignored.
+/// As in other resolvers, further `nameserver` entries are ignored.
 const SERVERS_MAX: usize = 3;
-/// How often each of them is, since a datagram may be lost.
+/// Attempts per server, since a datagram may be lost.
 const ATTEMPTS_MAX: usize = 2;
-/// How long one may take before the next is asked.
+/// How long to wait for one server before trying the next.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long all may take together: resolvers ask again after five seconds.
+/// Timeout for all attempts together: resolvers retry after five seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(4500);
-/// Bytes of the header, before the question.
+/// Size of the header, which precedes the question section.
 const HEADER_BYTES: usize = 12;
 
-/// Those who are asked.
+/// The upstream name servers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Upstream {
-    /// Empty: those of [`RESOLV_CONF`], which is read for each question, since machines change their network.
+    /// If empty, [`RESOLV_CONF`] is read for each query, since the machine may change networks.
     servers: Vec<SocketAddr>,
 }
 
@@ -39,8 +39,8 @@ impl Upstream {
         Self { servers }
     }
 
-    /// The first answer that comes, if one does in time. `needs_all` has one asked for by TCP that was too long for
-    /// a datagram.
+    /// Returns the first response, or `None` if none arrives in time. With `tcp_fallback`, a truncated
+    /// response is retried over TCP.
     pub(crate) async fn query(&self, query: &[u8], tcp_fallback: bool) -> Option<Vec<u8>> {
         let mut query = query.to_owned();
         query.get_mut(..2)?.copy_from_slice(&rand::random::<u16>().to_be_bytes());
@@ -65,7 +65,7 @@ impl Upstream {
     }
 }
 
-/// The servers that a resolv.conf names; without any, the machine itself is one.
+/// Returns the name servers in a resolv.conf, or localhost if it lists none.
 fn parse_resolv_conf(text: &str) -> Vec<SocketAddr> {
     let named = text.lines().filter_map(|line| {
         let mut words = line.split_whitespace();
@@ -82,7 +82,7 @@ async fn exchange(server: SocketAddr, query: &[u8], tcp_fallback: bool) -> io::R
     if !(tcp_fallback && is_truncated(&response)) {
         return Ok(response);
     }
-    // Part of an answer is better than none.
+    // A truncated response is better than none.
     Ok(exchange_tcp(server, query).await.unwrap_or(response))
 }
 
@@ -92,11 +92,11 @@ async fn exchange_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     let socket = UdpSocket::bind((any, 0)).await?;
-    // From then on it hears nobody else.
+    // A connected socket receives only from this server.
     socket.connect(server).await?;
     socket.send(query).await?;
     loop {
-        // There is no buffer while nothing has come.
+        // Allocate the buffer only once a datagram has arrived.
         socket.readable().await?;
         let mut response = Vec::with_capacity(DATAGRAM_BYTES_MAX);
         match socket.try_recv_buf(&mut response) {
@@ -120,7 +120,7 @@ async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     if is_response_to(&response, query) { Ok(response) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
 
-/// A message as streams carry it: behind its length.
+/// Adds the two-byte length prefix of DNS over TCP.
 pub(crate) fn framed(message: &[u8]) -> Vec<u8> {
     let length = u16::try_from(message.len()).unwrap_or(u16::MAX);
     let mut bytes = length.to_be_bytes().to_vec();
@@ -128,7 +128,7 @@ pub(crate) fn framed(message: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Whether a message is the answer to a question: it has its id and repeats it, unless it is an error.
+/// Whether `response` matches `query` in id and question. An error response may omit the question.
 fn is_response_to(response: &[u8], query: &[u8]) -> bool {
     let Some(([id @ .., flags, code], rest)) = response.split_first_chunk::<4>() else { return false };
     let question_matches = match rest {
@@ -144,7 +144,7 @@ fn is_truncated(response: &[u8]) -> bool {
     response.get(2).is_some_and(|flags| flags & 0b10 != 0)
 }
 
-/// The name that a message asks about, with type and class.
+/// The raw question of a message: name, type and class.
 fn question_section(message: &[u8]) -> Option<&[u8]> {
     let mut offset = HEADER_BYTES;
     while *message.get(offset)? != 0 {

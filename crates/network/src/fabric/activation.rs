@@ -1,7 +1,7 @@
-//! Connections to Services: one endpoint is picked and tried. Where the Service scales to zero the connection counts as
-//! load, and is held until a sync brings an endpoint that takes it.
+//! Endpoint selection for connections to Services. A connection to a scale-to-zero Service counts as load,
+//! and is held until a sync provides an endpoint that accepts it.
 //!
-//! What is held is bounded for each Service and for the node; connections beyond that are refused at once.
+//! Held connections are limited per Service and per node; further ones are refused immediately.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -16,14 +16,15 @@ use crate::load::{ConnectionGuard, WaiterGuard};
 use crate::routes::Routes;
 use crate::service::{Origin, PortRoute};
 
-/// Connections that a node holds: half of those that its node ports carry, so that other Services stay reachable.
+/// Maximum held connections per node: half the node ports' connection limit, so that other Services stay
+/// reachable.
 pub(super) const HELD_MAX: usize = 2048;
-/// Connections that a node holds for one Service.
+/// Maximum held connections per Service on one node.
 const SERVICE_HELD_MAX: u32 = 1024;
-/// For how long endpoints that refuse are tried again. A pod without a readiness probe is an endpoint before it listens,
-/// and one that has ended is until the next sync.
+/// How long refused connections are retried. A pod without a readiness probe is an endpoint before it
+/// listens, and a terminated pod remains one until the next sync.
 const RETRY_WINDOW: Duration = Duration::from_secs(2);
-/// The pause before such a try is a quarter of the time that has passed, and at least this.
+/// The retry delay is a quarter of the elapsed time, but at least this.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(2);
 
 /// A connection to a port of a Service.
@@ -31,7 +32,7 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(2);
 pub(super) struct ServiceCall {
     pub(super) origin: Origin,
     pub(super) client: IpAddr,
-    /// What the client has dialled.
+    /// The address that the client dialled.
     pub(super) to: SocketAddr,
 }
 
@@ -41,14 +42,14 @@ pub(super) struct EndpointPicker<'a, F> {
     call: ServiceCall,
     /// Finds the Service port in a snapshot.
     find: F,
-    /// The connection as load, and until when it may be held.
+    /// The guard that counts the connection as load, and the deadline for holding it.
     activation: Option<(ConnectionGuard, Instant)>,
-    /// Since when there have been endpoints to try.
+    /// When endpoints became available; starts the retry window.
     trying_since: Option<Instant>,
 }
 
 impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
-    /// A client that the port does not admit is no load, and is refused at once.
+    /// A client that the port does not admit is refused immediately and not counted as load.
     pub(super) fn new(fabric: &'a Fabric, route: &PortRoute, call: ServiceCall, find: F) -> Self {
         let activation = route.activation.as_ref().filter(|_| route.admits(call.client));
         let activation = activation.map(|it| (it.load.track_connection(), Instant::now() + it.timeout));
@@ -58,14 +59,14 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
     /// The endpoint to try next.
     ///
     /// # Errors
-    /// [`Error::ConnectionRefused`] where there is none, or none has come in time.
+    /// [`Error::ConnectionRefused`] if there is no endpoint, or none appears in time.
     pub(super) async fn pick(&mut self) -> Result<SocketAddr, Error> {
         let refused = Error::ConnectionRefused(self.call.to);
         let endpoint = match self.pick_now() {
             Some(endpoint) => endpoint,
             None => {
                 self.trying_since = None;
-                // Boxed, since few connections come here.
+                // Boxed, since few connections take this path.
                 Box::pin(self.await_endpoint()).await.ok_or(refused)?
             }
         };
@@ -75,7 +76,7 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
         Ok(endpoint)
     }
 
-    /// Pauses before another try after `error`, or gives the error back.
+    /// Waits before the next attempt, or returns `error` if there should be no retry.
     pub(super) async fn back_off(&self, error: Error) -> Result<(), Error> {
         let (Some((_, deadline)), Some(since)) = (&self.activation, self.trying_since) else {
             return Err(error);
@@ -84,12 +85,12 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
         let is_in_time = Instant::now() < (since + RETRY_WINDOW).min(*deadline);
         let Some(_permits) = self.hold().filter(|_| is_transient && is_in_time) else { return Err(error) };
         let delay = (since.elapsed() / 4).max(RETRY_DELAY_MIN);
-        // Either ends the pause.
+        // Retry after the delay or the next sync, whichever comes first.
         let _ = self.fabric.timeout(delay, self.fabric.inner.syncs.subscribe().changed()).await;
         Ok(())
     }
 
-    /// What counts the connection as load for as long as it is kept.
+    /// Returns the guard that counts the connection as load until dropped.
     pub(super) fn into_load(self) -> Option<ConnectionGuard> {
         self.activation.map(|(load, _)| load)
     }
@@ -104,7 +105,7 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
         let _permits = self.hold()?;
         let mut syncs = self.fabric.inner.syncs.subscribe();
         loop {
-            // After the subscription, so that no sync is missed.
+            // Check after subscribing, so that no sync is missed.
             if let Some(endpoint) = self.pick_now() {
                 return Some(endpoint);
             }

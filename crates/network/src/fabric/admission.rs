@@ -1,10 +1,9 @@
-//! Where NetworkPolicies are asked: as something leaves a pod of this node, and as something comes to one.
-//! What they refuse looks as if nobody listened, so that a guest hears of it soon.
+//! NetworkPolicy enforcement on egress from and ingress to this node's pods. Denied traffic looks like a
+//! closed port, so that the guest fails fast.
 //!
-//! A pod that has just started may be newer than the last sync. Its connections wait for the next one, and
-//! its datagrams are lost, as on a network that is not ready: it is isolated from its first moment. Its
-//! address may also not be known yet to those who would let it in, so that no connection is refused at once,
-//! and what datagrams they get of it waits as well.
+//! A new pod may be missing from the last sync. Its connections wait for the next sync and its datagrams are
+//! dropped, so it is isolated from the start. The policies of its peers may not list its address yet either,
+//! so denied connections and denied incoming datagrams get a grace period.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -19,40 +18,40 @@ use crate::pod::Pod;
 use crate::policies::{Direction, Flow, Verdict};
 use crate::routes::Routes;
 
-/// How long a connection that is not allowed waits for a sync that allows it. A busy master takes a second to
-/// tell of a new pod, and proxies of a large cluster may rest for another. Where policies drop packets instead,
-/// a connection comes to be whenever they let it, and its third try comes after as long.
+/// How long a denied connection waits for a sync that allows it. A busy master takes a second to report a new
+/// pod, and in a large cluster proxies may delay their sync by another. Implementations that drop packets get
+/// the same effect from retransmission: the third SYN is sent after this long.
 const REFUSAL_GRACE: Duration = Duration::from_secs(3);
 
-/// Datagrams that wait for a sync that lets them in; the next ones are lost. Somebody who is refused for good
-/// makes a node keep up to 8 MiB.
+/// Maximum datagrams waiting for a sync that allows them; further ones are dropped. A permanently denied
+/// sender can make a node buffer up to 8 MiB.
 pub(super) const HELD_MAX: usize = 128;
 
-/// How long somebody waits for a sync to change a verdict, counted from the first verdict.
+/// How long to wait for a sync to change each verdict, counted from the first evaluation.
 #[derive(Debug, Clone, Copy)]
 struct VerdictTimeouts {
     denied: Duration,
     undecided: Duration,
 }
 
-/// On whose behalf something is sent.
+/// The original source of a connection or datagram.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Originator<'a> {
     /// A pod of this node.
     Pod(&'a Pod),
     /// This node, as for probes.
     Node,
-    /// A pod of another node, or a client outside of the cluster that came to a port of the host.
+    /// A pod on another node, or an external client that connected to a port of the host.
     Remote(IpAddr),
 }
 
 impl Originator<'_> {
-    /// Whether it may reach what the host may.
+    /// Whether it is a `hostNetwork` pod, which may reach whatever the host can.
     pub(super) fn is_host_network(self) -> bool {
         matches!(self, Self::Pod(pod) if pod.spec.host_network)
     }
 
-    /// The client for whom this node speaks.
+    /// The remote client on whose behalf this node connects, if any.
     pub(super) fn client(self) -> Option<IpAddr> {
         match self {
             Self::Remote(client) => Some(client),
@@ -60,7 +59,7 @@ impl Originator<'_> {
         }
     }
 
-    /// The address that pods of this node judge; none for the node itself, which is always let in.
+    /// The peer address that ingress policies see; `None` for the node itself, which is always allowed.
     fn policy_peer(self) -> Option<IpAddr> {
         match self {
             Self::Pod(pod) => (!pod.spec.host_network).then_some(pod.ip),
@@ -74,14 +73,14 @@ impl Fabric {
     /// Waits until NetworkPolicies allow a connection from a pod of this node.
     ///
     /// # Errors
-    /// [`Error::ConnectionRefused`]; [`Error::TimedOut`] where nothing is known of the pod for long.
+    /// [`Error::ConnectionRefused`] if denied; [`Error::TimedOut`] if no sync covers the pod in time.
     pub(super) async fn authorize_egress(
         &self,
         originator: Originator<'_>,
         to: SocketAddr,
     ) -> Result<(), Error> {
         match originator {
-            // A Service may lead a pod to itself.
+            // A Service may route a pod to itself (hairpin).
             Originator::Pod(pod) if pod.ip != to.ip() => {
                 self.authorize_flow(pod, egress(to, Protocol::Tcp), to).await
             }
@@ -92,7 +91,7 @@ impl Fabric {
     /// Waits until NetworkPolicies allow a connection to a pod of this node.
     ///
     /// # Errors
-    /// As for the way out.
+    /// As for `authorize_egress`.
     pub(crate) async fn authorize_ingress(
         &self,
         pod: &Pod,
@@ -116,21 +115,21 @@ impl Fabric {
         }
     }
 
-    /// Waits until it is known what a new pod is held to, but not for long: there may be no API server.
+    /// Waits until a new pod's policies are known, but only briefly: there may be no API server.
     pub(crate) async fn wait_for_policies(&self, pod: &Pod) {
         let timeouts = VerdictTimeouts { denied: Duration::ZERO, undecided: REFUSAL_GRACE };
-        // Whatever is asked about the pod is decided from then on.
+        // Any check will do: once one is decided for the pod, all are.
         self.await_verdict(|routes| routes.evaluate_external_dns(&pod.spec), timeouts).await;
     }
 
-    /// Waits to know whether a pod may ask for names outside of the cluster.
+    /// Whether a pod may resolve names outside the cluster. Waits until its policies are known.
     pub(super) async fn allows_external_dns(&self, pod: &Pod) -> bool {
         let timeouts = VerdictTimeouts { denied: Duration::ZERO, undecided: CONNECT_TIMEOUT };
         self.await_verdict(|routes| routes.evaluate_external_dns(&pod.spec), timeouts).await
             == Verdict::Allowed
     }
 
-    /// Judges by the policies in force, and by those of each sync that comes while there is patience.
+    /// Evaluates the current policies, and again after each sync until allowed or timed out.
     async fn await_verdict(
         &self,
         evaluate: impl Fn(&Routes) -> Verdict,
@@ -143,7 +142,7 @@ impl Fabric {
         let started_at = Instant::now();
         let mut syncs = self.inner.syncs.subscribe();
         loop {
-            // After the subscription, so that no sync is missed.
+            // Evaluate after subscribing, so that no sync is missed.
             let verdict = evaluate();
             let limit = match verdict {
                 Verdict::Allowed => return verdict,
@@ -157,10 +156,10 @@ impl Fabric {
         }
     }
 
-    /// Whether a datagram may leave a pod of this node; if not, it is lost.
+    /// Checks egress policies for a datagram. `false` means they are not known yet: drop it.
     ///
     /// # Errors
-    /// [`Error::ConnectionRefused`], where a policy says so.
+    /// [`Error::ConnectionRefused`] if a policy denies it.
     pub(crate) fn authorize_datagram_egress(
         &self,
         pod: &Pod,
@@ -177,11 +176,11 @@ impl Fabric {
         }
     }
 
-    /// Hands a datagram to a pod of this node. One that it may not have waits for leave, as connections do, and
-    /// is then lost.
+    /// Delivers a datagram to a local pod. A denied one is held for the grace period, like a connection, and
+    /// then dropped.
     ///
     /// # Errors
-    /// [`Error::ConnectionRefused`], where nobody is.
+    /// [`Error::ConnectionRefused`] if no socket is bound at `to`.
     pub(crate) fn deliver_datagram(
         &self,
         pod: &Arc<Pod>,
@@ -199,21 +198,21 @@ impl Fabric {
         datagram_socket::deliver(pod, datagram, to)
     }
 
-    /// Keeps a datagram until a sync lets it in.
+    /// Holds a datagram until a sync allows it.
     fn hold_datagram(&self, pod: &Arc<Pod>, flow: Flow, datagram: Datagram, to: SocketAddr) {
         let Ok(permit) = Arc::clone(&self.inner.held_datagrams).try_acquire_owned() else { return };
         let (fabric, pod) = (self.clone(), Arc::clone(pod));
         self.inner.runtime.spawn(async move {
             if fabric.authorize_flow(&pod, flow, to).await.is_ok() {
                 pod.conntrack.insert((to.port(), datagram.from), Instant::now());
-                // Its receiver may have gone.
+                // The socket may have been closed meanwhile.
                 let _ = datagram_socket::deliver(&pod, datagram, to);
             }
             drop(permit);
         });
     }
 
-    /// Judges a datagram between a port of the pod and its peer. Answers to what passed do.
+    /// Evaluates policies for a datagram. Those of a tracked flow, such as replies, are allowed.
     fn evaluate_datagram(&self, pod: &Pod, flow: &Flow, flow_key: (u16, SocketAddr)) -> Verdict {
         let routes = self.inner.routes.load();
         if !routes.policies.may_restrict(&pod.spec) {

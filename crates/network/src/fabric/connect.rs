@@ -1,5 +1,5 @@
-//! Where a connection leads, and a datagram: to a pod of this node or another, to the endpoint of a Service, to
-//! the node itself, or out of the cluster.
+//! Routes connections and datagrams: to a local or remote pod, to a Service endpoint, to the node itself, or
+//! out of the cluster.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -23,15 +23,15 @@ use crate::service::{Origin, PortRoute, TrafficPolicy};
 use crate::stream::{Io, Stream};
 use crate::tunnel::{Header, splice};
 
-/// Where a connection from the host network leads.
+/// The destination of a connection from the host network.
 pub(crate) enum InboundTarget {
-    /// To a pod of this node, which gets the socket itself.
+    /// A local pod, which is handed the socket itself.
     Pod { permit: BacklogPermit, to: SocketAddr, from: SocketAddr },
-    /// To another node, or back to the host: somebody has to carry the bytes.
+    /// Another node or the host network; the caller has to proxy the data.
     Proxied(Stream),
 }
 
-/// Where a port of the node leads that a pod connects to.
+/// The target of a pod's connection to a port of its node.
 enum NodeTarget {
     NodePort(Arc<PortRoute>),
     HostPort(SocketAddr),
@@ -75,7 +75,7 @@ impl Fabric {
         Ok(Stream::new(io, from, to, Some(lease)).with_load(load))
     }
 
-    /// Whether a pod means another node of this machine by an address among those of loopback.
+    /// Whether, for this pod, `to` is the loopback address of another node on the same machine.
     pub(crate) fn is_colocated_node(&self, pod: &Pod, to: SocketAddr, is_udp: bool) -> bool {
         let is_other_loopback = to.ip().is_loopback() && to.ip() != IpAddr::V4(Ipv4Addr::LOCALHOST);
         is_other_loopback
@@ -84,21 +84,21 @@ impl Fabric {
             && self.colocated_node(&self.routes(), to.ip()).is_some()
     }
 
-    /// The other node of this machine that has an address among those of loopback. It lets connections through
-    /// to pods that share its network or have host ports, and to nothing else that listens there.
+    /// Finds the other node on this machine with this loopback address. It forwards only to its `hostNetwork`
+    /// pods and host ports, not to other listeners at that address.
     fn colocated_node<'a>(&self, routes: &'a Routes, address: IpAddr) -> Option<&'a Arc<NodeRoute>> {
         let node = if address.is_loopback() { routes.node_by_ip(address) } else { None };
         node.filter(|node| node.name != self.inner.config.node_name)
     }
 
-    /// Whether a pod meets its node at an address. Nodes of one machine have loopback addresses, where the
-    /// pod's own listeners come first.
+    /// Whether, for this pod, `to` addresses its node. Nodes that share a machine use loopback addresses,
+    /// where the pod's own listeners take precedence.
     fn is_node_address(&self, pod: &Pod, to: SocketAddr, is_udp: bool) -> bool {
         let is_candidate = to.ip().is_loopback() || to.ip() == self.inner.config.node_ip;
         is_candidate && !pod.spec.host_network && !pod.listens(to, is_udp)
     }
 
-    /// The Service port for datagrams behind a node port that a pod sends to.
+    /// The Service port behind the UDP node port that a pod sends to.
     pub(crate) fn datagram_node_port<'a>(
         &self,
         pod: &Pod,
@@ -108,12 +108,12 @@ impl Fabric {
         routes.datagram_node_ports.get(&to.port()).filter(|_| self.is_node_address(pod, to, true))
     }
 
-    /// Where a host port for datagrams leads that a pod sends to.
+    /// The target of the UDP host port that a pod sends to.
     pub(crate) fn datagram_host_port(&self, pod: &Pod, to: SocketAddr) -> Option<SocketAddr> {
         if self.is_node_address(pod, to, true) { self.resolve_host_port(to, true) } else { None }
     }
 
-    /// Where a node port or host port leads that a pod connects to.
+    /// Resolves a pod's connection to a node port or host port.
     fn resolve_node_target(&self, pod: &Pod, to: SocketAddr) -> Option<NodeTarget> {
         if !self.is_node_address(pod, to, false) {
             return None;
@@ -124,8 +124,8 @@ impl Fabric {
         self.resolve_host_port(to, false).map(NodeTarget::HostPort)
     }
 
-    /// Where a port of a node leads that a pod in its network listens at, or that is some pod's host port. At
-    /// localhost a pod has no neighbours: those are ordinary ports that its own containers may be about to open.
+    /// Resolves a host port, or a port that a `hostNetwork` pod listens on. Localhost never resolves to
+    /// another pod: the pod's own containers may be about to open that port.
     fn resolve_host_port(&self, to: SocketAddr, is_udp: bool) -> Option<SocketAddr> {
         let localhost: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
         if localhost.contains(&to.ip()) {
@@ -143,7 +143,7 @@ impl Fabric {
         })
     }
 
-    /// Where a connection leads that came from the host network to a node port, or to a load balancer.
+    /// Routes a connection from the host network to a node port or load balancer.
     pub(crate) async fn route_node_port(
         &self,
         to: SocketAddr,
@@ -167,7 +167,7 @@ impl Fabric {
         }
     }
 
-    /// Leads a connection of the host network to an endpoint.
+    /// Routes a connection from the host network to the endpoint `target`.
     async fn route_inbound(
         &self,
         policy: TrafficPolicy,
@@ -187,7 +187,7 @@ impl Fabric {
         Ok(InboundTarget::Proxied(Stream::new(io, from, target, None)))
     }
 
-    /// Where a connection leads that came to a host port from the host network.
+    /// Routes a connection from the host network to a pod's host port.
     pub(crate) async fn route_host_port(
         &self,
         pod: IpAddr,
@@ -199,14 +199,14 @@ impl Fabric {
         Ok(InboundTarget::Pod { permit: self.reserve_backlog(&pod, to).await?, to, from })
     }
 
-    /// Connects to a Service or an address. With the connection comes what counts it, where it is load.
+    /// Connects to a Service or an address. For a scale-to-zero Service, also returns the load guard.
     pub(super) fn open<'a>(
         &'a self,
         originator: Originator<'a>,
         from: SocketAddr,
         to: SocketAddr,
     ) -> BoxFuture<'a, Result<(Io, Option<ConnectionGuard>), Error>> {
-        // Compiled here, not in each crate that awaits it.
+        // Boxed so that it is compiled here, not in each crate that awaits it.
         Box::pin(self.connect_service_or_address(originator, from, to))
     }
 
@@ -249,7 +249,7 @@ impl Fabric {
         }
     }
 
-    /// Connects to an address that is no Service's, if the policies of both sides let it.
+    /// Connects to a non-Service address, if egress and ingress policies allow it.
     async fn connect_address(
         &self,
         routes: &Routes,
@@ -263,15 +263,15 @@ impl Fabric {
         }
     }
 
-    /// The pod of this node that has an address, and where it listens, if the policies of both sides allow the
-    /// connection. None where the address is elsewhere, to which the speaker may connect then.
+    /// Checks egress and ingress policies, and returns the local pod behind `to` with its listening address.
+    /// `None` means that the destination is not local and egress to it is allowed.
     async fn authorize_destination(
         &self,
         routes: &Routes,
         originator: Originator<'_>,
         to: SocketAddr,
     ) -> Result<Option<(Arc<Pod>, SocketAddr)>, Error> {
-        // This is the node itself, for which no policy holds.
+        // A `hostNetwork` pod counts as the node, to which no policy applies.
         if let Some(host_network) = self.host_network_pod(to, false) {
             return Ok(Some(host_network));
         }
@@ -284,7 +284,7 @@ impl Fabric {
         Ok(Some((pod, to)))
     }
 
-    /// Connects to an address that no pod of this node has.
+    /// Connects to an address that is not a local pod's.
     async fn connect_remote(
         &self,
         routes: &Routes,
@@ -316,7 +316,7 @@ impl Fabric {
         match routes.node_by_pod_ip(&to.ip()).or(colocated) {
             Some(node) if node.name == config.node_name => Err(missing()),
             Some(node) => {
-                // Policies know a pod in this node's network by the node's address.
+                // Policies identify a `hostNetwork` pod by the node's address.
                 let client =
                     if originator.is_host_network() { Some(config.node_ip) } else { originator.client() };
                 let header = Header { source: from, destination: to, client };
@@ -331,8 +331,8 @@ impl Fabric {
         }
     }
 
-    /// Sends a datagram to the pod of another node that it is for; whether it is for one. What is sent `as_host`
-    /// to other nodes of this machine needs no tunnel.
+    /// Tunnels a datagram to the node that owns its destination; `false` if there is no such node or no
+    /// tunnel. Traffic sent `as_host` to other nodes on this machine needs no tunnel.
     pub(crate) fn send_to_node(&self, routes: &Routes, header: Header, bytes: &Bytes, as_host: bool) -> bool {
         let to = header.destination.ip();
         let colocated = self.colocated_node(routes, to).filter(|_| !as_host);
@@ -343,7 +343,7 @@ impl Fabric {
         true
     }
 
-    /// Whether a datagram may leave the cluster, `as_host` or as a guest's.
+    /// Checks that a datagram may leave the cluster. `as_host` bypasses the egress setting.
     pub(crate) fn check_cluster_egress(
         &self,
         routes: &Routes,
@@ -363,12 +363,12 @@ impl Fabric {
         self.inner.config.egress.check(to, &self.inner.config.cluster_ranges)
     }
 
-    /// Where the host has what a pod that shares its network binds at an address.
+    /// The host address to bind when a `hostNetwork` pod binds `address`.
     pub(crate) fn host_bind_address(&self, address: IpAddr) -> IpAddr {
         if address.is_loopback() { address } else { self.inner.config.node_ip }
     }
 
-    /// The pod that listens at an address of the node, which it shares, and where.
+    /// Finds the `hostNetwork` pod listening at the node address `to`, and its address in the fabric.
     pub(crate) fn host_network_pod(&self, to: SocketAddr, is_udp: bool) -> Option<(Arc<Pod>, SocketAddr)> {
         let config = &self.inner.config;
         if !config.allow_host_network || to.ip() != config.node_ip {
@@ -380,8 +380,8 @@ impl Fabric {
         Some((Arc::clone(pod), SocketAddr::new(pod.ip, to.port())))
     }
 
-    /// Where something ends that another node sends: behind this node's own address are the pods that share its
-    /// network, and host ports. Not those for datagrams, whose answers would come from another address.
+    /// Translates the destination of tunnelled traffic: the node's own address maps to `hostNetwork` pods and
+    /// host ports. UDP host ports are excluded, because replies would come from a different address.
     pub(crate) fn translate_destination(&self, to: SocketAddr, is_udp: bool) -> SocketAddr {
         if let Some((_, at)) = self.host_network_pod(to, is_udp) {
             return at;
@@ -395,7 +395,7 @@ impl Fabric {
         pods.allocator.as_ref().is_some_and(|addresses| addresses.cidr().contains(&address))
     }
 
-    /// Connects to the master at `host`, or to that of the uplink: the node may reach no other.
+    /// Connects to the master at `host`, or through the uplink, whose master may be the only reachable one.
     async fn connect_api_server(
         &self,
         host: SocketAddr,
@@ -432,7 +432,7 @@ impl Fabric {
                     _ => Error::Unreachable { to, reason: error.to_string() },
                 }
             })?;
-        // Without it small writes wait for acknowledgements; nothing else depends on it.
+        // Best effort: it only keeps small writes from waiting for acknowledgements.
         let _ = socket.set_nodelay(true);
         Ok(Io::Host(socket))
     }
@@ -454,7 +454,7 @@ impl Fabric {
                     }
                 }
                 Err(error) => {
-                    // A caller that has gone needs no answer.
+                    // The caller may have been cancelled.
                     let _ = reply.send(Err(error));
                 }
             }

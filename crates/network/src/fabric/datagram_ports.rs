@@ -1,5 +1,5 @@
-//! Node ports and host ports for datagrams. Whoever sends to one from the host network has a conversation with
-//! one pod, to which the node itself seems to speak: its answers come back to the node wherever the pod is.
+//! UDP node ports and host ports. Each client on the host network gets a session with one pod. The pod sees
+//! the node as the source (SNAT), so replies return through this node wherever the pod runs.
 
 use std::collections::HashMap;
 use std::io;
@@ -20,9 +20,9 @@ use crate::conntrack::UDP_FLOW_TIMEOUT;
 use crate::datagram::DATAGRAM_BYTES_MAX;
 use crate::service::Origin;
 
-/// Datagrams of a client that wait to go inside; the next ones are lost.
+/// Maximum queued datagrams per client; further ones are dropped.
 const QUEUE_MAX: usize = 128;
-/// Clients that a port hears at once; others are lost until one has been silent for long.
+/// Maximum sessions per port. Datagrams from new clients are dropped until a session times out.
 const CLIENTS_MAX: usize = 1024;
 
 /// Opens a port of the host; it is closed when the guard is dropped.
@@ -36,13 +36,13 @@ pub(crate) fn listen(fabric: &Fabric, address: SocketAddr, target: ForwardTarget
     Ok(stop.drop_guard())
 }
 
-/// Hears every client. Their conversations end with this task.
+/// Dispatches incoming datagrams to per-client sessions, which end with this task.
 async fn serve(fabric: Weak<Inner>, socket: Arc<UdpSocket>, target: ForwardTarget) {
     let mut clients: HashMap<SocketAddr, Sender<Bytes>> = HashMap::new();
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     loop {
         let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
-            // The host's word that an answer found nobody, which the next may.
+            // The OS reports that an earlier reply was undeliverable; the socket is still usable.
             tokio::time::sleep(ERROR_BACKOFF).await;
             continue;
         };
@@ -61,13 +61,13 @@ async fn serve(fabric: Weak<Inner>, socket: Arc<UdpSocket>, target: ForwardTarge
             clients.insert(client, sender);
         }
         if let Some(queue) = clients.get(&client) {
-            // A full queue loses it.
+            // Dropped if the queue is full.
             let _ = queue.try_send(Bytes::copy_from_slice(&buffer[..length]));
         }
     }
 }
 
-/// What a client and a pod have to say to each other.
+/// Relays datagrams between one client and a pod.
 struct UdpSession {
     fabric: Fabric,
     target: ForwardTarget,
@@ -79,7 +79,7 @@ struct UdpSession {
 }
 
 impl UdpSession {
-    /// Goes on until both are silent for long or the port closes.
+    /// Runs until the session is idle for too long or the port closes.
     async fn run(mut self, mut incoming: Receiver<Bytes>) {
         let mut pod = None;
         loop {
@@ -88,7 +88,7 @@ impl UdpSession {
                     let Some(bytes) = bytes else { return };
                     pod = self.pick_endpoint(pod);
                     if let Some(to) = pod {
-                        // What finds nobody is lost.
+                        // Undeliverable datagrams are dropped.
                         let _ = self.pod_socket.forward(bytes, to, Some(self.client.ip()));
                     }
                 }
@@ -104,7 +104,7 @@ impl UdpSession {
         }
     }
 
-    /// The pod that the client talks to: the same as `before` for as long as it is there.
+    /// Picks the client's endpoint, keeping `previous` while it is usable.
     fn pick_endpoint(&self, previous: Option<SocketAddr>) -> Option<SocketAddr> {
         let at = match self.target {
             ForwardTarget::Pod(_, to) => return Some(to),

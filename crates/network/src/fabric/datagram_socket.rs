@@ -1,9 +1,9 @@
-//! Datagrams, as a pod's UDP sockets send them: straight into the queue of the pod that they are for, over
-//! the tunnel to its node, or through a socket of the host's where they leave the cluster.
+//! A pod's UDP socket. Datagrams go straight into a local pod's queue, through the tunnel to another node, or
+//! out of the cluster through a host socket.
 //!
-//! As with any UDP, what finds nobody or a full queue is lost. Answers of a Service's endpoint come from the
-//! Service's address, where the question went. A pod that shares the host's network has a socket there for
-//! each of its own.
+//! As usual with UDP, a datagram is dropped if there is no receiver or its queue is full. Replies from a
+//! Service's endpoint appear to come from the Service's address. Each socket of a `hostNetwork` pod is backed
+//! by a host socket.
 
 use std::collections::HashMap;
 use std::io;
@@ -30,12 +30,12 @@ use crate::service::Origin;
 use crate::traffic::Traffic;
 use crate::tunnel::Header;
 
-/// Datagrams that wait for a socket to take them; the next ones are lost.
+/// Capacity of a socket's receive queue; further datagrams are dropped.
 const QUEUE_MAX: usize = 128;
-/// Peers that a socket remembers: endpoints of Services, and others outside. Beyond it the one that it has
-/// not talked to for longest is forgotten.
+/// Maximum entries in a socket's tables of Service endpoints and external peers. The least recently used one
+/// is evicted.
 const PEERS_MAX: usize = 256;
-/// After an error nothing is received for so long, lest one that stays keeps a thread busy.
+/// Delay after a receive error, so that a persistent error does not cause a busy loop.
 pub(crate) const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 
 /// A bound socket of a pod. Dropping it frees its port.
@@ -45,15 +45,14 @@ pub struct DatagramSocket {
     pod: Arc<Pod>,
     lease: PortLease<Datagram>,
     queue: Receiver<Datagram>,
-    /// By the address that the guest knows: which endpoint of a Service has the conversation, and since
-    /// when it rests.
+    /// The chosen endpoint and time of the last send, keyed by the address that the guest sent to.
     services: HashMap<SocketAddr, (SocketAddr, Instant)>,
     host: Option<HostSocket>,
     traffic: Option<Arc<Traffic>>,
 }
 
 impl DatagramSocket {
-    /// Of a bound port, which a pod that shares the host's network takes there as well.
+    /// Creates a socket on a bound port. For a `hostNetwork` pod it also binds the port on the host.
     pub(crate) fn new(
         fabric: Fabric,
         pod: Arc<Pod>,
@@ -79,7 +78,7 @@ impl DatagramSocket {
     /// Sends a datagram; it may be lost.
     ///
     /// # Errors
-    /// [`Error::ConnectionRefused`] where nobody is, [`Error::Unreachable`], [`Error::AccessDenied`],
+    /// [`Error::ConnectionRefused`] if there is no receiver, [`Error::Unreachable`], [`Error::AccessDenied`],
     /// [`Error::Detached`].
     pub fn send(&mut self, bytes: Bytes, to: SocketAddr) -> Result<(), Error> {
         let length = bytes.len();
@@ -139,7 +138,7 @@ impl DatagramSocket {
         self.forward(bytes, target, None)
     }
 
-    /// Has the node's own name server answer.
+    /// Passes a DNS query to the node's built-in name server.
     fn query_dns(&self, message: &[u8], server: SocketAddr) -> Result<(), Error> {
         let (address, port) = (self.lease.address(), self.lease.port());
         if self.fabric.authorize_datagram_egress(&self.pod, port, server)?
@@ -150,12 +149,13 @@ impl DatagramSocket {
         Ok(())
     }
 
-    /// The address that others see.
+    /// The source address that peers see.
     fn source_ip(&self) -> IpAddr {
         if self.pod.spec.host_network { self.fabric.host_bind_address(self.pod.ip) } else { self.pod.ip }
     }
 
-    /// Sends to an address that is neither the pod's own nor a Service's; `client` is for whom the node does.
+    /// Sends to an address that is neither the pod's own nor a Service's. `client` is set when the node
+    /// forwards on an external client's behalf.
     pub(crate) fn forward(
         &mut self,
         bytes: Bytes,
@@ -192,7 +192,7 @@ impl DatagramSocket {
         let same_family = |host: &&mut HostSocket| host.is_ipv4 == to.is_ipv4();
         let host = match self.host.as_mut().filter(same_family) {
             Some(host) => host,
-            // Another socket in its place would give up the port of the host.
+            // Replacing the socket would release the port on the host.
             None if self.pod.spec.host_network => {
                 let reason = "the socket is bound to an address of the other family".to_owned();
                 return Err(Error::Unreachable { to, reason });
@@ -210,7 +210,7 @@ impl DatagramSocket {
         if let Some(peers) = &host.peers {
             insert_lru(&mut peers.lock(), to, Instant::now(), |last_used| *last_used);
         }
-        // Not by tokio, for which a new socket is not ready yet: the first datagram would be lost.
+        // Bypass tokio: it does not consider a new socket writable yet, so the first datagram would be lost.
         match sendto(&*host.socket, &bytes, SendFlags::empty(), &to) {
             // A full buffer loses datagrams, as on any host.
             Ok(_) | Err(Errno::AGAIN) => Ok(()),
@@ -218,7 +218,7 @@ impl DatagramSocket {
         }
     }
 
-    /// The next datagram, for callers that poll.
+    /// Polls for the next datagram.
     pub fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<Datagram, Error>> {
         let datagram = ready!(self.poll_next(cx))?;
         if let Some(traffic) = &self.traffic {
@@ -241,21 +241,21 @@ impl DatagramSocket {
     /// The next datagram. Cancel safe.
     ///
     /// # Errors
-    /// [`Error::Detached`], once the pod has left the network.
+    /// [`Error::Detached`] once the pod is detached.
     pub async fn receive(&mut self) -> Result<Datagram, Error> {
         std::future::poll_fn(|cx| self.poll_receive(cx)).await
     }
 }
 
-/// Puts a datagram into the queue of whoever has a socket there.
+/// Queues a datagram on the pod's socket bound at `to`.
 pub(crate) fn deliver(pod: &Pod, datagram: Datagram, to: SocketAddr) -> Result<(), Error> {
     let queue = pod.datagram_ports.listener(to.ip(), to.port()).ok_or(Error::ConnectionRefused(to))?;
-    // A full queue loses it.
+    // Dropped if the queue is full.
     let _ = queue.try_send(datagram);
     Ok(())
 }
 
-/// Keeps the peers that were talked to last.
+/// Inserts a peer, evicting the least recently used one if the table is full.
 fn insert_lru<T>(
     peers: &mut HashMap<SocketAddr, T>,
     peer: SocketAddr,
@@ -271,15 +271,15 @@ fn insert_lru<T>(
     peers.insert(peer, value);
 }
 
-/// Who was sent something, and when last.
+/// The time of the last send to each peer.
 type Peers = Arc<Mutex<HashMap<SocketAddr, Instant>>>;
 
-/// A socket of the host's.
+/// A UDP socket on the host network.
 #[derive(Debug)]
 struct HostSocket {
     socket: Arc<UdpSocket>,
     is_ipv4: bool,
-    /// Those who may answer; everybody may send where there are none.
+    /// The peers whose replies are accepted; `None` accepts any sender.
     peers: Option<Peers>,
     received: Receiver<Datagram>,
     _receiving: AbortOnDropHandle<()>,
@@ -300,7 +300,7 @@ impl HostSocket {
     }
 }
 
-/// Binds a socket of the host's.
+/// Binds a UDP socket on the host network.
 pub(crate) fn bind_host_socket(fabric: &Fabric, address: SocketAddr) -> io::Result<Arc<UdpSocket>> {
     let socket = std::net::UdpSocket::bind(address)?;
     socket.set_nonblocking(true)?;
@@ -314,12 +314,12 @@ async fn receive(socket: Arc<UdpSocket>, peers: Option<Peers>, sender: Sender<Da
         match socket.recv_from(&mut buffer).await {
             Ok((length, from)) if peers.as_ref().is_none_or(|peers| peers.lock().contains_key(&from)) => {
                 let bytes = Bytes::copy_from_slice(&buffer[..length]);
-                // A full queue loses it.
+                // Dropped if the queue is full.
                 let _ = sender.try_send(Datagram { from, bytes });
             }
-            // From a stranger.
+            // Unsolicited: drop it.
             Ok(_) => {}
-            // The host's word that a datagram found nobody, which the next may.
+            // The OS reports that an earlier datagram was undeliverable; the socket is still usable.
             Err(_) => tokio::time::sleep(ERROR_BACKOFF).await,
         }
     }
@@ -340,7 +340,7 @@ mod tests {
             matches!(socket.send("x".into(), to), Err(Error::ConnectionRefused(_))),
             "the pod's own loopback"
         );
-        // Past the rule that keeps guests from the host's loopback.
+        // Bypasses the egress check, which denies the host's loopback.
         socket.send_via_host("question".into(), to).unwrap();
         let mut buffer = [0; 100];
         let (length, from) = friend.recv_from(&mut buffer).unwrap();

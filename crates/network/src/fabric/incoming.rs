@@ -1,5 +1,5 @@
-//! What other nodes send to pods of this one. A node may only speak for its own pods, and reaches only pods
-//! of this node.
+//! Handles tunnelled traffic from other nodes. A peer may not use the addresses of another node's pods as its
+//! source, and can reach only this node's pods.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Weak};
@@ -17,7 +17,7 @@ use crate::tunnel::{
     DATAGRAMS, HANDSHAKE_TIMEOUT, Header, Identity, LinkStream, Verdict, read_datagram, splice,
 };
 
-/// How long a stream of a node that is not known waits for a sync that tells of it: it may just have joined.
+/// How long a stream from an unknown node waits for a sync that lists it: the node may just have joined.
 const JOIN_GRACE: Duration = Duration::from_secs(8);
 
 /// Serves one stream that a peer opened.
@@ -56,7 +56,7 @@ pub(super) async fn receive(fabric: Weak<Inner>, peer: Arc<Identity>, mut stream
     }
 }
 
-/// Hands on what a peer sends.
+/// Delivers a peer's datagrams to local pods.
 async fn receive_datagrams(fabric: Weak<Inner>, peer: &Identity, mut stream: LinkStream) {
     while let Ok((header, bytes)) = read_datagram(&mut stream).await {
         let Some(inner) = fabric.upgrade() else { return };
@@ -77,7 +77,7 @@ async fn deliver(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<St
     let Header { source, destination: to, .. } = *header;
     if !peer.is_in(&fabric.routes()) {
         let mut syncs = fabric.inner.syncs.subscribe();
-        // Whether it came is seen below.
+        // On timeout, the check below rejects the peer.
         let _ = tokio::time::timeout(JOIN_GRACE, async {
             syncs.wait_for(|_| peer.is_in(&fabric.routes())).await.is_ok()
         })
@@ -90,7 +90,7 @@ async fn deliver(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<St
     Ok(Stream::new(Io::Pipe(end), source, to, None))
 }
 
-/// The pod of this node that something is for, which must come from the peer's.
+/// Validates the peer and the source addresses it claims, and returns the local destination pod.
 fn destination_pod(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<Arc<Pod>, Error> {
     let Header { source, destination: to, client } = *header;
     let routes = fabric.routes();
@@ -101,7 +101,7 @@ fn destination_pod(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<
         let owner = routes.node_by_pod_ip(&address);
         owner.is_some_and(|owner| owner.name != peer.name) || fabric.local_pod(address).is_some()
     };
-    // What comes from there a guest takes for its own pod's.
+    // A guest would trust a localhost source as coming from its own pod.
     let is_localhost =
         [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)].contains(&source.ip());
     if is_localhost || is_spoofed(source.ip()) || client.is_some_and(is_spoofed) {

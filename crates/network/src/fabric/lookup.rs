@@ -1,5 +1,5 @@
-//! Names as pods look them up: their own, those of the cluster, and others where egress and NetworkPolicies
-//! allow it.
+//! Name resolution for pods: their own hostnames, cluster names, and external names where egress and
+//! NetworkPolicies allow it.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -17,7 +17,7 @@ use crate::routes::Routes;
 
 /// How long a name outside of the cluster may take to resolve.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes of the longest name that DNS can carry, with its final dot.
+/// Maximum length of a DNS name, including the trailing dot.
 const NAME_BYTES_MAX: usize = 254;
 
 impl Fabric {
@@ -45,7 +45,7 @@ impl Fabric {
         if !aliased.is_empty() {
             return Ok(aliased);
         }
-        // Before the search domains, for which a node without a link would wait.
+        // Checked before the search domains, whose lookups would stall on an offline node.
         if bare.eq_ignore_ascii_case(HOST_NAME) {
             return Ok(vec![HOST_ADDRESS]);
         }
@@ -62,7 +62,7 @@ impl Fabric {
         Err(unknown())
     }
 
-    /// One address of an absolute name, by chance; IPv4 where it has both.
+    /// Resolves a fully qualified name to a random one of its addresses, preferring IPv4.
     pub(super) async fn lookup_for_node(&self, name: &str) -> Result<IpAddr, Error> {
         if let Ok(address) = name.parse() {
             return Ok(address);
@@ -74,7 +74,7 @@ impl Fabric {
         chosen.ok_or_else(|| Error::NameNotFound(name.to_owned()))
     }
 
-    /// What an absolute name leads to, over aliases and out of the cluster.
+    /// Resolves a fully qualified name, following aliases and looking up external names.
     async fn resolve(&self, pod: Option<&Pod>, routes: &Routes, name: String) -> Option<Vec<IpAddr>> {
         let Resolution { mut aliases, answer } = routes.names.resolve(&name);
         match answer {

@@ -1,8 +1,8 @@
-//! The cluster's name server, as pods meet it at the Service `kube-system/kube-dns`. Each node answers for itself,
-//! within the call that sends a datagram, or in a task for each connection. While nobody asks there is nothing.
+//! The cluster's name server, at the Service `kube-system/kube-dns`. Each node answers locally: UDP inline in
+//! the send call, TCP in one task per connection. Nothing runs while it is idle.
 //!
-//! NetworkPolicies are asked as for any Service, as if a pod with the label `k8s-app=kube-dns` had its address. Who
-//! is let to it may also ask for names outside of the cluster, if guests may leave that at all.
+//! NetworkPolicies apply as for any Service, as if a pod labelled `k8s-app=kube-dns` had its address. A pod
+//! that may reach it may also resolve external names, provided that egress is enabled.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -20,14 +20,14 @@ use crate::pod::{self, Pod};
 use crate::ports::Queue;
 use crate::stream::{Io, Stream};
 
-/// Questions of all pods that others are asked at a time. Each takes a socket of the host, of which many systems give a
-/// process a thousand, and at most 64 KiB for its answer. The next ones are refused.
+/// Maximum in-flight upstream queries per node; further ones are refused. Each takes a host socket, of which
+/// many systems allow a process about a thousand, and up to 64 KiB for its response.
 pub(super) const UPSTREAM_QUERIES_MAX: usize = 256;
-/// How long a connection may rest, and a client may take for a message.
+/// Timeout for an idle connection, and for reading or writing one message.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Fabric {
-    /// Answers a datagram that a pod has sent to the name server. The answer may be lost as any other.
+    /// Answers a pod's UDP query. The response may be dropped like any datagram.
     pub(super) fn serve_dns_datagram(
         &self,
         pod: &Pod,
@@ -36,7 +36,7 @@ impl Fabric {
         client: Queue<Datagram>,
     ) {
         let send = move |response: Vec<u8>| {
-            // A full queue loses it, and the client may have gone.
+            // Dropped if the queue is full or the client's socket is closed.
             let _ = client.try_send(Datagram { from: server, bytes: response.into() });
         };
         match dns::respond(&self.routes().names, message, Transport::Udp) {
@@ -71,7 +71,7 @@ impl Fabric {
         Ok(Io::Pipe(near))
     }
 
-    /// Has the node's own name servers answer, as far as that is allowed and there is room.
+    /// Forwards a query upstream, subject to the egress setting and the concurrency limits.
     async fn query_upstream(&self, query: UpstreamQuery, permits: &Arc<Semaphore>) -> Vec<u8> {
         if !self.inner.config.egress.resolves_names() {
             return query.into_response(None);
@@ -89,16 +89,16 @@ impl Fabric {
 /// A connection to the name server.
 struct Client {
     stream: Stream,
-    /// For what it has others asked.
+    /// Limits this client's upstream queries.
     permits: Arc<Semaphore>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Client {
-    /// Answers one message after the other until the client ends, rests for long, or does not read.
+    /// Answers queries in order until the client closes, goes idle or stops reading.
     async fn serve(mut self, fabric: Weak<Inner>) {
         while let Some(message) = self.receive().await {
-            // A client that never lets it wait must not keep a thread.
+            // Yield, so that a client that always has a query ready cannot hog the thread.
             tokio::task::coop::consume_budget().await;
             let Some(inner) = fabric.upgrade() else { return };
             let fabric = Fabric { inner };
@@ -115,7 +115,7 @@ impl Client {
         }
     }
 
-    /// The next message; its memory grows as it comes.
+    /// Reads the next message. The buffer grows only as data arrives.
     async fn receive(&mut self) -> Option<Vec<u8>> {
         let read = async {
             let length = self.stream.read_u16().await?;

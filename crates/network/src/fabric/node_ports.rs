@@ -1,8 +1,7 @@
-//! Node ports and host ports: listening sockets of the host network whose connections lead
-//! inside. Node ports lead to a Service's endpoints and are opened and closed by syncs; which
-//! endpoint answers is decided per connection from the snapshot of that moment. Host ports lead
-//! to one pod and live as long as it is attached. The ports of load balancers are node ports with an address and a
-//! number of the Service's choice. Those for datagrams are served by `datagram_ports`.
+//! Node ports and host ports: listeners on the host network that forward into the cluster. Node ports forward
+//! to a Service's endpoints and are opened and closed by syncs; the endpoint is picked per connection from
+//! the current snapshot. Host ports forward to one pod for as long as it is attached. Load balancer ports are
+//! node ports whose address and number the Service chooses. UDP is handled in `datagram_ports`.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
@@ -26,35 +25,34 @@ use crate::routes::Routes;
 use crate::service::PortRoute;
 use crate::stream::{Io, Stream};
 
-/// Connections that all node ports of a node carry at once; further ones wait in the
-/// kernel's backlog.
+/// Maximum concurrent connections across all node ports; further ones wait in the kernel's backlog.
 const CONNECTIONS_MAX: usize = 4096;
-/// Pause after a failed accept, such as one for want of file descriptors.
+/// Delay after a failed accept, for example when out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// For each port that takes a privilege, the one that a load balancer serves it at where the process has none.
+/// Privileged ports, each with the port that a load balancer uses if it lacks permission to bind it.
 const FALLBACK_PORTS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
 
-/// The node ports for TCP of the last sync: `None` for one that is open, or why it is not.
+/// The TCP node ports of the last sync: `None` if open, otherwise the error message.
 pub type NodePortStates = BTreeMap<u16, Option<String>>;
 
-/// Where a socket of the host leads.
+/// Where a host socket forwards to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ForwardTarget {
-    /// To the endpoints of the Service with this address and port of the host.
+    /// The endpoints of the Service exposed at this host address.
     Service(SocketAddr),
-    /// To where the pod with this address listens.
+    /// The pod with this IP, at this listening address.
     Pod(IpAddr, SocketAddr),
 }
 
-/// A socket of the host that a Service wants.
+/// Identifies a host socket that a Service needs.
 type SocketKey = (Protocol, SocketAddr);
 
 #[derive(Debug)]
 struct OpenPort {
-    /// Ends its task, and so closes its socket.
+    /// Stops the port's task on drop, which closes the socket.
     _guard: DropGuard,
-    /// The port that was opened in its place, if any.
+    /// The fallback port, if that was opened instead.
     fallback: Option<u16>,
 }
 
@@ -73,7 +71,7 @@ impl NodePorts {
         Self { address, open: Mutex::default(), permits, states: watch::Sender::default() }
     }
 
-    /// Follows what [`Self::reconcile`] achieves.
+    /// Watches the results of [`Self::reconcile`].
     pub(crate) fn states(&self) -> watch::Receiver<NodePortStates> {
         self.states.subscribe()
     }
@@ -90,8 +88,7 @@ impl NodePorts {
         pod.spec.host_ports.iter().map(open).collect()
     }
 
-    /// Opens the host's port to where a pod listens that shares its network; it is closed when the guard
-    /// is dropped.
+    /// Opens the host port for a `hostNetwork` pod's listener. Dropping the guard closes it.
     pub(crate) fn open_for_host_network(
         &self,
         fabric: &Fabric,
@@ -105,7 +102,7 @@ impl NodePorts {
             .map_err(|error| Error::HostPort { address, reason: error.to_string() })
     }
 
-    /// Makes the open ports those of the snapshot; tells which could not be opened.
+    /// Opens and closes ports to match the snapshot. Returns those that could not be opened.
     pub(crate) fn reconcile(&self, fabric: &Fabric, routes: &Routes) -> Vec<PortProblem> {
         let desired = self.desired_sockets(routes);
         let is_balanced = |socket: &SocketKey| {
@@ -145,7 +142,7 @@ impl NodePorts {
         problems
     }
 
-    /// The sockets that Services want, with the precedence of [`Routes::at_host`].
+    /// The sockets that Services need, with the precedence of [`Routes::service_at_host`].
     fn desired_sockets<'a>(&self, routes: &'a Routes) -> BTreeMap<SocketKey, &'a Arc<PortRoute>> {
         let here = |((protocol, port), route)| ((protocol, SocketAddr::new(self.address, port)), route);
         let streams = routes.node_ports.iter().map(|(port, route)| ((Protocol::Tcp, *port), route));
@@ -157,7 +154,7 @@ impl NodePorts {
         desired
     }
 
-    /// Opens a Service's socket, or its `fallback` where the process may not.
+    /// Opens a Service's socket, or `fallback` if permission is denied.
     fn open_port(
         &self,
         fabric: &Fabric,
@@ -217,7 +214,7 @@ fn problem(route: &PortRoute, (protocol, at): SocketKey, message: String) -> Por
     }
 }
 
-/// The task of one port.
+/// The accept loop of one port.
 struct Acceptor {
     target: ForwardTarget,
     fabric: Weak<Inner>,
@@ -242,7 +239,7 @@ impl Acceptor {
     }
 }
 
-/// Leads one connection to where it belongs.
+/// Forwards one accepted connection to its target.
 async fn forward_connection(
     fabric: Fabric,
     inside: ForwardTarget,
@@ -257,7 +254,7 @@ async fn forward_connection(
         }
     };
     if routed.is_ok() {
-        // Without it small writes wait for acknowledgements; nothing else depends on it.
+        // Best effort: it only keeps small writes from waiting for acknowledgements.
         let _ = client.set_nodelay(true);
     }
     match routed {
@@ -273,13 +270,13 @@ async fn forward_connection(
         }
         Err(error) => {
             debug!(?inside, %error, "a connection from the host was refused");
-            // The client should see a refusal, not an orderly end.
+            // The client should see a reset, not a graceful close.
             let _ = client.set_zero_linger();
         }
     }
 }
 
-/// Carries a connection until both sides have finished or one has failed.
+/// Copies data in both directions until both sides finish or one fails.
 async fn relay(mut client: TcpStream, mut stream: Stream, stop: &CancellationToken) {
     let copy = tokio::io::copy_bidirectional(&mut client, &mut stream);
     if !matches!(stop.run_until_cancelled(copy).await, Some(Ok(_))) {

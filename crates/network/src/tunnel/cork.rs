@@ -1,4 +1,5 @@
-//! Fewer records of TLS and fewer packets for yamux, which writes a frame's header and its body apart.
+//! Write coalescing for yamux, which writes a frame's header and body separately. Saves TLS records and
+//! packets.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -6,7 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes that wait for more, or for a flush.
+/// Maximum bytes buffered until a large write or a flush.
 const BUFFER_BYTES_MAX: usize = 4 * 1024;
 
 /// Holds small writes back, as `TCP_CORK` does, and sends them in one call with the next large one. A `BufWriter`
@@ -21,7 +22,7 @@ impl<T: AsyncWrite + Unpin> Cork<T> {
         Self { socket, buffer: Vec::new() }
     }
 
-    /// Writes once: what is held, and then `data`. Gives the bytes of `data` that went along.
+    /// Writes the buffer and `data` in one call. Returns how many bytes of `data` were written.
     fn poll_send(&mut self, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         let parts = [IoSlice::new(&self.buffer), IoSlice::new(data)];
         let count = ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, &parts))?;

@@ -1,5 +1,5 @@
-//! Datagrams between pods of two nodes. A node sends those of its pods over one stream of its link to the
-//! other, which answers over one of its own. What a stream cannot take in time is lost, as on any network.
+//! UDP between pods on different nodes. Each direction uses one stream of the link, opened by the sending
+//! node. Datagrams are dropped when the stream cannot keep up.
 //!
 //! Such a stream begins with the byte [`DATAGRAMS`]. Each datagram is a [`Header`], a length of two bytes,
 //! big endian, and as many bytes.
@@ -17,14 +17,14 @@ use super::Tunnels;
 use super::wire::Header;
 use crate::routes::NodeRoute;
 
-/// What a stream of datagrams begins with, in place of the version of a header.
+/// The first byte of a datagram stream, in place of a header's version.
 pub(crate) const DATAGRAMS: u8 = 2;
-/// Datagrams that wait for the stream to a node; the next ones are lost.
+/// Maximum queued datagrams per peer node; further ones are dropped.
 const QUEUE_MAX: usize = 256;
-/// A stream without datagrams for so long is closed.
+/// A stream that is idle for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A datagram on its way.
+/// A datagram's addresses and payload.
 pub(crate) type TunneledDatagram = (Header, Bytes);
 
 impl Tunnels {
@@ -46,11 +46,12 @@ impl Tunnels {
             senders.insert(node.name.clone(), sender.clone());
             sender
         });
-        // A full queue loses it.
+        // Dropped if the queue is full.
         let _ = sender.try_send(tunneled);
     }
 
-    /// Sends what comes until the link breaks or nothing comes for long; the next datagram begins anew.
+    /// Sends queued datagrams until the link fails or the stream goes idle. The next datagram starts a new
+    /// task.
     async fn run_datagram_sender(self: &Arc<Self>, node: &NodeRoute, mut queue: Receiver<TunneledDatagram>) {
         let Ok(link) = self.link(node).await else { return };
         let Some(mut stream) = link.open().await else { return };
@@ -67,7 +68,7 @@ impl Tunnels {
     }
 }
 
-/// Reads the next datagram that a peer sends over such a stream.
+/// Reads the next datagram from a datagram stream.
 pub(crate) async fn read_datagram<R: AsyncRead + Unpin>(reader: &mut R) -> io::Result<TunneledDatagram> {
     let header = Header::read(reader).await?;
     let mut bytes = vec![0; usize::from(reader.read_u16().await?)];

@@ -1,5 +1,5 @@
-//! Who is at the other end of a tunnel. A certificate outlives its Node, and the name may be given to another device:
-//! the uid in its subject tells the two apart.
+//! The identity of a tunnel peer. A certificate outlives its Node, whose name may be reused by another
+//! device; the UID in the subject distinguishes the two.
 
 use std::io;
 
@@ -8,19 +8,19 @@ use rustls::pki_types::CertificateDer;
 
 use crate::routes::{NodeRoute, Routes};
 
-/// What the common name of a node's certificate begins with.
+/// The prefix of a node certificate's common name.
 const NODE_NAME_PREFIX: &str = "system:node:";
 
-/// The node that a verified certificate speaks for.
+/// The node that a verified certificate identifies.
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) name: String,
-    /// That of the Node which the certificate is bound to. Only those of nodes that joined by token are.
+    /// UID of the Node that the certificate is bound to. Set only for nodes that joined by token.
     pub(crate) uid: Option<String>,
 }
 
 impl Identity {
-    /// That of a chain which TLS has verified.
+    /// Extracts the identity from a chain that TLS has verified.
     pub(super) fn from_certificates(certificates: Option<&[CertificateDer<'_>]>) -> io::Result<Self> {
         let denied = |reason: String| io::Error::new(io::ErrorKind::PermissionDenied, reason);
         let certificate = certificates.and_then(<[_]>::first);
@@ -33,7 +33,7 @@ impl Identity {
         }
     }
 
-    /// Whether it is this very node.
+    /// Whether the name, and the UID if there is one, match `node`.
     pub(super) fn matches(&self, node: &NodeRoute) -> bool {
         self.name == node.name && self.uid.as_ref().is_none_or(|uid| uid.starts_with(&node.uid_prefix))
     }
@@ -43,7 +43,7 @@ impl Identity {
         routes.node(&self.name).is_some_and(|node| self.matches(node))
     }
 
-    /// Whether another node has its name.
+    /// Whether its name now belongs to a different Node.
     pub(super) fn is_replaced_in(&self, routes: &Routes) -> bool {
         routes.node(&self.name).is_some_and(|node| !self.matches(node))
     }

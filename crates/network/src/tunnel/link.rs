@@ -1,6 +1,5 @@
-//! One connection between two nodes, multiplexed by yamux. A task drives it: it hands out
-//! streams that this side asks for, passes on those that the peer opens, and closes the
-//! connection after a long time without any.
+//! One connection between two nodes, multiplexed by yamux. A driver task opens outbound streams on request,
+//! hands over inbound ones, and closes the connection when it is idle.
 
 use std::future::poll_fn;
 use std::io;
@@ -20,21 +19,21 @@ pub(crate) use yamux::Mode;
 
 use super::cork::Cork;
 
-/// Streams that yamux carries on one connection, of both sides together.
+/// The yamux stream limit per connection, for both sides together.
 const STREAMS_MAX: usize = 4096;
-/// Streams that one side opens; further connects wait for one to end. Below half of the
-/// whole, because a finished stream counts for yamux until its task has noticed.
+/// Maximum outbound streams; further connects wait. Less than half the total, because yamux counts a finished
+/// stream until its task notices.
 const STREAMS_OPENED_MAX: usize = 1900;
-/// Streams of the peer that are open at once; a further one is reset.
+/// Budget for concurrent inbound streams. One is reset if the total reaches this plus the outbound limit.
 const STREAMS_ACCEPTED_MAX: usize = 2000;
 /// Bytes by which the windows of a connection's streams may grow together, beyond the 256 KiB that each begins with.
 /// A stream moves one window per round trip, and yamux doubles the window of one whose reader keeps up.
 const WINDOW_GROWTH_BYTES_MAX: usize = 16 << 20;
-/// Bytes of a frame of yamux: room for the largest batch of a stream.
+/// Maximum yamux frame size, large enough for a stream's largest batch.
 const FRAME_BYTES_MAX: usize = super::wire::BATCH_BYTES_MAX + 64;
-/// Requests for a stream that wait for the task.
+/// Capacity of the driver's queue of stream requests.
 const REQUESTS_MAX: usize = 64;
-/// A connection without streams for this long, at least, is closed.
+/// A connection without streams for at least this long is closed.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(120);
 /// How long an orderly close may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -148,7 +147,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Driver<T> {
                 }
                 Some(Event::Opened(request, stream)) => {
                     self.used = true;
-                    // Whoever asked may have given up; the stream is then dropped.
+                    // The requester may have been cancelled; the stream is then dropped.
                     let _ = request.send(stream);
                 }
                 Some(Event::IdleCheck) if self.is_used() => {
@@ -191,12 +190,12 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Driver<T> {
         self.idle.as_mut().poll(cx).map(|()| Event::IdleCheck)
     }
 
-    /// Refuses further requests, so that their senders dial anew, and says goodbye.
+    /// Rejects further requests, so that their senders redial, and closes gracefully.
     async fn close(mut self) {
         self.requests.close();
         while self.requests.try_recv().is_ok() {}
         let close = poll_fn(|cx| self.connection.poll_close(cx));
-        // A peer that does not answer is left.
+        // Give up on an unresponsive peer.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, close).await;
     }
 }
@@ -245,7 +244,7 @@ mod tests {
         let ((near, far), stop) = (tokio::io::duplex(64 << 10), CancellationToken::new());
         let (streams, mut accepted) = mpsc::channel(1);
         let _far = Link::start(far, Mode::Server, move |it| streams.try_send(it).unwrap(), &stop);
-        // The first ping waits for the other side, and gives the time of a round trip.
+        // The first ping waits for the other side and sets the round-trip estimate.
         tokio::time::sleep(Duration::from_millis(300)).await;
         let near = Link::start(near, Mode::Client, drop, &stop);
         let (mut stream, bulk) = (near.open().await.unwrap(), vec![0; 16 << 20]);

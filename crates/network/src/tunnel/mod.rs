@@ -1,7 +1,6 @@
-//! Tunnels between nodes: one mutual-TLS connection per peer carries the streams between
-//! the pods of both, whoever dialled it. It goes straight to the peer or through the masters
-//! (`path`), and is closed when long unused. A peer proves which node it is
-//! (`identity`). What it may do with the streams that it opens is decided by the fabric.
+//! Node-to-node tunnels: one mutual-TLS connection per peer carries pod streams in both directions, whichever
+//! side dialled. It is direct or relayed by the masters (`path`), and closed when idle. Peers are
+//! authenticated in `identity`; the fabric authorises their streams.
 
 mod cork;
 mod datagrams;
@@ -36,23 +35,23 @@ pub(crate) use self::wire::{Header, Verdict, splice};
 use crate::error::Error;
 use crate::routes::{NodeRoute, Routes};
 
-/// Accepted connections whose TLS handshake is not finished; further ones wait in the
-/// kernel's backlog.
+/// Maximum concurrent inbound TLS handshakes; further connections wait in the kernel's backlog.
 const HANDSHAKES_MAX: usize = 64;
 /// How long a direct handshake, or the header of a stream, may take.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A peer that has not answered a header after so long may be at another master by now. Longer than a refusal by
-/// policies takes.
+/// A peer that has not answered a header by then may have moved to another master. Longer than a
+/// NetworkPolicy denial takes.
 const VERDICT_OVERDUE: Duration = Duration::from_secs(4);
-/// A silent peer is probed after this long, this often, and given up after so many misses.
+/// TCP keepalive: idle time, probe interval and probe count.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_PROBES: u32 = 5;
-/// As long for bytes that are not acknowledged, in milliseconds. No probes are sent then, and the system would go on
-/// for a quarter of an hour: requests to a node that has lost power must fail in time to be sent elsewhere.
+/// `TCP_USER_TIMEOUT`, as long as the keepalive total. No probes are sent while data is unacknowledged, and
+/// the kernel would retransmit for 15 minutes: requests to a node that has lost power must fail in time to be
+/// retried elsewhere.
 #[cfg(target_os = "linux")]
 const TCP_USER_TIMEOUT_MS: u32 = 15_000;
-/// Pause after a failed accept.
+/// Delay after a failed accept.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Mutual TLS between nodes. Both configurations must trust only the cluster's CA; the
@@ -62,7 +61,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 pub struct TunnelConfig {
     /// Where this node accepts tunnels; port 0 chooses one. `None` opens no port.
     pub listen: Option<SocketAddr>,
-    /// The way through the masters, to and from nodes that cannot be reached otherwise.
+    /// The relay through the masters, for nodes that cannot connect directly.
     pub uplink: Option<Uplink>,
     /// For accepted connections.
     pub server: Arc<rustls::ServerConfig>,
@@ -76,7 +75,7 @@ impl fmt::Debug for TunnelConfig {
     }
 }
 
-/// What is done with a stream that a peer opened, whose identity comes with it.
+/// Handles an inbound stream, given the peer's identity.
 type StreamHandler = dyn Fn(Arc<Identity>, LinkStream) + Send + Sync;
 
 /// This node's end of all tunnels.
@@ -84,21 +83,21 @@ pub(crate) struct Tunnels {
     address: Option<SocketAddr>,
     listener: Mutex<Option<(StdTcpListener, SocketAddr)>>,
     uplink: Option<Uplink>,
-    /// Where the peers say that they listen.
+    /// Provides the peers' advertised tunnel addresses.
     routes: ArcSwap<Routes>,
     acceptor: TlsAcceptor,
     connector: TlsConnector,
     peers: Mutex<HashMap<String, Peer>>,
-    /// All that may be open, whether or not new streams take them.
+    /// Every link that may still be open, including those no longer used for new streams.
     links: Mutex<Vec<(Arc<Identity>, Link)>>,
-    /// By node, whoever sends it the datagrams of this one.
+    /// The outgoing datagram queue for each node.
     senders: Mutex<HashMap<String, mpsc::Sender<TunneledDatagram>>>,
     receive: Arc<StreamHandler>,
     stop: CancellationToken,
 }
 
 impl Tunnels {
-    /// Opens the listening socket; its answer to port 0 is in [`Tunnels::address`].
+    /// Binds the listener. The port chosen for port 0 is reported by [`Tunnels::address`].
     pub(crate) fn bind(address: SocketAddr) -> Result<(StdTcpListener, SocketAddr), Error> {
         let open = || {
             let listener = StdTcpListener::bind(address)?;
@@ -138,11 +137,11 @@ impl Tunnels {
         self.uplink.as_ref()
     }
 
-    /// Takes new routes, closes the tunnels of nodes that are no longer in the cluster, and drops what is known of them.
+    /// Applies new routes, closing the tunnels and dropping the state of nodes that have left the cluster.
     pub(crate) fn update_routes(&self, routes: &Arc<Routes>) {
         let links = self.links.lock();
         let before = self.routes.swap(Arc::clone(routes));
-        // One that neither know may just have joined.
+        // A peer that is in neither snapshot may just have joined.
         let is_gone =
             |peer: &Identity| peer.is_replaced_in(routes) || (peer.is_in(&before) && !peer.is_in(routes));
         links.iter().filter(|(peer, _)| is_gone(peer)).for_each(|(_, link)| link.close());
@@ -196,7 +195,7 @@ impl Tunnels {
     ) -> Result<LinkStream, Error> {
         let to = header.destination;
         let unreachable = |reason: String| Error::Unreachable { to, reason };
-        // A link may close as it is taken; then there is a second chance with a new one.
+        // A link may close just as it is picked, so retry once with a new one.
         let mut stream = None;
         for _ in 0..2 {
             let link = self.link(node).await.map_err(unreachable)?;
@@ -229,11 +228,11 @@ impl Tunnels {
     }
 }
 
-/// Small frames must not wait for each other, and a vanished peer must be noticed.
+/// Disables Nagle's algorithm for small frames, and enables dead peer detection.
 fn tune_socket(stream: TcpStream) -> BoxIo {
     use rustix::net::sockopt;
     let socket = &stream;
-    // Each of these is an improvement, none a condition.
+    // All of these are best effort.
     let _ = socket.set_nodelay(true);
     let _ = sockopt::set_socket_keepalive(socket, true);
     let _ = sockopt::set_tcp_keepidle(socket, KEEPALIVE_IDLE);

@@ -1,9 +1,8 @@
-//! Which way the tunnel to a peer goes.
+//! Chooses between a direct and a relayed tunnel to a peer.
 //!
-//! The peer's own address is dialled first, and the masters' relay a moment later. Whichever of the two nodes has a
-//! relayed tunnel and knows an address of the other tries that now and then, so a node that can be reached gets a
-//! direct tunnel even to one that cannot. Streams stay on the tunnel that they began on. TLS is between the two
-//! nodes either way.
+//! The peer's address is dialled first, and the masters' relay a moment later. While a tunnel is relayed,
+//! each node that knows the other's address probes it periodically, so a direct tunnel forms even if only one
+//! of them is reachable. Existing streams stay on their tunnel. TLS is end to end either way.
 
 use std::io;
 use std::sync::Arc;
@@ -22,35 +21,35 @@ use super::link::{Link, Mode};
 use super::{HANDSHAKE_TIMEOUT, Tunnels, tune_socket};
 use crate::routes::NodeRoute;
 
-/// How long the peer's own address has before the relay is dialled beside it.
+/// How long the direct dial runs before the relay is dialled in parallel.
 const HEAD_START: Duration = Duration::from_millis(300);
-/// How long a relayed handshake may take, which crosses two links that may both be bad. A connect gives up earlier,
-/// and the next one finds the tunnel.
+/// Timeout for a relayed handshake, which crosses two possibly poor links. A connect times out earlier, but
+/// the next one can use the tunnel.
 const RELAYED_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(40);
-/// How often the peer's own address is tried again while a relayed tunnel gets new streams.
+/// How often a direct dial is retried while a relayed tunnel gets new streams.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
-/// Pause after a failed dial, doubling up to the maximum. Connects in between fail at once
-/// with the reason of the last dial.
+/// Backoff after a failed dial, doubling up to the maximum. Meanwhile connects fail immediately with the last
+/// error.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
-/// The way of a tunnel.
+/// How a tunnel reaches the peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Path {
     Direct,
     Relayed,
 }
 
-/// What is known of one other node.
+/// The connection state for one peer node.
 pub(super) type Peer = watch::Sender<PeerState>;
 
 #[derive(Default)]
 pub(super) struct PeerState {
     link: Option<(Link, Path)>,
     is_dialling: bool,
-    /// The link is relayed, and slow to answer: another is dialled, and replaces it if that works.
+    /// The link is relayed and unresponsive: a new one is dialled and, on success, replaces it.
     is_suspect: bool,
-    /// When its own address was last tried.
+    /// When a direct dial was last attempted.
     probed_at: Option<Instant>,
     failure: Option<Failure>,
 }
@@ -105,7 +104,7 @@ impl Tunnels {
         }
     }
 
-    /// Takes a connection that a peer has dialled.
+    /// Completes the handshake of an inbound connection and registers its link.
     pub(super) async fn accept_peer(
         self: Arc<Self>,
         socket: BoxIo,
@@ -141,7 +140,7 @@ impl Tunnels {
         self.peers.lock().entry(name.to_owned()).or_default().clone()
     }
 
-    /// Dials in a task of its own, which goes on when whoever asked gives up.
+    /// Dials in a separate task, which continues if the caller is cancelled.
     fn dial_if_due(self: &Arc<Self>, peer: &Peer, node: &NodeRoute) {
         let is_due = peer.send_if_modified(|state| {
             let now = Instant::now();
@@ -214,19 +213,19 @@ impl Tunnels {
         Ok(())
     }
 
-    /// Serves a connection, and opens further streams on it unless there is a better one. Among equals the newer
-    /// is better: a peer that dials again knows that the older is dead.
+    /// Starts a link and uses it for new streams, unless it is relayed and a direct one exists. The newer
+    /// link wins a tie: a peer that redials knows that the older one is dead.
     fn register_link(&self, identity: Identity, socket: BoxIo, mode: Mode, path: Path) {
         debug!(peer = identity.name, ?path, "a tunnel is open");
         let identity = Arc::new(identity);
         let (receive, from) = (Arc::clone(&self.receive), Arc::clone(&identity));
         let link = Link::start(socket, mode, move |stream| receive(Arc::clone(&from), stream), &self.stop);
         {
-            // Under the lock that new routes come by: either they find the link, or it finds them.
+            // Route updates take the same lock, so either they see this link or we see their routes.
             let mut links = self.links.lock();
             links.retain(|(_, link)| !link.is_closed());
             links.push((Arc::clone(&identity), link.clone()));
-            // It may be the routes that are out of date, so its streams wait for the next ones.
+            // The routes may be stale, so keep the link open: its streams wait for the next sync.
             if identity.is_replaced_in(&self.routes.load()) {
                 return;
             }
@@ -239,7 +238,7 @@ impl Tunnels {
     }
 }
 
-/// Bounds a handshake by the time that its path allows.
+/// Applies the handshake timeout of `path`.
 async fn with_handshake_timeout<T>(
     path: Path,
     handshake: impl Future<Output = io::Result<T>>,

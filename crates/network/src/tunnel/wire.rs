@@ -1,4 +1,4 @@
-//! What one stream of a tunnel carries. The opening side sends a header:
+//! The wire format of a tunnel stream. The opening side sends a header:
 //!
 //! | bytes | meaning |
 //! |---|---|
@@ -25,27 +25,27 @@ use crate::stream::Stream;
 
 /// The version of a header that ends with the destination.
 const VERSION: u8 = 1;
-/// The version of one that ends with a client.
+/// The version of a header that ends with a client address.
 const VERSION_WITH_CLIENT: u8 = 3;
 /// Bytes of the largest frame; a longer one is a protocol error and resets the stream.
 const FRAME_BYTES_MAX: usize = 8 * 1024;
-/// Bytes before a frame's content.
+/// Size of a frame's length prefix.
 const LENGTH_BYTES: usize = 2;
-/// Bytes of frames that a stream moves at once, in each direction: at first, and at most. With all that the layers below
-/// add, the most stays within the 64 KiB that TLS and a relay take in one piece.
+/// Initial and maximum batch size, per stream and direction. With the lower layers' overhead, the maximum
+/// still fits the 64 KiB that TLS and a relay take in one write.
 const BATCH_BYTES_MIN: usize = 2 * 1024;
 pub(super) const BATCH_BYTES_MAX: usize = 7 * (LENGTH_BYTES + FRAME_BYTES_MAX);
 
-/// Who is connected to whom.
+/// The addresses of a tunnelled connection or datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) source: SocketAddr,
     pub(crate) destination: SocketAddr,
-    /// For whom the source speaks, which is then a node.
+    /// The original client, when the source is a node that forwards on its behalf.
     pub(crate) client: Option<IpAddr>,
 }
 
-/// How the other node answers a header.
+/// The peer's reply to a header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Verdict {
@@ -69,7 +69,7 @@ impl Header {
         bytes
     }
 
-    /// The address that NetworkPolicies judge.
+    /// The address that NetworkPolicies are evaluated against.
     pub(crate) fn originator(&self) -> IpAddr {
         self.client.unwrap_or(self.source.ip())
     }
@@ -110,7 +110,7 @@ fn push_ip(bytes: &mut Vec<u8>, ip: IpAddr) {
 async fn read_ip<R: AsyncRead + Unpin>(reader: &mut R) -> io::Result<IpAddr> {
     match reader.read_u8().await? {
         4 => Ok(Ipv4Addr::from(reader.read_u32().await?).into()),
-        // An IPv4 address in the form of the other family would be nobody's that is known.
+        // Canonicalise: an IPv4-mapped address would not match any known address.
         6 => Ok(Ipv6Addr::from(reader.read_u128().await?).to_canonical()),
         _ => Err(io::ErrorKind::InvalidData.into()),
     }
@@ -188,8 +188,8 @@ where
     }
 }
 
-/// A buffer that doubles whenever it is filled: a stream in bulk moves in few large steps, and thousands of quiet
-/// ones hold little.
+/// A buffer that doubles whenever it fills up, so bulk streams use few large writes and thousands of idle
+/// ones use little memory.
 #[derive(Default)]
 struct Batch {
     buffer: Vec<u8>,
@@ -203,8 +203,8 @@ impl Batch {
         Ok(&self.buffer[..self.filled])
     }
 
-    /// Waits for bytes, and reads all that are there to their places in frames. The second says what follows them:
-    /// more, the half-close, which is then the last frame, or an error.
+    /// Waits for data and reads all that is available directly into frames. Also returns `Ok(true)` at EOF
+    /// (the last frame is then the half-close), `Ok(false)` if more may follow, or the read error.
     async fn read_into_frames<R: AsyncRead + Unpin>(&mut self, reader: &mut R) -> (&[u8], io::Result<bool>) {
         self.reset();
         let has_ended = poll_fn(|cx| {
@@ -220,7 +220,7 @@ impl Batch {
                     Poll::Ready(()) => {}
                 }
                 let count = content.filled().len();
-                // At most FRAME_BYTES_MAX, which two bytes can say.
+                // At most FRAME_BYTES_MAX, which fits in a `u16`.
                 *length = (count as u16).to_be_bytes();
                 self.filled += LENGTH_BYTES + count;
                 if count == 0 {
@@ -240,7 +240,7 @@ impl Batch {
     }
 }
 
-/// Where a stream is between its frames.
+/// An incremental frame decoder.
 #[derive(Default)]
 struct Decoder {
     /// Bytes of the present frame that are still to come.
@@ -250,7 +250,7 @@ struct Decoder {
 }
 
 impl Decoder {
-    /// The frames' contents, none of them empty, and whether the half-close follows them.
+    /// Returns the non-empty payloads in `bytes`, and whether a half-close follows them.
     fn decode<'a>(&mut self, mut bytes: &'a [u8]) -> io::Result<(Vec<IoSlice<'a>>, bool)> {
         let mut contents = Vec::new();
         while let Some((&byte, rest)) = bytes.split_first() {

@@ -27,7 +27,7 @@ async fn pods_talk() {
 
     let nobody = client.send("x".into(), SocketAddr::new(other.ip(), 54));
     assert!(matches!(nobody, Err(Error::ConnectionRefused(_))));
-    // What nobody takes is lost, and the sender is none the wiser.
+    // Datagrams beyond the queue's capacity are dropped silently.
     for _ in 0..1000 {
         client.send("x".into(), to).unwrap();
     }
@@ -136,7 +136,7 @@ async fn a_pod_that_shares_the_hosts_network_has_its_ports() {
     let mut server = sharing.bind_datagrams(ip("0.0.0.0"), port).unwrap();
     let to = SocketAddr::new(ip("127.93.0.1"), port);
 
-    // From the host, whom nobody has asked.
+    // An unsolicited datagram from the host.
     let stranger = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     stranger.send_to(b"question", to).unwrap();
     let question = server.receive().await.unwrap();

@@ -1,4 +1,4 @@
-//! What these tests begin with: a node, its pods, and what a sync says of Services and policies.
+//! Fixtures: a node, its pods, and the Services and policies of a sync request.
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
 
@@ -7,12 +7,12 @@ use coracle_cri::network::v1::{
 };
 use coracle_network::{AttachSpec, Config, Fabric, PodNet};
 
-/// Reads an address.
+/// Parses an IP address.
 pub fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-/// A port of the host that nobody has; another process could take it, rarely.
+/// An unused host port. Rarely, another process could take it first.
 pub fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
@@ -41,12 +41,12 @@ pub fn pod(name: &str) -> AttachSpec {
     }
 }
 
-/// Has such a pod join.
+/// Attaches a pod in the namespace `default`.
 pub fn attach(fabric: &Fabric, name: &str) -> PodNet {
     fabric.attach(pod(name)).unwrap()
 }
 
-/// Somebody on `node-a` who is ready.
+/// A ready endpoint on `node-a`.
 pub fn endpoint(address: SocketAddr) -> Endpoint {
     Endpoint {
         address: address.ip().to_string(),
@@ -58,7 +58,7 @@ pub fn endpoint(address: SocketAddr) -> Endpoint {
     }
 }
 
-/// The Service `web` of the namespace `default`, with a port of 10.0.0.9.
+/// The Service `default/web`, with one port at 10.0.0.9.
 pub fn web(protocol: Protocol, port: u32, endpoints: Vec<Endpoint>) -> Service {
     let port = ServicePort { protocol: protocol.into(), port, endpoints, ..ServicePort::default() };
     Service {
@@ -70,8 +70,8 @@ pub fn web(protocol: Protocol, port: u32, endpoints: Vec<Endpoint>) -> Service {
     }
 }
 
-/// Policies of the namespace `default`. Each pod has the sets of peers for what comes in and goes out, and `None`
-/// where it is not isolated: set 0 is nobody, and each further one holds one of `addresses`.
+/// Policies for the namespace `default`. Each pod has an ingress and an egress peer set, or `None` if not
+/// isolated. Set 0 is empty, and each further set holds one of `addresses`.
 pub fn policies(addresses: &[IpAddr], pods: &[(&str, Option<u32>, Option<u32>)]) -> Policies {
     let set = |address: &IpAddr| Peers { addresses: vec![address.to_string()], ..Peers::default() };
     let only = |peers| Isolation { rules: vec![PolicyRule { peers, ports: Vec::new() }] };

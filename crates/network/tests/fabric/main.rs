@@ -1,4 +1,4 @@
-//! The fabric as the runtime and the proxy meet it: pods of one node and of two.
+//! Tests the fabric as the runtime and the proxy use it, on one node and across two.
 #![allow(clippy::unwrap_used)]
 
 mod activation;

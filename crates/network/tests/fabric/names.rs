@@ -1,5 +1,4 @@
-//! The cluster's name server as pods meet it: by datagram and connection, under policies, and with another name server
-//! behind it.
+//! Cluster DNS from a pod's view: over UDP and TCP, under policies, and with an upstream server.
 
 use std::net::SocketAddr;
 
@@ -12,7 +11,7 @@ use crate::fixtures::{self, attach, endpoint, fabric, fabric_with, ip, policies}
 
 const SERVER: &str = "10.0.0.10:53";
 
-/// The Services `web` and `kube-dns`, behind which there may be somebody.
+/// The Services `web` and `kube-dns`, the latter with optional endpoints.
 fn request(generation: u64, endpoints: &[Endpoint]) -> SyncRequest {
     let port = |protocol: Protocol| ServicePort {
         protocol: protocol.into(),
@@ -36,7 +35,7 @@ fn request(generation: u64, endpoints: &[Endpoint]) -> SyncRequest {
     }
 }
 
-/// Asks for the address of a name.
+/// Encodes an A query for `name`.
 fn question(id: u8, name: &str) -> Vec<u8> {
     let mut message = vec![0, id, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {
@@ -47,7 +46,7 @@ fn question(id: u8, name: &str) -> Vec<u8> {
     message
 }
 
-/// The code of an answer, and the address that it ends with if it has records.
+/// Returns the response code and, if there are records, the last address.
 fn parse_response(answer: &[u8]) -> (u8, Option<[u8; 4]>) {
     let address = (answer[7] > 0).then(|| answer[answer.len() - 4..].try_into().unwrap());
     (answer[3] & 0xf, address)
@@ -78,7 +77,7 @@ async fn every_node_answers() {
 
     let to: SocketAddr = SERVER.parse().unwrap();
     for mut stream in [pod.connect(to).await.unwrap(), fabric.dial(to.ip(), to.port()).await.unwrap()] {
-        // Both are under way before the first is answered.
+        // Both queries are sent before the first response is read.
         for id in [1, 2] {
             let question = question(id, "web.default.svc.cluster.local");
             stream.write_u16(question.len() as u16).await.unwrap();
@@ -118,7 +117,7 @@ async fn name_servers_of_users_come_first() {
     assert_eq!(client.receive().await.unwrap().from, SERVER.parse().unwrap());
 }
 
-/// A name server outside of the cluster, and a node whose pods may ask it.
+/// An upstream name server, and a node that forwards to it.
 async fn with_upstream() -> (Fabric, UdpSocket) {
     let upstream = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let name_servers = vec![upstream.local_addr().unwrap()];
@@ -135,10 +134,10 @@ async fn other_names_are_those_of_the_nodes_name_servers() {
         let mut buffer = [0; 512];
         let (length, client) = upstream.recv_from(&mut buffer).await.unwrap();
         let mut answer = buffer[..length].to_vec();
-        // It has one record: the name that was asked for, with an address.
+        // Answer with one A record for the queried name.
         (answer[2], answer[7]) = (0x81, 1);
         answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 192, 0, 2, 1]);
-        // Another one with a wrong id comes first.
+        // A forged response with the wrong id arrives first.
         let forged = [&[!answer[0]], &answer[1..answer.len() - 1], &[66]].concat();
         for message in [forged, answer] {
             upstream.send_to(&message, client).await.unwrap();
@@ -156,7 +155,7 @@ async fn a_pod_that_asks_too_much_leaves_room_for_others() {
     for id in 0..=64 {
         greedy.send(question(id, "greedy.org").into(), SERVER.parse().unwrap()).unwrap();
     }
-    // Nobody answers the others, but one is refused.
+    // The other queries stay pending, but one is refused.
     assert_eq!(parse_response(&greedy.receive().await.unwrap().bytes), (5, None));
     modest.send(question(1, "modest.org").into(), SERVER.parse().unwrap()).unwrap();
     let mut buffer = [0; 512];

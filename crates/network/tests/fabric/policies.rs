@@ -1,4 +1,4 @@
-//! NetworkPolicies: who is let through to and from pods of one node. Refusals take seconds, which pass at once.
+//! NetworkPolicy ingress and egress on one node. Denials take seconds, so the clock is paused.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::fixtures::{self, attach, endpoint, fabric, policies};
 
-/// A sync that brings nothing but [`policies`].
+/// Syncs only [`policies`].
 fn sync(fabric: &Fabric, generation: u64, addresses: &[IpAddr], pods: &[(&str, Option<u32>, Option<u32>)]) {
     let policies = Some(policies(addresses, pods));
     fabric.sync(&SyncRequest { generation, policies, ..SyncRequest::default() }).unwrap();
@@ -78,7 +78,7 @@ async fn a_pod_that_is_newer_than_the_policies_waits_for_them() {
     let (connected, ()) = tokio::join!(new.connect(to), learn);
     assert!(connected.is_ok());
 
-    // Nor may those who let it in know its address yet.
+    // The policies of its peers may not list its address yet either.
     let friend = attach(&fabric, "friend");
     let pods = [("web", Some(1), None), ("friend", None, None)];
     sync(&fabric, 3, &[new.ip()], &pods);
@@ -96,7 +96,7 @@ async fn a_pod_that_is_newer_than_the_policies_waits_for_them() {
 async fn answers_to_datagrams_pass() {
     let fabric = fabric();
     let [server, client] = ["server", "client"].map(|name| attach(&fabric, name));
-    // The client may ask and nobody may ask it; the server may be asked and ask nobody.
+    // The client may only initiate flows; the server may only accept them.
     let held = [("server", Some(1), Some(0)), ("client", Some(0), Some(2))];
     sync(&fabric, 1, &[client.ip(), server.ip()], &held);
     let mut asked = server.bind_datagrams(server.ip(), 53).unwrap();
@@ -112,12 +112,12 @@ async fn answers_to_datagrams_pass() {
     assert!(is_refused(&asked.send("unasked".into(), other.local_addr())));
     let stranger = attach(&fabric, "stranger");
     let mut stranger = stranger.bind_datagrams(stranger.ip(), 0).unwrap();
-    // Nothing is known of it yet.
+    // No sync has listed this pod yet.
     stranger.send("lost".into(), asked.local_addr()).unwrap();
     other.send("heard".into(), asked.local_addr()).unwrap();
     assert_eq!(&asked.receive().await.unwrap().bytes[..], b"heard");
 
-    // What comes from a pod whose address is news to the server's node waits for the next sync.
+    // A datagram from an address that the server's node does not know yet waits for the next sync.
     let address = stranger.local_addr().ip();
     let held = [("server", Some(1), Some(0)), ("stranger", None, None)];
     sync(&fabric, 2, &[client.ip()], &held);

@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::fixtures::{self, attach, endpoint, fabric, fabric_with, free_port, ip, pod};
 
-/// The Service `web` leads to port 8080 of pods.
+/// The Service `web`, targeting port 8080 of `pods`.
 fn request(generation: u64, node_port: u16, pods: &[&PodNet]) -> SyncRequest {
     let endpoints = pods.iter().map(|pod| endpoint((pod.ip(), 8080).into())).collect();
     let mut web = fixtures::web(Protocol::Tcp, 80, endpoints);
@@ -134,7 +134,7 @@ async fn addresses_outside_lead_to_the_service_that_claims_them() {
     let synced = fabric.sync(&request).unwrap();
     assert!(synced.problems.is_empty(), "{:?}", synced.problems);
     assert_eq!(ask(&client, &format!("192.0.2.7:{port}")).await.unwrap(), "web");
-    // One that is the node's own leads there from the host as well.
+    // An external IP equal to the node's address is also reachable from the host.
     let mut text = String::new();
     TcpStream::connect(("127.0.0.9", port)).await.unwrap().read_to_string(&mut text).await.unwrap();
     assert_eq!(text, "web");

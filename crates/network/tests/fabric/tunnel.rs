@@ -1,4 +1,4 @@
-//! Two nodes: streams between their pods over mutual TLS, and who is not let in.
+//! Two nodes: streams between their pods over mutual TLS, and which peers are rejected.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -150,7 +150,7 @@ async fn pods_of_two_nodes_talk_both_ways() {
     }
 }
 
-/// The Service `web`, which leads to somebody on `node-b`.
+/// The Service `web`, with an endpoint on `node-b`.
 fn web(to: SocketAddr) -> Service {
     fixtures::web(Protocol::Tcp, 80, vec![Endpoint { node: "node-b".to_owned(), ..endpoint(to) }])
 }
@@ -173,12 +173,12 @@ async fn pods_reach_those_in_the_network_of_another_node_of_the_machine() {
     assert_eq!(accepted.peer_addr().ip(), a.pod.ip());
     assert_eq!(accepted.read(&mut [0]).await.unwrap(), 1);
 
-    // A Service leads to them too.
+    // They are reachable through a Service too.
     let routed = SyncRequest { services: vec![web(to)], ..request(2, &[&a, &b]) };
     a.fabric.sync(&routed).unwrap();
     assert!(a.pod.connect("10.0.0.9:80".parse().unwrap()).await.is_ok());
 
-    // Datagrams go there and come back.
+    // UDP works in both directions.
     let mut asked = host.bind_datagrams(host.ip(), 0).unwrap();
     let mut asking = a.pod.bind_datagrams(a.pod.ip(), 0).unwrap();
     let socket = SocketAddr::new(to.ip(), asked.local_addr().port());
@@ -187,20 +187,20 @@ async fn pods_reach_those_in_the_network_of_another_node_of_the_machine() {
     assert_eq!(question.from, asking.local_addr());
     asked.send(question.bytes, question.from).unwrap();
     assert_eq!(asking.receive().await.unwrap().from, socket);
-    // Also where the one in the node's network asks.
+    // Also when the `hostNetwork` pod sends first.
     asked.send("question".into(), asking.local_addr()).unwrap();
     let question = asking.receive().await.unwrap();
     asking.send(question.bytes, question.from).unwrap();
     assert_eq!(asked.receive().await.unwrap().from, asking.local_addr());
 
-    // Host ports are there as well.
+    // Host ports are reachable as well.
     let port = std::net::TcpListener::bind("127.0.0.7:0").unwrap().local_addr().unwrap().port();
     let host_ports = vec![HostPort { address: None, port, pod_port: 80, is_udp: false }];
     let exposed = b.fabric.attach(AttachSpec { host_ports, ..pod("exposed") }).unwrap();
     let _listener = exposed.listen(None, 80).unwrap();
     assert!(a.pod.connect((to.ip(), port).into()).await.is_ok());
 
-    // What else listens there is the machine's own.
+    // Other listeners at that address belong to the machine and are unreachable.
     let other = tokio::net::TcpListener::bind("127.0.0.7:0").await.unwrap();
     assert!(a.pod.connect(other.local_addr().unwrap()).await.is_err());
 }
@@ -250,7 +250,7 @@ async fn a_pods_own_node_judges_who_comes_from_another() {
     let mut listener = b.pod.listen(None, to.port()).unwrap();
     tokio::spawn(async move {
         while let Ok(mut stream) = listener.accept().await {
-            // Some have only knocked.
+            // Some clients close without reading.
             let _ = stream.write_all(b"x").await;
         }
     });
@@ -261,16 +261,16 @@ async fn a_pods_own_node_judges_who_comes_from_another() {
         let policies = Some(policies(&[allowed], &[("node-b", Some(1), None)]));
         let request = SyncRequest { policies, ..request(generation, &[&a, &b]) };
         b.fabric.sync(&request).unwrap();
-        // By a port of the other node, which the pod sees in the client's place.
+        // Through the other node's node port, so the pod sees that node as the source.
         let outside = async {
             let mut stream = TcpStream::connect((client, port)).await.unwrap();
             matches!(stream.read(&mut [0]).await, Ok(1))
         };
-        // A refusal takes its time.
+        // Run concurrently, since a denial waits out the grace period.
         let (connected, shared, is_served) = tokio::join!(a.pod.connect(to), sharing.connect(to), outside);
         assert_eq!(connected.is_ok(), allowed == a.pod.ip(), "{connected:?}");
         assert_eq!(is_served, allowed == client);
-        // A pod in that node's network has the node's address, which is the same here.
+        // A `hostNetwork` pod has its node's address, which here equals the client's.
         assert_eq!(shared.is_ok(), allowed == client, "{shared:?}");
     }
 }
@@ -346,13 +346,13 @@ async fn a_deleted_nodes_key_does_not_pass_for_the_next_node_of_its_name() {
     let mut open = stolen.pod.connect(to_a).await.unwrap();
     let _accepted = listener.accept().await.unwrap();
 
-    // What it had open ends, and it is not taken for the node even at that node's address.
+    // Its open streams are closed, and it is rejected even at the node's address.
     tell(2, &stolen, "2e3");
     assert!(open.read(&mut [0]).await.is_err());
     let refused = a.pod.connect(to_b).await;
     assert!(matches!(refused, Err(Error::Unreachable { .. })), "{refused:?}");
 
-    // Nor does a tunnel that it dials take the place of the successor's.
+    // Nor does a tunnel that it dials replace the successor's.
     tell(3, &successor, "2e3");
     let _first = a.pod.connect(to_b).await.unwrap();
     assert!(stolen.pod.connect(to_a).await.is_err());

@@ -1,4 +1,4 @@
-//! `matchConstraints` and `matchResources`: whether a request is one that a policy judges.
+//! `matchConstraints` and `matchResources`: whether an admission policy applies to a request.
 
 use coracle_api::meta;
 use coracle_api::selector::LabelSelector;
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{list, text};
 
-/// A request, as rules see it.
+/// The request attributes that rules match against.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
     /// `CREATE`, `UPDATE` or `DELETE`.
@@ -25,11 +25,11 @@ pub struct Request<'a> {
     pub namespace: Option<&'a Value>,
     /// The object; `None` for deletions.
     pub object: Option<&'a Value>,
-    /// What is stored; `None` for creations.
+    /// The stored object; `None` for creations.
     pub old: Option<&'a Value>,
 }
 
-/// Whether `chosen`, a `MatchResources`, takes a request; what is missing takes all.
+/// Whether `criteria`, a `MatchResources`, matches a request. Absent criteria match everything.
 #[must_use]
 pub fn matches_request(criteria: Option<&Value>, request: &Request<'_>) -> bool {
     let Some(criteria) = criteria.filter(|criteria| !criteria.is_null()) else { return true };
@@ -73,7 +73,7 @@ fn namespace_matches(criteria: &Value, request: &Request<'_>) -> bool {
     let Some(selector) = criteria.get("namespaceSelector").filter(|selector| !selector.is_null()) else {
         return true;
     };
-    // Namespaces are chosen by their own labels; other cluster-wide objects always.
+    // A Namespace is matched by its own labels; other cluster-scoped objects always match.
     let subject = match request.namespace {
         None if request.group.is_empty() && request.plural == "namespaces" => request.object.or(request.old),
         namespace => namespace,
@@ -88,7 +88,7 @@ fn object_matches(criteria: &Value, request: &Request<'_>) -> bool {
     [request.object, request.old].into_iter().flatten().any(|object| selects(selector, object))
 }
 
-/// Whether a selector takes an object; one that cannot be read takes none.
+/// Whether a selector matches an object's labels. An invalid selector matches nothing.
 fn selects(selector: &Value, object: &Value) -> bool {
     let labels = meta::labels(object).cloned().unwrap_or_default();
     LabelSelector::from_json(selector).is_ok_and(|selector| selector.matches(&labels))

@@ -1,5 +1,4 @@
-//! What admission decides: which rules a request is matched by, what a pod's security comes to, and
-//! what an object takes of a quota. Carrying it out is the API server's.
+//! Admission decisions: rule matching, Pod Security evaluation and quota usage. The API server enforces them.
 
 pub mod matching;
 pub mod pod_security;
@@ -7,7 +6,7 @@ pub mod quota;
 
 use serde_json::Value;
 
-/// The items of a list at a JSON pointer; nothing when it is missing.
+/// The array at a JSON pointer; empty if it is missing.
 fn list<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
     value.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }

@@ -1,5 +1,4 @@
-//! The Pod Security Standards (KEP-2579): what a pod has that the levels `baseline` and
-//! `restricted` do not allow.
+//! The Pod Security Standards (KEP-2579): finds a pod's violations of the `baseline` and `restricted` levels.
 
 use std::fmt;
 
@@ -11,19 +10,19 @@ mod checks;
 pub(crate) use checks::is_safe_sysctl;
 use checks::{BASELINE, RESTRICTED};
 
-/// How much a namespace allows.
+/// A Pod Security level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Everything.
+    /// Unrestricted.
     Privileged,
-    /// What gives no known way out of the pod.
+    /// Prevents known privilege escalations.
     Baseline,
-    /// What is hardened.
+    /// Requires hardened pods.
     Restricted,
 }
 
 impl Level {
-    /// The level of that name.
+    /// Parses a level's name.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         [Self::Privileged, Self::Baseline, Self::Restricted].into_iter().find(|level| level.as_str() == text)
@@ -53,7 +52,7 @@ impl LevelVersion {
     /// Allows everything.
     pub const PRIVILEGED: Self = Self { level: Level::Privileged, minor: None };
 
-    /// Whether it holds what came with a minor version.
+    /// Whether the policy version is `v1.<minor>` or later.
     fn is_at_least(self, minor: u32) -> bool {
         self.minor.is_none_or(|own| own >= minor)
     }
@@ -68,18 +67,18 @@ impl fmt::Display for LevelVersion {
     }
 }
 
-/// Beginning of the labels by which a namespace says what it allows.
+/// Prefix of the namespace labels that configure Pod Security.
 const LABEL_PREFIX: &str = "pod-security.kubernetes.io/";
 const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
 const WARN: &str = "pod-security.kubernetes.io/warn";
 const WARN_VERSION: &str = "pod-security.kubernetes.io/warn-version";
 
-/// What a namespace whose labels `label` looks up demands in one `mode`: `enforce`, `warn` or `audit`.
-/// What is refused is also warned of, unless there is a label for that: templates are not refused.
+/// Returns a namespace's policy for `mode` (`enforce`, `warn` or `audit`); `label` looks up its labels.
+/// `warn` defaults to the enforced level, because pod templates are never rejected.
 ///
 /// # Errors
-/// The labels that say nothing known; what they mean then is the strictest for `enforce`, and
-/// nothing for the others.
+/// The invalid labels, with the fallback policy: an unknown level means `restricted` for `enforce` and
+/// `privileged` for the other modes.
 pub fn from_namespace_labels<'a>(
     label: impl Fn(&str) -> Option<&'a str>,
     mode: &str,
@@ -97,7 +96,7 @@ pub fn from_namespace_labels<'a>(
     if errors.is_empty() { Ok(standard) } else { Err((standard, errors)) }
 }
 
-/// What the labels of one mode say, and what is wrong with them.
+/// Parses the level and version labels of one mode, collecting errors.
 fn parse_labels<'a>(label: impl Fn(&str) -> Option<&'a str>, mode: &str) -> (LevelVersion, FieldErrors) {
     let mut errors = FieldErrors::new();
     let metadata = FieldPath::new("metadata");
@@ -127,8 +126,7 @@ fn parse_labels<'a>(label: impl Fn(&str) -> Option<&'a str>, mode: &str) -> (Lev
     (standard, errors)
 }
 
-/// What a pod, or the template of one, has that a standard does not allow, each thing as
-/// kube-apiserver words it.
+/// Returns the violations of `standard` by a pod or pod template, in kube-apiserver's wording.
 #[must_use]
 pub fn violations(standard: LevelVersion, pod: &Value) -> Vec<String> {
     let baseline = BASELINE.iter().filter(|_| standard.level >= Level::Baseline);
@@ -197,7 +195,7 @@ mod tests {
         assert!(violations(latest(Level::Privileged), &open).is_empty());
     }
 
-    /// A pod that meets the restricted standard, but for what is set in its spec and its container.
+    /// A pod that meets the restricted standard, with overrides for its spec and container.
     fn restricted_pod(spec: Value, container: Value) -> Value {
         let mut pod = json!({"spec": {"containers": [{"name": "c", "securityContext": {"runAsNonRoot": true,
             "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},

@@ -1,7 +1,7 @@
-//! What objects take of a ResourceQuota, and whether there is enough left.
+//! ResourceQuota accounting: computes usage and checks it against the hard limits.
 //!
-//! Sources: the ResourceQuota API and kube-apiserver's refusals. A quota whose `status.hard` is not
-//! its `spec.hard` has not been counted yet.
+//! Sources: the ResourceQuota API and kube-apiserver's error messages. If `status.hard` differs from
+//! `spec.hard`, the quota's usage has not been computed yet.
 
 mod usage;
 
@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 use super::{list, text};
 use usage::usage;
 
-/// Amounts by the names that quotas have for them.
+/// Quantities by quota resource name.
 type Amounts = BTreeMap<String, Quantity>;
 
-/// Kinds that quotas also know by their plain plural.
+/// Resources whose object count can also be limited without the `count/` prefix.
 const LEGACY_COUNTS: [&str; 7] = [
     "configmaps",
     "persistentvolumeclaims",
@@ -29,16 +29,16 @@ const LEGACY_COUNTS: [&str; 7] = [
     "services",
 ];
 
-/// In the names of what is counted by storage class, after the class.
+/// Follows the class name in per-StorageClass resource names.
 const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
-/// The end of the names of devices, after their class.
+/// Follows the class name in per-DeviceClass resource names.
 const DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
 
 fn add(amounts: &mut Amounts, name: impl Into<String>, amount: Quantity) {
     amounts.entry(name.into()).and_modify(|sum| *sum = sum.plus(amount)).or_insert(amount);
 }
 
-/// Whether a quota counts an object at all, by its scopes.
+/// Whether an object matches all scopes of a quota.
 fn matches_scopes(quota: &Value, plural: &str, object: &Value) -> bool {
     let scopes =
         list(quota, "/spec/scopes").iter().filter_map(Value::as_str).map(|scope| (scope, "Exists", &[][..]));
@@ -72,14 +72,14 @@ fn matches_scopes(quota: &Value, plural: &str, object: &Value) -> bool {
     })
 }
 
-/// Where a claim names classes of volume attributes: the one that it is to have, has, and is getting.
+/// Pointers to a claim's desired, current and target VolumeAttributesClass.
 const VOLUME_ATTRIBUTES: [&str; 3] = [
     "/spec/volumeAttributesClassName",
     "/status/currentVolumeAttributesClassName",
     "/status/modifyVolumeStatus/targetVolumeAttributesClassName",
 ];
 
-/// Whether neither the pod nor a container asks for processors or memory; zero is nothing.
+/// Whether neither the pod nor any container has a non-zero CPU or memory request or limit.
 fn is_best_effort(pod: &Value) -> bool {
     let containers = list(pod, "/spec/containers").iter().chain(list(pod, "/spec/initContainers"));
     let mut amounts = containers.chain(pod.get("spec")).flat_map(|one| {
@@ -91,7 +91,7 @@ fn is_best_effort(pod: &Value) -> bool {
     })
 }
 
-/// Whether a pod's affinity looks at pods of other namespaces.
+/// Whether a pod affinity or anti-affinity term sets `namespaces` or `namespaceSelector`.
 fn has_cross_namespace_affinity(pod: &Value) -> bool {
     ["podAffinity", "podAntiAffinity"].iter().any(|way| {
         let terms = |sort: &str| {
@@ -105,13 +105,13 @@ fn has_cross_namespace_affinity(pod: &Value) -> bool {
     })
 }
 
-/// Amounts as an object has them.
+/// Parses a resource list, skipping invalid quantities.
 fn amounts(value: Option<&Value>) -> Amounts {
     let pairs = value.and_then(Value::as_object).into_iter().flatten();
     pairs.filter_map(|(name, value)| Some((name.clone(), Quantity::from_value(value).ok()?))).collect()
 }
 
-/// Whether a quota's status is about what it limits now.
+/// Whether a quota's `status.hard` equals its `spec.hard`.
 #[must_use]
 pub fn is_status_current(quota: &Value) -> bool {
     amounts(quota.pointer("/spec/hard")) == amounts(quota.pointer("/status/hard"))
@@ -139,7 +139,7 @@ pub fn kinds(quota: &Value) -> BTreeSet<(String, String)> {
     amounts(quota.pointer("/spec/hard")).keys().map(|name| kind(name)).collect()
 }
 
-/// The status of a quota that counts `objects` at `now`, each by its group and plural.
+/// Computes a quota's status at `now` from `objects`, each given with its group and plural.
 #[must_use]
 pub fn compute_status<'a>(
     quota: &Value,
@@ -162,7 +162,7 @@ fn to_json(amounts: &Amounts) -> Value {
     amounts.iter().map(|(name, amount)| (name.clone(), Value::from(amount.to_string()))).collect()
 }
 
-/// What an object takes of a quota that counts it.
+/// An object's usage against a quota; empty if it is outside the quota's scopes.
 fn scoped_usage(
     quota: &Value,
     (group, plural): (&str, &str),
@@ -173,18 +173,17 @@ fn scoped_usage(
     object.map(|object| usage(group, plural, object, now)).unwrap_or_default()
 }
 
-/// Whether an object takes less at `now` than when it was written, so that quotas have to be counted anew: a
-/// pod that should be gone already.
+/// Whether an object's usage has dropped since it was written, so that quotas must be recomputed. True for a
+/// pod that is stuck terminating.
 #[must_use]
 pub fn is_usage_stale(plural: &str, object: &Value, now: Timestamp) -> bool {
     plural == "pods" && usage::is_stuck_terminating(object, now)
 }
 
-/// The status of a quota after an object of a kind turned from `old` into `new` at `now`; `None` when that
-/// changes nothing for the quota.
+/// Returns a quota's status after an object changes from `old` to `new`; `None` if its usage is unchanged.
 ///
 /// # Errors
-/// Why there is not enough left, as kube-apiserver words it.
+/// kube-apiserver's message, if the quota would be exceeded or its status is unknown.
 pub fn status_after_change(
     quota: &Value,
     kind: (&str, &str),
@@ -230,7 +229,8 @@ pub fn status_after_change(
     Ok(Some(json!({ "hard": quota.pointer("/status/hard"), "used": to_json(&used) })))
 }
 
-/// Why a quota has no use for a new pod: neither it nor its containers say how much they want of what it limits.
+/// Returns the rejection message if a new pod does not specify the CPU or memory requests or limits that the
+/// quota constrains.
 #[must_use]
 pub fn missing_requirements(quota: &Value, pod: &Value) -> Option<String> {
     let pod_level = ["/spec/resources/requests", "/spec/resources/limits"];

@@ -1,12 +1,11 @@
-//! Requests for certificates: nodes get theirs by themselves, what was approved is signed, and what
-//! is done with goes.
+//! CertificateSigningRequests: auto-approves nodes' requests, signs approved ones and deletes old ones.
 //!
-//! Signers and their rules are those of Kubernetes. One approval is our own: a node may have a
-//! server certificate for its name and nothing else, by which API server and other nodes know it.
-//! One with further names or addresses, as Kubernetes' own kubelet asks for, waits for a person.
+//! The signers and their rules are those of Kubernetes. One approval is our own: a serving certificate for
+//! the node's name alone, by which the API server and other nodes verify it. A request with further names or
+//! addresses, like the upstream kubelet's, needs manual approval.
 //!
-//! A node's certificates are bound to the uid of its Node, and end with it. For a node that joins, the Node is therefore
-//! created here, before its first certificate is signed.
+//! A node's certificates are bound to its Node's uid and become invalid when that is deleted. A joining
+//! node's Node is therefore created here, before its first certificate is signed.
 
 use std::sync::Arc;
 
@@ -23,55 +22,55 @@ use crate::action::{Plan, Write, WrittenPart};
 use crate::object;
 use crate::reason::Reason;
 
-/// Certificates of clients of the API.
+/// Signer of API client certificates.
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
-/// Certificates by which nodes are clients of the API.
+/// Signer of kubelet client certificates.
 const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-/// Certificates by which nodes are servers.
+/// Signer of kubelet serving certificates.
 const NODE_SERVER: &str = "kubernetes.io/kubelet-serving";
 /// The group of nodes.
 const NODES_GROUP: &str = "system:nodes";
-/// Beginning of the names of nodes' users.
+/// Prefix of node user names.
 const NODE_USER_PREFIX: &str = "system:node:";
-/// Names that a node may not have: those of the API server, which the same authority signs for.
+/// DNS names forbidden to nodes: the API server's, whose certificate comes from the same CA.
 const RESERVED: [&str; 2] = ["localhost", "kubernetes"];
 /// Lifetime of a certificate unless a shorter one is asked for, in seconds.
 pub const LIFETIME_S: i64 = 365 * 24 * 60 * 60;
-/// On a Node that was created for a request: the name of the request.
+/// Annotation on a Node that was created for a request; holds the request's name.
 const CREATED_FOR: &str = "coracle.dev/created-for-request";
 /// How long a request is kept after it was decided.
 const DECIDED_TTL: SignedDuration = SignedDuration::from_hours(1);
 /// How long a request waits for a decision.
 const PENDING_TTL: SignedDuration = SignedDuration::from_hours(24);
 
-/// What is to be signed.
+/// Parameters of the certificate to issue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SigningParams {
-    /// Whether the certificate proves a client.
+    /// Whether it has the `client auth` usage.
     pub client: bool,
-    /// Whether it serves.
+    /// Whether it has the `server auth` usage.
     pub server: bool,
-    /// How long it is good for, in seconds.
+    /// Its lifetime in seconds.
     pub lifetime_s: i64,
     /// The uid of the Node that it is bound to.
     pub node_uid: Option<String>,
 }
 
-/// A request, and what was found out for it.
+/// A request and the results of the lookups for it.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     /// The request.
     pub request: Arc<CertificateSigningRequest>,
-    /// Whether its author has the right that [`auto_approval_subresource`] names.
+    /// Whether the requester may create the subresource that [`auto_approval_subresource`] returns.
     pub is_allowed: bool,
     /// The Node that [`node_of`] names.
     pub node: Option<Arc<Node>>,
-    /// The certificate, PEM, where [`signing`] says that there should be one; or why there is none.
+    /// The PEM certificate or the error, if [`signing`] calls for one.
     pub certificate: Option<Result<String, String>>,
 }
 
-/// The subresource of requests that their author must be allowed to create to get this one without
-/// anybody's approval; `None` where somebody must decide.
+/// Returns the subresource that the requester must be allowed to create for auto-approval; `None` if the
+/// request is not eligible.
 #[must_use]
 pub fn auto_approval_subresource(request: &CertificateSigningRequest) -> Option<&'static str> {
     let identity = requested_identity(request).ok()?;
@@ -89,11 +88,11 @@ pub fn auto_approval_subresource(request: &CertificateSigningRequest) -> Option<
     }
 }
 
-/// What is to be signed for an approved request that has no certificate yet; nothing while the Node that it is to be
-/// bound to is missing.
+/// Returns the signing parameters for an approved request that has no certificate yet; `None` while the Node
+/// to bind it to is missing.
 ///
 /// # Errors
-/// Why its signer refuses.
+/// The reason, if the signer rejects the request.
 pub fn signing(
     request: &CertificateSigningRequest,
     node: Option<&Node>,
@@ -131,8 +130,8 @@ pub fn needs_signing(request: &CertificateSigningRequest) -> bool {
         && !has_condition(request, "Denied")
 }
 
-/// The uid that a node's certificate is bound to. A node that renews keeps the one that it has shown: a request that it
-/// left behind must not give it the next Node of its name.
+/// The uid to bind a node's certificate to. A renewing node keeps the uid it authenticated with, so a
+/// leftover request cannot give it a later Node of the same name.
 fn node_uid(request: &CertificateSigningRequest, node: Option<&Node>) -> Option<String> {
     if request.spec.signer_name == CLIENT {
         return None;
@@ -142,14 +141,14 @@ fn node_uid(request: &CertificateSigningRequest, node: Option<&Node>) -> Option<
     presented.or_else(|| node?.metadata.uid.clone())
 }
 
-/// Whether a Node is somebody's. One that was created for a join that broke off is not.
+/// Whether a Node belongs to a kubelet. One created for an aborted join does not.
 fn is_registered(node: &Node) -> bool {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     object::annotation(&node.metadata, CREATED_FOR).is_none()
         || info.is_some_and(|info| !info.kubelet_version.is_empty())
 }
 
-/// The Node that an approved request waits for.
+/// The Node to create before an approved request can be signed.
 fn missing_node(request: &CertificateSigningRequest) -> Option<Node> {
     let waits = needs_signing(request) && request.spec.signer_name == NODE_CLIENT;
     let name = node_of(request).filter(|_| waits && node_uid(request, None).is_none())?;
@@ -159,7 +158,7 @@ fn missing_node(request: &CertificateSigningRequest) -> Option<Node> {
     Some(Node { metadata, ..Node::default() })
 }
 
-/// The node that a request would make its bearer.
+/// The node name in a request's subject.
 #[must_use]
 pub fn node_of(request: &CertificateSigningRequest) -> Option<String> {
     requested_identity(request).ok()?.user.strip_prefix(NODE_USER_PREFIX).map(str::to_owned)
@@ -170,7 +169,7 @@ fn requested_identity(request: &CertificateSigningRequest) -> Result<RequestedId
     parse_identity(text.as_str().unwrap_or_default())
 }
 
-/// What a node's certificate may not be.
+/// Validates a request for a node certificate and returns the first error.
 fn node_errors(request: &CertificateSigningRequest, identity: &RequestedIdentity) -> Option<String> {
     let is_server = request.spec.signer_name == NODE_SERVER;
     if identity.user.strip_prefix(NODE_USER_PREFIX).is_none_or(str::is_empty) {
@@ -215,7 +214,7 @@ fn is_decided(request: &CertificateSigningRequest) -> bool {
     has_condition(request, "Approved") || has_condition(request, "Denied")
 }
 
-/// The same request with one more condition.
+/// Returns a copy of the request with a condition appended.
 fn with_condition(
     request: &CertificateSigningRequest,
     kind: &str,
@@ -236,7 +235,7 @@ fn with_condition(
     request
 }
 
-/// Decides; see the module.
+/// Plans the approval, signing or deletion of a request.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
@@ -262,7 +261,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
             let failed = with_condition(request, "Failed", "SignerValidationFailure", message.clone(), now);
             plan.write(Write::update_status(&failed));
         }
-        // An invitation is for new nodes: it must not make its bearer one that is there.
+        // A join token is for new nodes: it must not let its bearer impersonate an existing one.
         (None, Some("nodeclient")) if snapshot.node.as_deref().is_some_and(is_registered) => {
             plan.note(Reason::NodeExists)
         }

@@ -11,19 +11,19 @@ use serde_json::json;
 use crate::action::{Plan, Write};
 use crate::object;
 
-/// Who states the rules, so that those who apply the role besides need not.
+/// The field manager of `rules`, so that others who apply the role can omit them.
 const MANAGER: &str = "clusterrole-aggregation-controller";
 
-/// An aggregated role, and all roles there are.
+/// An aggregated role and the roles that it can select.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     /// The role.
     pub role: Arc<ClusterRole>,
-    /// All.
+    /// All ClusterRoles.
     pub roles: Vec<Arc<ClusterRole>>,
 }
 
-/// Decides; see the module.
+/// Plans an update of the role's rules if they differ from the aggregated ones.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();

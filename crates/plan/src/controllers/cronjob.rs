@@ -1,9 +1,9 @@
-//! CronJob: makes a Job each time its schedule says so.
+//! CronJob: creates Jobs on a schedule.
 //!
-//! Each scheduled time has one Job, named after the minute, so that none is made twice. Of times
-//! that were missed (while suspended, or while nobody ran this) only the latest is made up for,
-//! and only within `startingDeadlineSeconds`. `Forbid` skips a time while a Job still runs,
-//! `Replace` ends that one. Finished Jobs beyond the history limits are deleted, the oldest first.
+//! Each Job is named after its scheduled minute, so none is created twice. Of the runs missed while suspended
+//! or while the controller was down, only the latest is started, and only within `startingDeadlineSeconds`.
+//! While a Job is active, `Forbid` skips the run and `Replace` deletes that Job. Finished Jobs beyond the
+//! history limits are deleted, oldest first.
 
 #[cfg(test)]
 mod tests;
@@ -20,9 +20,9 @@ use crate::action::{OutcomeEvents, Plan, Severity, Write};
 use crate::object;
 use crate::reason::Reason;
 
-/// When a Job was due, as an annotation of it.
+/// Job annotation that holds the scheduled time.
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// More missed times than these are told of: something is wrong with a clock or a deadline.
+/// More missed runs than this cause a warning event: the clock or the deadline is wrong.
 const MISSED_MAX: usize = 100;
 /// Kubernetes' defaults of the history limits.
 const SUCCESSFUL_KEPT: i32 = 3;
@@ -37,7 +37,7 @@ pub struct Snapshot {
     pub jobs: Vec<Arc<Job>>,
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of a CronJob.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let cron_job = &*snapshot.cron_job;
@@ -58,8 +58,8 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     if spec.suspend != Some(true) {
         start_due_job(snapshot, spec, &running, &mut status, now, &mut writes, &mut plan);
     }
-    // The Job first: a time that is noted as done and was not would be lost, while one that is
-    // done and not noted meets its Job's name.
+    // Create the Job before updating the status. A run recorded but not started would be lost, while one
+    // started but not recorded is recognised by its Job's name.
     for write in writes {
         plan.write(write);
     }
@@ -71,7 +71,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     plan
 }
 
-/// Whether two statuses tell the same. References differ with each version of a Job.
+/// Compares statuses, with active Jobs by uid only: a reference changes with each Job version.
 fn is_same_status(a: &CronJobStatus, b: &CronJobStatus) -> bool {
     let uids = |status: &CronJobStatus| -> Vec<Option<String>> {
         status.active.iter().flatten().map(|one| one.uid.clone()).collect()
@@ -88,7 +88,7 @@ fn outcome(job: &Job) -> Option<&str> {
     conditions.iter().find(|one| finished(&one.type_) && one.status == "True").map(|one| one.type_.as_str())
 }
 
-/// Tells of Jobs that have ended since the last plan.
+/// Records events for Jobs that finished or disappeared, and updates `lastSuccessfulTime`.
 fn record_finished_jobs(
     snapshot: &Snapshot,
     old: &CronJobStatus,
@@ -152,7 +152,7 @@ fn delete(cron_job: &CronJob, job: &Job) -> Write {
     })
 }
 
-/// Makes the Job that is due, if one is, and asks to be called when the next will be.
+/// Creates the Job that is due, if any, and requeues for the next scheduled time.
 fn start_due_job(
     snapshot: &Snapshot,
     spec: &CronJobSpec,
@@ -201,7 +201,7 @@ fn start_due_job(
     let Some(at) = schedule.last(since, now, &zone) else { return };
     let name = format!("{}-{}", object::name(&cron_job.metadata), at.as_second().div_euclid(60));
     if snapshot.jobs.iter().any(|job| object::name(&job.metadata) == name) {
-        // Made, but not noted: the last plan was interrupted.
+        // Created but not recorded: the last plan was interrupted.
         status.last_schedule_time = Some(Time(at));
         return;
     }

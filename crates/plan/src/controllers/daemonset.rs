@@ -1,10 +1,9 @@
-//! DaemonSet: one pod on each node that its template fits.
+//! DaemonSet: runs one pod on each eligible node.
 //!
-//! A node fits by name, selector, required affinity and taints; daemons tolerate what a node in
-//! trouble is tainted with. Each pod names its node by affinity, and the scheduler binds it. A pod
-//! stays on a node that no longer takes new ones, unless an untolerated `NoExecute` taint says
-//! otherwise. A new template is brought out within `maxUnavailable`, each pod ended before its
-//! successor is made, or within `maxSurge`, the other way round; `OnDelete` leaves it to the user.
+//! Eligibility depends on node name, selector, required affinity and taints; daemon pods tolerate the node
+//! condition taints. Each pod is pinned by node affinity and bound by the scheduler. Of untolerated taints,
+//! only `NoExecute` removes an existing pod. A rolling update deletes before it creates within
+//! `maxUnavailable`, or creates first within `maxSurge`. `OnDelete` leaves updates to the user.
 
 mod node;
 mod rollout;
@@ -25,12 +24,12 @@ use crate::action::{Action, OutcomeEvents, Plan, Severity, Write};
 use crate::object;
 use node::Fit;
 
-/// The hash of the revision that a pod was made from.
+/// Pod label that holds the hash of the pod's revision.
 pub const REVISION_LABEL: &str = "controller-revision-hash";
 /// Pods created or deleted by one plan at most (kube-controller-manager's burst).
 const BURST_PODS_MAX: usize = 250;
-/// How old a failed pod has to be before another takes its place, in seconds, so that pods that
-/// fail at once are not made all the time.
+/// Minimum age of a finished pod before it is replaced, in seconds. Prevents a hot loop when pods fail
+/// immediately.
 const FAILED_BACKOFF_S: i64 = 10;
 
 /// What a DaemonSet's decision depends on.
@@ -40,7 +39,7 @@ pub struct Snapshot {
     pub set: Arc<DaemonSet>,
     /// Every node.
     pub nodes: Vec<Arc<Node>>,
-    /// Its namespace's pods that it manages or that nobody does; others are ignored.
+    /// The pods in its namespace that it controls or that are orphans; others are ignored.
     pub pods: Vec<Arc<Pod>>,
     /// The ControllerRevisions of the namespace.
     pub revisions: Vec<Arc<ControllerRevision>>,
@@ -53,25 +52,25 @@ struct NodePods<'a> {
     pods: Vec<&'a Pod>,
 }
 
-/// What is to happen now.
+/// The pods to create and delete in this reconcile.
 #[derive(Default)]
 struct PodChanges<'a> {
     /// Nodes that get a pod.
     create: Vec<&'a Node>,
-    /// Pods that go.
+    /// Pods to delete.
     delete: Vec<&'a Pod>,
 }
 
-/// What all decisions of one plan look at.
+/// The context of one reconcile.
 struct Cx<'a> {
     set: &'a DaemonSet,
     spec: &'a DaemonSetSpec,
-    /// Of the present template's revision.
+    /// Hash of the current template's revision.
     hash: &'a str,
     now: Timestamp,
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of a DaemonSet.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let set = &*snapshot.set;
@@ -113,7 +112,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         history.prune(&in_use, spec.revision_history_limit, &mut plan);
     }
     let mut writes = cx.writes(&changes, &pod_spec);
-    // Nobody is left there to end them and say so.
+    // Force-delete pods whose node is gone: no kubelet is left to confirm their termination.
     writes.extend(stranded.into_iter().map(|pod| {
         let mut delete = Write::delete(pod);
         if let Write::Delete { grace_s, .. } = &mut delete {
@@ -127,7 +126,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     plan
 }
 
-/// The pods by node, the oldest first, and those whose node is no more.
+/// Groups pods by node, oldest first. Also returns the pods whose node no longer exists.
 fn group_by_node<'a>(
     nodes: &'a [Arc<Node>],
     pods: &[&'a Pod],
@@ -148,14 +147,14 @@ fn group_by_node<'a>(
 }
 
 impl<'a> Cx<'a> {
-    /// What the set's pods are made from, but for their node.
+    /// The template's pod spec with the daemon tolerations, not yet pinned to a node.
     fn pod_spec(&self) -> PodSpec {
         let mut spec = self.spec.template.spec.clone().unwrap_or_default();
         node::add_daemon_tolerations(&mut spec);
         spec
     }
 
-    /// One pod where there is to be one, none elsewhere.
+    /// Plans one pod per eligible node and deletes those that may not keep running.
     fn manage(&self, node_pods: &[NodePods<'a>], plan: &mut Plan) -> PodChanges<'a> {
         let mut changes = PodChanges::default();
         for entry in node_pods {
@@ -238,7 +237,7 @@ impl<'a> Cx<'a> {
 }
 
 impl<'a> NodePods<'a> {
-    /// Pods that neither have ended nor are to.
+    /// Pods that are neither finished nor terminating.
     fn active(&self) -> impl Iterator<Item = &'a Pod> {
         self.pods.iter().copied().filter(|pod| object::is_active(pod))
     }

@@ -1,11 +1,10 @@
-//! Deployment: brings a template out through ReplicaSets, one per revision.
+//! Deployment: rolls out a pod template through ReplicaSets, one per revision.
 //!
-//! The newest ReplicaSet has the Deployment's template; the others are history. A rolling update
-//! grows the new and shrinks the old within maxSurge and maxUnavailable; `Recreate` empties the
-//! old first. A change of size during a rollout is shared out in proportion. Revisions are
-//! numbered in annotations, so that `kubectl rollout undo` can find them, and history beyond the
-//! limit is deleted once a rollout is complete. Progress, availability and refused pods are told
-//! in the status' conditions as kube-controller-manager tells them.
+//! The new ReplicaSet has the Deployment's template; the others are history. A rolling update scales the new
+//! up and the old down within maxSurge and maxUnavailable; `Recreate` scales the old to zero first. Scaling
+//! during a rollout is proportional. Revisions are numbered in annotations for `kubectl rollout undo`, and
+//! history beyond the limit is deleted once a rollout is complete. Conditions report progress, availability
+//! and rejected pods as in kube-controller-manager.
 //!
 //! It must never touch pods: those are the ReplicaSets'.
 
@@ -27,15 +26,15 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use crate::action::{Plan, Severity, Write};
 use crate::object::{self, Claim};
 
-/// The label that tells a revision's pods from another's.
+/// The label that distinguishes the pods of different revisions.
 pub const HASH_LABEL: &str = "pod-template-hash";
 /// The revision's number, on the Deployment and its ReplicaSets.
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
 /// Earlier numbers of a revision that was rolled back to.
 pub const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
-/// The Deployment's size when the ReplicaSet was last scaled.
+/// The Deployment's replica count when the ReplicaSet was last scaled.
 pub const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
-/// That size plus the surge.
+/// That count plus `maxSurge`.
 pub const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 
 /// What a Deployment's decision depends on.
@@ -43,15 +42,15 @@ pub const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 pub struct Snapshot {
     /// The Deployment.
     pub deployment: Arc<Deployment>,
-    /// Its namespace's ReplicaSets that it manages or that nobody does; others are ignored.
+    /// The ReplicaSets in its namespace that it controls or that are orphans; others are ignored.
     pub replica_sets: Vec<Arc<ReplicaSet>>,
     /// The names of all ReplicaSets in the namespace that begin with the Deployment's.
     pub taken_names: BTreeSet<String>,
-    /// The pods of its ReplicaSets (looked at by `Recreate` alone).
+    /// The pods of its ReplicaSets; only `Recreate` uses them.
     pub pods: Vec<Arc<Pod>>,
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of a Deployment.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let deployment = &*snapshot.deployment;
@@ -64,7 +63,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     }
     let Claimed { sets, adopts } = claim(snapshot, &mut plan);
     if adopts {
-        // One of them may have the template already. They are managed once their new versions have been seen.
+        // An adopted ReplicaSet may already have the template. Wait until the adoptions are observed.
         return plan;
     }
     let mut rollout = rollout::Rollout::new(snapshot, spec, sets, now);
@@ -74,11 +73,11 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     rollout.finish(plan)
 }
 
-/// The ReplicaSets that are the Deployment's.
+/// The ReplicaSets that the Deployment controls.
 #[derive(Default)]
 struct Claimed {
     sets: Vec<Arc<ReplicaSet>>,
-    /// Whether this plan makes others its own.
+    /// Whether this plan adopts others.
     adopts: bool,
 }
 
@@ -100,11 +99,11 @@ fn claim(snapshot: &Snapshot, plan: &mut Plan) -> Claimed {
     claimed
 }
 
-/// A ReplicaSet as this plan leaves it.
+/// A ReplicaSet with this plan's changes applied.
 #[derive(Clone, Debug)]
 struct PlannedSet {
     set: ReplicaSet,
-    /// The size it had; `None` if the plan makes it.
+    /// Its replica count before this plan; `None` if the plan creates it.
     old_size: Option<i32>,
     changed: bool,
 }
@@ -138,7 +137,7 @@ impl PlannedSet {
         }
     }
 
-    /// The write that this plan makes of it, if any, and its event.
+    /// Adds its create or update, if any, and the scaling event to `plan`.
     fn write(&self, regarding: ObjectReference, plan: &mut Plan) {
         let name = object::name(&self.set.metadata);
         if self.old_size.is_none() {
@@ -159,7 +158,7 @@ fn size(set: &ReplicaSet) -> i32 {
     set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
 }
 
-/// The Deployment's strategy, resolved to pods.
+/// The Deployment's strategy, resolved to pod counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Limits {
     desired: i32,
@@ -169,8 +168,8 @@ struct Limits {
 }
 
 impl Limits {
-    /// Surge rounds up and unavailability down; if both come to nothing one pod may be
-    /// unavailable, or nothing could ever move.
+    /// `maxSurge` rounds up and `maxUnavailable` down. If both are zero, one pod may be unavailable so that
+    /// the rollout can progress.
     fn of(spec: &DeploymentSpec) -> Self {
         let desired = spec.replicas.unwrap_or(1).max(0);
         let strategy = spec.strategy.clone().unwrap_or_default();
@@ -190,12 +189,12 @@ impl Limits {
         Limits { desired, rolling, surge, unavailable: unavailable.min(desired) }
     }
 
-    /// The most pods there may be.
+    /// The maximum number of pods, including the surge.
     fn max_replicas(self) -> i32 {
         if self.desired == 0 { 0 } else { self.desired.saturating_add(self.surge) }
     }
 
-    /// The fewest available pods there may be.
+    /// The minimum number of available pods.
     fn min_available(self) -> i32 {
         self.desired - self.unavailable
     }

@@ -1,10 +1,9 @@
 //! Disruption: how many of a PodDisruptionBudget's pods may be evicted now.
 //!
-//! Healthy pods are those that are ready, not on their way out, and not evicted a moment ago (the
-//! API server notes each eviction in `status.disruptedPods`, and takes it off what it allows).
-//! `minAvailable` as a number needs no more than the pods; as a percentage, and `maxUnavailable`
-//! in both forms, count against the size that the pods' controllers are scaled to. Where that
-//! cannot be told nothing may be evicted, and the condition says why.
+//! A pod is healthy if it is ready, not terminating and not just evicted (the API server records each
+//! eviction in `status.disruptedPods` and decrements `disruptionsAllowed`). An integer `minAvailable` needs
+//! only the pods. A percentage, and any `maxUnavailable`, is relative to the scale of the pods' controllers.
+//! If that is unknown, no evictions are allowed and the condition says why.
 
 #[cfg(test)]
 mod tests;
@@ -22,8 +21,8 @@ use crate::action::{Plan, Severity, Write};
 use crate::object;
 use crate::reason::Reason;
 
-/// How long an evicted pod may take to show a deletion before the eviction counts as failed, in
-/// seconds (kube-controller-manager's).
+/// Seconds until an eviction counts as failed if the pod is still not terminating (as in
+/// kube-controller-manager).
 const DELETION_TIMEOUT_S: i64 = 120;
 /// The only condition of a budget.
 const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
@@ -35,26 +34,26 @@ pub struct Snapshot {
     pub budget: Arc<PodDisruptionBudget>,
     /// Its namespace's pods; those that its selector does not match are ignored.
     pub pods: Vec<Arc<Pod>>,
-    /// What the controllers of pods are scaled to, by the controller's uid.
+    /// The scale of each pod controller, by the controller's uid.
     pub scales: HashMap<String, Scale>,
 }
 
 /// The size of a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scale {
-    /// The uid of what is scaled: of a ReplicaSet's Deployment, so that it counts once.
+    /// The workload's uid. For a ReplicaSet this is its Deployment's, so that it counts once.
     pub uid: String,
-    /// How many pods it is to have.
+    /// Its desired replica count.
     pub replicas: i32,
 }
 
-/// What a budget asks for, in pods.
+/// A budget's `expectedPods` and `desiredHealthy`.
 struct DesiredPods {
     expected: i32,
     healthy: i32,
 }
 
-/// Decides; see the module.
+/// Plans the update of a budget's status.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let budget = &*snapshot.budget;
@@ -109,7 +108,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     plan
 }
 
-/// Evictions that have not become deletions yet. One that takes too long is forgotten.
+/// The evicted pods that are not terminating yet. Entries that timed out are dropped.
 fn still_disrupted(
     old: &PodDisruptionBudgetStatus,
     pods: &[&Pod],
@@ -158,7 +157,7 @@ fn desired_pods(
     }
 }
 
-/// The sum of what the pods' controllers are scaled to. Pods without one do not count.
+/// Sums the scales of the pods' controllers. Pods without a controller do not count.
 fn expected_pods(pods: &[&Pod], scales: &HashMap<String, Scale>) -> Result<i32, String> {
     let mut sizes: BTreeMap<&str, i32> = BTreeMap::new();
     for pod in pods {

@@ -1,5 +1,5 @@
-//! EndpointSlice: which pods answer for a Service, in slices of at most 100, and once more in
-//! the old Endpoints object.
+//! EndpointSlice: publishes the pods that back a Service, in slices of at most 100 and in the legacy
+//! Endpoints object.
 //!
 //! Pods with an address that the Service's selector matches are endpoints, terminating ones too
 //! (routing decides what to do with them). Pods whose ports resolve alike (named target ports are
@@ -25,15 +25,15 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use crate::action::{Plan, Write};
 use crate::object;
 
-/// Says on a slice which Service it is of.
+/// Slice label that names its Service.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// Says on a slice who manages it.
+/// Slice label that names its controller.
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-/// This controller's name there.
+/// This controller's value for `MANAGED_BY`.
 pub const MANAGER: &str = "endpointslice-controller.k8s.io";
-/// Says on Endpoints who manages them.
+/// Endpoints label that names their controller.
 pub const ENDPOINTS_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
-/// This controller's name there.
+/// This controller's value for `ENDPOINTS_MANAGED_BY`.
 pub const ENDPOINTS_MANAGER: &str = "endpoint-controller";
 /// Marks slices and Endpoints of headless Services.
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
@@ -53,12 +53,12 @@ pub struct Snapshot {
     pub zones: BTreeMap<String, String>,
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of a Service's EndpointSlices and Endpoints.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let Some(service) = snapshot.service.as_deref() else {
-        // The slices go with their owner; Endpoints have none.
+        // The slices are garbage-collected with their owner; Endpoints have no owner.
         let leftover = snapshot.endpoints.as_deref().filter(|leftover| {
             let labels = leftover.metadata.labels.as_ref();
             labels.and_then(|labels| labels.get(ENDPOINTS_MANAGED_BY)).map(String::as_str)
@@ -87,7 +87,7 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     plan
 }
 
-/// A port of a Service as one pod offers it.
+/// A Service port resolved against one pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Port {
     name: String,
@@ -96,17 +96,17 @@ struct Port {
     app_protocol: Option<String>,
 }
 
-/// A pod that answers for a Service.
+/// A pod that backs a Service.
 struct Backend<'a> {
     pod: &'a Pod,
     addresses: Vec<IpAddr>,
     ports: Vec<Port>,
-    /// Whether its `Ready` condition is true.
+    /// Whether it is ready, or probably still serving on a node that is away.
     serving: bool,
     terminating: bool,
     /// Whether it is to be published as ready.
     ready: bool,
-    /// The name by which a headless Service's DNS knows it.
+    /// Its DNS hostname under a headless Service.
     hostname: Option<String>,
 }
 
@@ -133,7 +133,7 @@ impl<'a> Backend<'a> {
             pod,
             addresses,
             ports,
-            // Not ready for others, but its own node can tell it from one that has failed.
+            // Not ready for other nodes, but its own node can distinguish it from a failed pod.
             serving: serving || crate::autonomy::is_serving_offline(pod),
             terminating,
             ready: always || (serving && !terminating),
@@ -163,7 +163,7 @@ fn hostname(service: &Service, pod: &Pod) -> Option<String> {
     (spec.subdomain.as_deref() == service.metadata.name.as_deref()).then_some(named)
 }
 
-/// The port of a pod that a Service's port leads to; `None` if the pod has no port of that name.
+/// Resolves a Service port's `targetPort`; `None` if the pod has no port of that name.
 fn resolve(port: &ServicePort, pod: &Pod) -> Option<Port> {
     let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
     let number = match &port.target_port {

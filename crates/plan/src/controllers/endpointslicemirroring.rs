@@ -1,9 +1,8 @@
-//! EndpointSliceMirroring: the Endpoints that somebody keeps by hand for a Service without a selector,
-//! once more as slices, which is where traffic is looked up.
+//! EndpointSliceMirroring: mirrors the manually managed Endpoints of a Service without a selector into
+//! slices, which routing uses.
 //!
-//! Addresses behind the same ports share a slice, one for each family. Endpoints of a Service with a
-//! selector are the EndpointSlice controller's; those that hold the record of a leader or ask to be left
-//! out ([`SKIP`]) are nobody's.
+//! Addresses with the same ports share one slice per address family. Services with a selector belong to the
+//! EndpointSlice controller. Leader election records and Endpoints labelled [`SKIP`] are not mirrored.
 //!
 //! It must never touch slices that others manage.
 
@@ -24,12 +23,12 @@ use crate::object;
 pub const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 /// The label of Endpoints that are not to be mirrored.
 pub const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// The annotation that makes Endpoints the record of a leader.
+/// The annotation that marks Endpoints as a leader election record.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
-/// Annotations that speak of the Endpoints alone.
+/// Endpoints annotations that are not copied to slices.
 const SKIPPED_ANNOTATIONS: [&str; 2] =
     ["endpoints.kubernetes.io/last-change-trigger-time", "kubectl.kubernetes.io/last-applied-configuration"];
-/// Addresses behind the same ports that are mirrored at most (kube-controller-manager's default).
+/// Maximum addresses mirrored per set of ports (kube-controller-manager's default).
 const ADDRESSES_MAX: usize = 1000;
 
 /// What the mirrored slices of a Service depend on.
@@ -43,7 +42,7 @@ pub struct Snapshot {
     pub slices: Vec<Arc<EndpointSlice>>,
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of a Service's mirrored slices.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();
@@ -89,7 +88,7 @@ fn is_mirrored(service: Option<&Service>, endpoints: &Endpoints) -> bool {
     !is_skipped && !is_record && is_selectorless
 }
 
-/// Brings a slice to hold what it should, if it does not.
+/// Updates a slice if it differs from the desired one.
 fn update(existing: &EndpointSlice, desired: EndpointSlice, plan: &mut Plan) {
     let mut next = existing.clone();
     next.metadata.labels = desired.metadata.labels;
@@ -105,7 +104,7 @@ fn update(existing: &EndpointSlice, desired: EndpointSlice, plan: &mut Plan) {
     }
 }
 
-/// A port as it is told from others: name, protocol, number, protocol of the application.
+/// A port's comparison key: name, protocol, number and `appProtocol`.
 type Port<'a> = (&'a str, &'a str, Option<i32>, Option<&'a str>);
 
 fn ports(slice: &EndpointSlice) -> Vec<Port<'_>> {
@@ -225,7 +224,7 @@ mod tests {
         Snapshot { service, endpoints: Some(Arc::new(endpoints)), slices: Vec::new() }
     }
 
-    /// Takes the plan's writes into the snapshot; their verbs.
+    /// Plans, applies the writes to the snapshot and returns their verbs.
     fn apply(snapshot: &mut Snapshot) -> Vec<&'static str> {
         let plan = plan(snapshot, at(0));
         let mut verbs = Vec::new();

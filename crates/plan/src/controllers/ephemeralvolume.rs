@@ -1,5 +1,5 @@
-//! Ephemeral volumes: a pod's volume with a claim template gets a claim that lives as long as the
-//! pod, whose name it has.
+//! Generic ephemeral volumes: creates a claim for each claim template of a pod, owned by the pod and named
+//! after it.
 
 use std::sync::Arc;
 
@@ -20,13 +20,13 @@ pub struct Snapshot {
     pub claims: Vec<Arc<PersistentVolumeClaim>>,
 }
 
-/// Whether a pod has such volumes.
+/// Whether a pod has generic ephemeral volumes.
 #[must_use]
 pub fn has_ephemeral_volumes(pod: &Pod) -> bool {
     pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(|volume| volume.ephemeral.is_some())
 }
 
-/// Decides; see the module.
+/// Plans the creation of a pod's missing claims.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let (pod, mut plan) = (&*snapshot.pod, Plan::default());

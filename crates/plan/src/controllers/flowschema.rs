@@ -1,5 +1,5 @@
-//! FlowSchemas: a condition says whether the priority level that one names exists. One that names
-//! none sorts no requests.
+//! FlowSchemas: the `Dangling` condition reports that the referenced priority level does not exist. A
+//! dangling schema classifies no requests.
 
 use std::sync::Arc;
 
@@ -11,12 +11,12 @@ use serde_json::json;
 use crate::action::{Plan, Write};
 use crate::object;
 
-/// True where there is no such level.
+/// The condition that is true if the priority level is missing.
 const DANGLING: &str = "Dangling";
-/// Who says so: the part of kube-apiserver that reads these objects.
+/// The field manager that kube-apiserver uses for this condition.
 const MANAGER: &str = "api-priority-and-fairness-config-consumer-v1";
 
-/// A schema, and whether there is the level that it names.
+/// A schema, and whether its priority level exists.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     /// The schema.
@@ -25,13 +25,13 @@ pub struct Snapshot {
     pub has_level: bool,
 }
 
-/// The name of the level that a schema sorts requests into.
+/// The name of a schema's priority level.
 #[must_use]
 pub fn level(schema: &FlowSchema) -> &str {
     schema.spec.as_ref().map_or("", |spec| &spec.priority_level_configuration.name)
 }
 
-/// Decides; see the module.
+/// Plans the update of a schema's `Dangling` condition.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let Snapshot { schema, has_level } = snapshot;

@@ -1,12 +1,12 @@
 //! Garbage collector: deletes what lost its last owner, and carries out orphaning and foreground
 //! deletion.
 //!
-//! The [`Graph`] knows of every object whether it exists, and of those with owners or with one of
-//! the two finalizers who they are. An owner that the graph does not know may only not have been
-//! seen yet: [`Graph::unknown_owners`] says which have to be asked for, and only those whom the
-//! API server denies count as absent: in the namespace of the dependent, since owners of another are
-//! none. An object of the cluster that names an owner of a namespaced kind could have it anywhere, so nothing
-//! is ever decided about it. Deletions carry the uid that was seen.
+//! The [`Graph`] tracks the existence of every object, and details of those with owners or a GC finalizer. An
+//! owner missing from the graph may just not have been observed yet: [`Graph::unknown_owners`] lists those to
+//! look up, and only those that the API server does not find count as absent. The lookup is in the
+//! dependent's namespace, since cross-namespace owners are invalid. A cluster-scoped object with an owner of
+//! a namespaced kind cannot be resolved and is never collected. Deletions carry the observed uid as a
+//! precondition.
 
 mod graph;
 #[cfg(test)]
@@ -27,7 +27,7 @@ pub const ORPHAN: &str = "orphan";
 /// The finalizer of an object that waits for its dependents' deletion.
 pub const FOREGROUND: &str = "foregroundDeletion";
 
-/// An owner that is certainly gone, or never was, as dependents name it.
+/// A referenced owner that is known not to exist.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AbsentOwner {
     /// Its `apiVersion`.
@@ -38,12 +38,12 @@ pub struct AbsentOwner {
     pub name: String,
     /// Its uid.
     pub uid: String,
-    /// Where it is not; `None` for kinds that lie in no namespace.
+    /// The namespace it was looked up in; `None` for cluster-scoped kinds.
     pub namespace: Option<String>,
 }
 
 impl AbsentOwner {
-    /// The owner of a reference, looked for in a namespace.
+    /// The key for an owner reference looked up in `namespace`.
     #[must_use]
     pub fn of(owner: &OwnerReference, namespace: Option<&str>) -> Self {
         Self {
@@ -56,35 +56,35 @@ impl AbsentOwner {
     }
 }
 
-/// What to do about one object, and which others to look at next.
+/// The plan for one object, and the other objects to enqueue.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Decision {
     /// What to do.
     pub plan: Plan,
-    /// The uids of others that this concerns.
+    /// The uids of other objects to enqueue.
     pub enqueue: Vec<String>,
 }
 
-/// The owners of an object by what they mean for its life.
+/// An object's owner references, classified by the owner's state.
 struct Owners<'a> {
-    /// There, and staying.
+    /// The owner exists and is not in foreground deletion.
     solid: Vec<&'a OwnerReference>,
-    /// There, but only until their dependents are gone.
+    /// The owner is waiting for its dependents to be deleted.
     waiting: Vec<&'a OwnerReference>,
-    /// Gone.
+    /// The owner does not exist.
     dangling: Vec<&'a OwnerReference>,
 }
 
-/// What the API server said of owners that the graph does not know.
+/// The results of API lookups for owners that are not in the graph.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnerLookups<'a> {
-    /// Those that are certainly gone.
+    /// The owners known not to exist.
     pub absent: &'a HashSet<AbsentOwner>,
-    /// The uids of those that are there.
+    /// The uids of the owners that exist.
     pub present: &'a HashSet<String>,
 }
 
-/// Decides about the object with this uid: nothing while one of its owners is unknown.
+/// Plans for the object with this uid. It is not collected while one of its owners is unknown.
 #[must_use]
 pub fn plan(graph: &Graph, uid: &str, lookups: OwnerLookups<'_>) -> Decision {
     let mut decision = Decision::default();
@@ -148,8 +148,8 @@ fn classify<'a>(graph: &Graph, object: &'a Object, lookups: OwnerLookups<'_>) ->
     Some(owners)
 }
 
-/// The message of the event `OwnerRefInvalidNamespace`: the owner is in another namespace than the dependent,
-/// and so is none.
+/// The message of the `OwnerRefInvalidNamespace` event: the reference is invalid because the owner is in
+/// another namespace.
 #[must_use]
 pub fn invalid_namespace(dependent: &ObjectReference, owner: &OwnerReference) -> String {
     let namespace = dependent.namespace.as_deref().unwrap_or_default();
@@ -158,7 +158,7 @@ pub fn invalid_namespace(dependent: &ObjectReference, owner: &OwnerReference) ->
     format!("ownerRef {who} does not exist in namespace {namespace:?}")
 }
 
-/// Lets every dependent go, then the object itself.
+/// Removes the owner reference from every dependent, then the `orphan` finalizer.
 fn orphan_dependents(graph: &Graph, object: &Object, plan: &mut Plan) {
     let mut left = false;
     for dependent in graph.dependents(&object.uid) {
@@ -166,14 +166,14 @@ fn orphan_dependents(graph: &Graph, object: &Object, plan: &mut Plan) {
         plan.write(keep_owners(dependent, |owner| owner.uid != object.uid));
     }
     if left {
-        // The finalizer goes once the graph has seen that nobody depends on it any more.
+        // The finalizer is removed once the graph shows no more dependents.
         plan.note(Reason::ReleasesDependents);
     } else {
         plan.write(without_finalizer(object, ORPHAN));
     }
 }
 
-/// An object in foreground deletion goes when no dependent blocks it any more.
+/// Removes the `foregroundDeletion` finalizer once no dependent blocks the deletion.
 fn wait_for_dependents(graph: &Graph, object: &Object, decision: &mut Decision) {
     let mut blocked = false;
     for dependent in graph.dependents(&object.uid) {
@@ -192,8 +192,8 @@ fn wait_for_dependents(graph: &Graph, object: &Object, decision: &mut Decision) 
     }
 }
 
-/// A dependent that itself waits for its dependents could wait for this object: in such a circle
-/// nobody may block.
+/// A dependent in foreground deletion could be waiting for this object. Clears `blockOwnerDeletion` to break
+/// such a cycle.
 fn unblock_cycle(graph: &Graph, object: &Object, plan: &mut Plan) {
     let circular = graph.dependents(&object.uid).any(|other| other.deleting && other.foreground);
     if circular {
@@ -217,7 +217,7 @@ fn without_finalizer(object: &Object, finalizer: &str) -> Write {
     patch_metadata(object, json!({ "finalizers": rest, "resourceVersion": object.resource_version }))
 }
 
-/// A merge patch of metadata: the one form that custom resources take too.
+/// Patches metadata with a JSON merge patch, which custom resources support too.
 fn patch_metadata(object: &Object, mut metadata: Value) -> Write {
     metadata["uid"] = object.uid.clone().into();
     Write::Patch {

@@ -26,7 +26,7 @@ const HASH_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 /// Kubernetes' default of `spec.revisionHistoryLimit`.
 const LIMIT_DEFAULT: i32 = 10;
 
-/// A short text that depends on `bytes` and on how often names have collided.
+/// Hashes `bytes` and the collision count into a short name suffix.
 pub(super) fn short_hash(bytes: &[u8], collisions: i32) -> String {
     let mut digest = Sha256::new();
     digest.update(bytes);
@@ -37,33 +37,33 @@ pub(super) fn short_hash(bytes: &[u8], collisions: i32) -> String {
     digest.finalize().iter().take(HASH_CHARS).map(letter).collect()
 }
 
-/// Whose revisions these are.
+/// The workload that owns the revisions.
 pub(super) struct RevisionOwner<'a, K> {
     /// The StatefulSet or DaemonSet.
     pub(super) owner: &'a K,
-    /// What its pods, and so its revisions, are labelled with.
+    /// The selector of its pods and revisions.
     pub(super) selector: &'a LabelSelector,
-    /// What it makes pods from now.
+    /// Its current pod template.
     pub(super) template: &'a PodTemplateSpec,
     /// The label under which a revision keeps its hash.
     pub(super) hash_label: &'static str,
-    /// How often a name was taken before.
+    /// Its `status.collisionCount`.
     pub(super) collisions: i32,
 }
 
-/// The revisions of one owner, the present template's included.
+/// The revisions of one owner, including the current template's.
 pub(super) struct History {
-    /// That of the present template.
+    /// The revision of the current template.
     pub(super) update: Arc<ControllerRevision>,
-    /// All of them, by number; the present template's is the last.
+    /// All revisions in ascending order, ending with `update`.
     pub(super) all: Vec<Arc<ControllerRevision>>,
-    /// How often a name was taken.
+    /// The new collision count.
     pub(super) collisions: i32,
 }
 
 impl History {
-    /// Finds or makes the revision of the present template. `known` are the ControllerRevisions of
-    /// the namespace.
+    /// Finds or creates the revision of the current template. `existing` holds the namespace's
+    /// ControllerRevisions.
     pub(super) fn ensure_revision<K: TypedObject>(
         workload: &RevisionOwner<'_, K>,
         existing: &[Arc<ControllerRevision>],
@@ -154,7 +154,7 @@ fn claim<K: TypedObject>(
     claimed
 }
 
-/// What is kept of a template, in the form in which it can be sent back.
+/// A revision's data: a strategic merge patch that restores the template.
 fn data_of(template: &PodTemplateSpec) -> Value {
     let mut template = serde_json::to_value(template).unwrap_or_default();
     template["$patch"] = "replace".into();

@@ -1,9 +1,8 @@
-//! Horizontal pod autoscaling: how many pods a workload is to have, by what its pods use.
+//! Horizontal pod autoscaling: computes a workload's replica count from metrics.
 //!
-//! Every metric of an autoscaler proposes a size ([`metrics`]), and the largest counts. What was
-//! recommended of late holds back a workload that would shrink, and rules bound how fast it changes
-//! ([`behavior`]). Conditions, reasons and figures are kube-controller-manager's (autoscaling/v2,
-//! KEP-853, KEP-4951).
+//! Each metric proposes a replica count ([`metrics`]), and the largest wins. Recent recommendations stabilise
+//! the result, and scaling policies limit its rate of change ([`behavior`]). Conditions, reasons and
+//! constants are kube-controller-manager's (autoscaling/v2, KEP-853, KEP-4951).
 
 mod behavior;
 mod figures;
@@ -28,7 +27,7 @@ use crate::object;
 use crate::reason::Reason;
 use metrics::{MetricError, Proposal, ReplicaCalculator};
 
-/// How often an autoscaler looks, in seconds.
+/// The sync period, in seconds.
 const PERIOD_S: i64 = 15;
 
 /// What an autoscaler's decision depends on.
@@ -36,17 +35,17 @@ const PERIOD_S: i64 = 15;
 pub struct Snapshot {
     /// The autoscaler.
     pub autoscaler: Arc<HorizontalPodAutoscaler>,
-    /// What it scales, or why that cannot be told.
+    /// The scale target, or the error from fetching it.
     pub workload: Result<Workload, String>,
     /// The pods that the workload has.
     pub pods: Vec<Arc<Pod>>,
-    /// What the metrics API answered to each of `spec.metrics`, or why it did not.
+    /// The metrics API's response or error for each of `spec.metrics`.
     pub responses: Vec<Result<Value, String>>,
-    /// What came before.
+    /// State from earlier reconciles.
     pub history: ScaleHistory,
 }
 
-/// Something that can be scaled.
+/// A scale target.
 #[derive(Clone, Debug)]
 pub struct Workload {
     /// Its kind.
@@ -58,18 +57,18 @@ pub struct Workload {
 /// What an autoscaler remembers from one decision to the next.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ScaleHistory {
-    /// Sizes that the metrics asked for.
+    /// Recommended replica counts.
     recommended: Vec<(Timestamp, i32)>,
-    /// By how much the size was changed.
+    /// Scale events, as replica deltas.
     changes: Vec<(Timestamp, i32)>,
-    /// How many writes of the last plan come before the one that changes the size.
+    /// The number of writes before the scale update in the last plan.
     scale_write_index: Option<usize>,
-    /// Why the size could not be changed.
+    /// The error of the last scale update, if it failed.
     scale_error: Option<String>,
 }
 
 impl ScaleHistory {
-    /// Records what came of a plan: how many of its writes worked, and what ended it.
+    /// Records a plan's outcome: the number of successful writes and the error that ended it.
     pub fn record_outcome(&mut self, written: usize, failure: Option<String>) {
         let was_changed = self.scale_write_index.take().is_none_or(|before| written > before);
         if let Some(cause) = failure.filter(|_| !was_changed) {
@@ -79,7 +78,7 @@ impl ScaleHistory {
     }
 }
 
-/// A plan, and what to remember of it.
+/// A plan and the updated history.
 #[derive(Clone, Debug)]
 pub struct Decision {
     /// What to do.
@@ -88,7 +87,7 @@ pub struct Decision {
     pub history: ScaleHistory,
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of an autoscaler.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
     let autoscaler = &*snapshot.autoscaler;
@@ -122,7 +121,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
         write.into_iter().for_each(|write| plan.write(write));
         return decision;
     };
-    // What was refused is told before it is tried again: a plan ends with its first failure.
+    // Report a failed rescale before retrying it: a plan ends at its first failure.
     let (first, last) = if history.scale_error.take().is_some() { (write, None) } else { (None, write) };
     history.scale_write_index = Some(usize::from(first.is_some()));
     first.into_iter().for_each(|write| plan.write(write));
@@ -132,7 +131,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
     decision
 }
 
-/// A new size: how it is written, and told.
+/// A scale update and its event message.
 struct Rescale {
     write: Write,
     message: String,
@@ -199,7 +198,7 @@ impl Reconcile<'_> {
         })
     }
 
-    /// The size that the workload is to have now, and why; `None` leaves it as it is.
+    /// The desired replica count and the reason; `None` leaves the workload unchanged.
     fn desired(&mut self, scale: &Scale, current: i32, observed: i32) -> Option<(i32, String)> {
         let (min, max) = (self.spec.min_replicas.unwrap_or(1), self.spec.max_replicas);
         if current == 0 && min != 0 {
@@ -231,7 +230,7 @@ impl Reconcile<'_> {
         Some((limited.replicas, cause))
     }
 
-    /// The largest proposal. One metric that is not known does not hold back growth by the others.
+    /// The largest proposal. A failed metric prevents scaling down, but not scaling up.
     fn largest_proposal(&mut self, current: i32, observed: i32) -> Option<Proposal> {
         let scope = ReplicaCalculator::new(self.spec, &self.snapshot.pods, current, observed, self.now);
         let (mut best, mut first, mut unknown): (Option<Proposal>, Option<MetricError>, usize) =
@@ -291,7 +290,7 @@ impl Reconcile<'_> {
         }
     }
 
-    /// A condition that does not hold, told as an event when it is new.
+    /// Sets a condition to `False`, and records a warning event if its message is new.
     fn warn(&mut self, kind: &str, reason: &'static str, message: String, event_message: &str) {
         let mut existing = self.status.conditions.iter().flatten();
         if !existing.any(|existing| existing.type_ == kind && existing.message.as_ref() == Some(&message)) {

@@ -1,5 +1,5 @@
-//! Ingresses: their status tells where gateways answer, and events tell what in them does not work. The IngressClass
-//! `coracle` comes with the first node that runs a gateway.
+//! Ingresses: publishes the gateways' addresses in the status and reports problems as events. The
+//! IngressClass `coracle` is created once a node runs a gateway.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::gateway::nodes::GatewayNode;
 use crate::gateway::{CLASS, CONTROLLER, INGRESS_PORTS};
 use crate::object;
 
-/// Nodes that a status names; a larger cluster has a load balancer or DNS before it that knows more.
+/// Maximum nodes listed in a status. A larger cluster has a load balancer or DNS in front.
 const ADDRESSES_MAX: usize = 16;
 /// `error` of a port that a node could not open.
 const PORT_UNAVAILABLE: &str = "gateway.coracle.dev/PortUnavailable";
@@ -29,17 +29,17 @@ pub struct Snapshot {
     pub ingress: Arc<Ingress>,
     /// All classes.
     pub classes: Vec<Arc<IngressClass>>,
-    /// The nodes that answer, by name.
+    /// The nodes that serve a gateway, ordered by name.
     pub nodes: Vec<GatewayNode>,
     /// Those of its backends that exist.
     pub services: Vec<Arc<Service>>,
-    /// Each of its Secrets that is of no use, and why.
+    /// The name of each unusable Secret, and the reason.
     pub unusable_secrets: Vec<(String, String)>,
-    /// The Ingresses that have one of its [`claims`].
+    /// The Ingresses that share one of its [`route_keys`].
     pub conflicting: Vec<Arc<Ingress>>,
 }
 
-/// The hosts and paths of an Ingress; of those that have the same, only one is asked.
+/// The host and path pairs of an Ingress. Each pair is served by only one Ingress.
 pub fn route_keys(ingress: &Ingress) -> Vec<String> {
     let key = |(host, path): (&str, &HTTPIngressPath)| {
         format!("{host}{} ({})", path.path.as_deref().unwrap_or("/"), path.path_type)
@@ -47,7 +47,7 @@ pub fn route_keys(ingress: &Ingress) -> Vec<String> {
     ingress::paths(ingress).map(key).collect()
 }
 
-/// Decides about one Ingress; see the module.
+/// Plans the status update and warning events of one Ingress.
 #[must_use]
 pub fn plan(snapshot: &Snapshot) -> Plan {
     let (ingress, mut plan) = (&*snapshot.ingress, Plan::default());
@@ -55,7 +55,7 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     let balancer = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let published = balancer.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default();
     let is_served = ingress::is_served(ingress, &snapshot.classes);
-    // The status of an Ingress that is another controller's is only cleared of what we wrote.
+    // For another controller's Ingress, only clear a status that we wrote.
     let is_stale = if is_served { published != ours } else { !published.is_empty() && published == ours };
     if is_stale {
         let load_balancer = IngressLoadBalancerStatus { ingress: is_served.then_some(ours) };
@@ -69,7 +69,7 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     plan
 }
 
-/// Makes the class where a gateway runs and no class of that name exists. It is the default unless another is.
+/// Creates the IngressClass if a gateway runs and the name is free. It is the default unless another is.
 #[must_use]
 pub fn plan_class(classes: &[Arc<IngressClass>], has_gateway: bool) -> Plan {
     let mut plan = Plan::default();
@@ -135,7 +135,7 @@ fn problems(snapshot: &Snapshot) -> Vec<(&'static str, String)> {
     problems
 }
 
-/// Manifests written for another controller name a class that nobody has made here.
+/// Reports a class that does not exist, as in manifests written for another controller.
 fn missing_class(snapshot: &Snapshot) -> Option<(&'static str, String)> {
     let name = ingress::class_name(&snapshot.ingress)?;
     let exists = snapshot.classes.iter().any(|class| object::name(&class.metadata) == name);

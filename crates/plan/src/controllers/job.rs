@@ -1,9 +1,9 @@
 //! Job: runs pods until enough of them have succeeded, or too many have failed.
 //!
-//! No pod is counted twice or missed: each carries a finalizer that is removed only after the
-//! status lists the pod as uncounted, and the counters grow only once the finalizer is gone. A
-//! Job that is decided first says so (`SuccessCriteriaMet`, `FailureTarget`), ends its remaining
-//! pods, and is `Complete` or `Failed` when all of them have ended and are counted.
+//! Each pod is counted exactly once: its finalizer is removed only after the status lists it as uncounted,
+//! and the counters increase only once the finalizer is gone. When the outcome is known, the Job gets
+//! `SuccessCriteriaMet` or `FailureTarget` and deletes its remaining pods. It becomes `Complete` or `Failed`
+//! once all have terminated and are counted.
 
 mod indexes;
 mod outcome;
@@ -38,14 +38,14 @@ pub const BURST_PODS_MAX: usize = 500;
 pub struct Snapshot {
     /// The Job, if there is one of that name.
     pub job: Option<Arc<Job>>,
-    /// Its namespace's pods that it manages or that nobody does; others are ignored.
+    /// The pods in its namespace that it controls or that are orphans; others are ignored.
     pub pods: Vec<Arc<Pod>>,
-    /// The pods that a Job of that name is to count ([`counted_by`]), whichever its uid.
+    /// The pods tracked by a Job of that name ([`counted_by`]), regardless of its uid.
     pub uncounted: Vec<Arc<Pod>>,
 }
 
-/// The name of the Job that is to count this pod: that of its controller, or, of a pod that was
-/// orphaned before it was counted, the one that its label keeps.
+/// The name of the Job that must still count this pod: its controller or, for an orphan, the Job in its
+/// label.
 #[must_use]
 pub fn counted_by(pod: &Pod) -> Option<&str> {
     if !tally::is_tracked(pod) {
@@ -57,7 +57,7 @@ pub fn counted_by(pod: &Pod) -> Option<&str> {
     }
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of a Job.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
@@ -71,8 +71,8 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     plan
 }
 
-/// Whether a pod that waits to be counted waits in vain: its Job is gone, or another has the name
-/// by now. Its finalizer would keep it, and its namespace, for ever.
+/// Whether a tracked pod will never be counted because its Job was deleted or recreated. Its finalizer would
+/// block its own and its namespace's deletion for ever.
 fn is_stray(job: Option<&Job>, pod: &Pod) -> bool {
     let Some(job) = job else { return true };
     match object::controller_of(&pod.metadata) {
@@ -156,7 +156,7 @@ fn finished_at(job: &Job) -> Option<Timestamp> {
     Some(terminal.last_transition_time.as_ref().map_or(Timestamp::MIN, |time| time.0))
 }
 
-/// Lets pods go that no longer have to be counted.
+/// Removes the tracking finalizer from pods that no longer need to be counted.
 fn remove_finalizers(pods: &[&Pod], plan: &mut Plan) {
     let writes: Vec<Write> =
         pods.iter().filter(|pod| tally::is_tracked(pod)).map(|pod| remove_finalizer(pod)).collect();
@@ -198,7 +198,7 @@ fn expire(job: &Job, spec: &JobSpec, now: Timestamp, plan: &mut Plan) {
     plan.write(delete);
 }
 
-/// Moves a decided Job towards its end: its pods first, then the final condition.
+/// Finishes a Job whose outcome is known: deletes its pods, then sets the terminal condition.
 fn finish(
     job: &Job,
     verdict: &Verdict,

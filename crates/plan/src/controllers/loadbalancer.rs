@@ -1,9 +1,10 @@
-//! Addresses for Services of type LoadBalancer: those of the Ready nodes, where each port is one Service's, or one of a
-//! configured range for each Service. What nodes make of a status is in [`crate::services::load_balancer`].
+//! Assigns addresses to Services of type LoadBalancer: either those of the Ready nodes, with each port held
+//! by one Service, or one per Service from a configured range. Nodes interpret the status in
+//! [`crate::services::load_balancer`].
 //!
-//! All such Services are planned together, and their statuses are the only state. A Service keeps the ports and the
-//! address that it has; what is free goes to the oldest that asks. There is no finalizer: nothing outside of the cluster
-//! has to be cleaned up.
+//! All such Services are planned together, and their statuses are the only state. A Service keeps its ports
+//! and address; free ones go to the oldest Service that requests them. There is no finalizer, since nothing
+//! outside the cluster needs cleaning up.
 
 #[cfg(test)]
 mod tests;
@@ -23,9 +24,9 @@ use crate::object;
 use crate::scale_to_zero::ACTIVATION;
 use crate::services::load_balancer::{NODE_ADDRESS, VIRTUAL_ADDRESS, ingress, is_ours};
 
-/// On a Node that is to be no load balancer.
+/// Label that excludes a Node from load balancing.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// The condition of a Service that has not got all that it asks for.
+/// The condition of a Service whose address or ports could not all be assigned.
 const CONDITION: &str = "LoadBalancerError";
 /// Errors of a port in the status.
 const PORT_IN_USE: &str = "coracle.dev/PortInUse";
@@ -34,11 +35,11 @@ const UNSUPPORTED_PROTOCOL: &str = "coracle.dev/UnsupportedProtocol";
 /// What the decision depends on.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
-    /// Every Service that [`concerns`] the controller, with its slices.
+    /// Every Service that [`is_relevant`], with its slices.
     pub services: Vec<(Arc<Service>, Vec<Arc<EndpointSlice>>)>,
     /// Every Node.
     pub nodes: Vec<Arc<Node>>,
-    /// Where addresses come from. `None`: they are the nodes'.
+    /// The address pool; `None` uses the nodes' addresses.
     pub range: Option<Ipv4Net>,
 }
 
@@ -83,10 +84,10 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     plan
 }
 
-/// What a Service gets.
+/// The ingress entries assigned to a Service.
 struct Assignment {
     ingress: Vec<LoadBalancerIngress>,
-    /// The reason and the message for what it does not get.
+    /// The condition's reason and message, if something could not be assigned.
     problem: Option<(&'static str, String)>,
 }
 
@@ -96,16 +97,16 @@ impl Assignment {
     }
 }
 
-/// Who has which port of the nodes and which address of the range, by `namespace/name`.
+/// The holder (`namespace/name`) of each node port and pool address.
 struct Allocator<'a> {
-    /// The load balancers among the nodes, by name.
+    /// The addresses of the eligible nodes, by name.
     nodes: BTreeMap<&'a str, IpAddr>,
     ports: HashMap<(String, i32), String>,
     addresses: HashMap<Ipv4Addr, String>,
 }
 
 impl<'a> Allocator<'a> {
-    /// With what the `services` have and still ask for.
+    /// Reserves the ports and addresses that `services` hold and still request.
     fn new(snapshot: &'a Snapshot, services: impl Iterator<Item = &'a Service>) -> Self {
         let nodes = snapshot.nodes.iter();
         let nodes =
@@ -175,14 +176,14 @@ impl<'a> Allocator<'a> {
     }
 }
 
-/// Nothing is assigned, and only the addresses of nodes that are gone are taken back.
+/// Without nodes, assigns nothing and only removes the addresses of former nodes.
 fn without_nodes(service: &Service) -> Assignment {
     let mut ingress = ingress(service).to_vec();
     ingress.retain(|entry| entry.ip_mode.as_deref() != Some(NODE_ADDRESS) || entry.ports.is_none());
     Assignment { ingress, problem: None }
 }
 
-/// A Service without a single port that is served stays pending.
+/// Builds the ingress entries. A Service with no usable port stays pending.
 fn assign(
     addresses: BTreeSet<IpAddr>,
     mode: &str,
@@ -206,8 +207,8 @@ fn assign(
     }
 }
 
-/// Whether a node answers for a Service. With a Local policy it needs a ready endpoint, unless none is there before
-/// somebody connects.
+/// Whether a node serves a Service. `externalTrafficPolicy: Local` requires a ready endpoint on the node,
+/// unless the Service scales to zero.
 fn serves(service: &Service, slices: &[Arc<EndpointSlice>], node: &str) -> bool {
     let policy = service.spec.as_ref().and_then(|spec| spec.external_traffic_policy.as_deref());
     if policy != Some("Local") || object::annotation(&service.metadata, ACTIVATION).is_some() {
@@ -219,7 +220,7 @@ fn serves(service: &Service, slices: &[Arc<EndpointSlice>], node: &str) -> bool 
     })
 }
 
-/// Writes an assignment to the status, unless it is there, and tells what is new.
+/// Writes an assignment to the status if it changed, and records events for the changes.
 fn publish(plan: &mut Plan, service: &Service, assignment: Assignment, now: Timestamp) {
     let has_moved = assignment.ingress != ingress(service);
     let reported = condition(service).map(|condition| condition.message.as_str());
@@ -255,7 +256,7 @@ fn publish(plan: &mut Plan, service: &Service, assignment: Assignment, now: Time
     }
 }
 
-/// The ports that a Service asks for, as its status shows them where they are free.
+/// A Service's port statuses, before conflicts are checked.
 fn ports(service: &Service) -> Vec<PortStatus> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let ports = ports.map(|port| {
@@ -266,7 +267,7 @@ fn ports(service: &Service) -> Vec<PortStatus> {
     ports.collect()
 }
 
-/// The address that a Service has, unless it asks for another.
+/// A Service's current address, unless it requests another.
 fn kept_address(service: &Service) -> Option<Ipv4Addr> {
     let address = ingress(service).first()?.ip.as_deref()?;
     requested_address(service).is_none_or(|requested| requested == address).then(|| address.parse().ok())?

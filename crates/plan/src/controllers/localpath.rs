@@ -1,6 +1,6 @@
-//! The StorageClass of [`crate::storage::local_path`]: made when a node that keeps volumes comes, so
-//! that a cluster without nodes has none. Whoever deletes it has peace until the next start. One from before its
-//! volumes could grow learns that they can.
+//! The StorageClass of [`crate::storage::local_path`]. It is created when a node with local storage appears,
+//! so a cluster without nodes has none. If deleted, it is not recreated until the next start. A class from an
+//! older version gets `allowVolumeExpansion`.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub struct Snapshot {
     pub classes: Vec<Arc<StorageClass>>,
 }
 
-/// Decides; see the module.
+/// Plans the creation or upgrade of the class.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();

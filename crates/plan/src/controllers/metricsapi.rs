@@ -1,7 +1,7 @@
-//! The API of what nodes and pods use, `metrics.k8s.io`: an APIService, and the right to read it for
-//! those who may view. Made when a node comes whose kubelet can be asked, so that a cluster without
-//! nodes has none, and again when somebody deletes them: whoever takes an add-on away that serves this API has the
-//! cluster's own again. Where another server is told to serve it, that stays.
+//! The APIService for `metrics.k8s.io` and the ClusterRole that lets viewers read it. Both are created once a
+//! node can be scraped, so a cluster without nodes has neither. They are recreated if deleted, so removing an
+//! add-on that served this API restores the built-in one. An APIService that points to another server is left
+//! alone.
 
 use std::sync::Arc;
 
@@ -18,25 +18,25 @@ pub const API_SERVICE: &str = "v1beta1.metrics.k8s.io";
 /// Name of the role that lets viewers read it.
 pub const READER: &str = "system:aggregated-metrics-reader";
 
-/// What there is already.
+/// The objects that already exist.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
     /// Whether a node [`is_scrapable`].
     pub has_source: bool,
-    /// The APIService, of whichever server.
+    /// Whether the APIService exists, for any server.
     pub has_service: bool,
     /// The role.
     pub reader: Option<Arc<ClusterRole>>,
 }
 
-/// Whether a node has a kubelet that can be asked.
+/// Whether a node advertises a kubelet port.
 #[must_use]
 pub fn is_scrapable(node: &Node) -> bool {
     let endpoints = node.status.as_ref().and_then(|status| status.daemon_endpoints.as_ref());
     endpoints.and_then(|all| all.kubelet_endpoint.as_ref()).is_some_and(|kubelet| kubelet.port > 0)
 }
 
-/// Decides; see the module.
+/// Plans the creation of the missing objects.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();
@@ -45,7 +45,7 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     }
     match &snapshot.reader {
         None => plan.write(Write::create(&reader())),
-        // Older versions made it so. Whoever applies it as metrics-server has it would meet a conflict.
+        // Upgrade the rules of older versions: applying metrics-server's manifest would conflict with them.
         Some(role) if role.rules == Some(vec![rule(&["get", "list"])]) => {
             plan.write(Write::update(&ClusterRole { rules: reader().rules, ..ClusterRole::clone(role) }));
         }

@@ -1,10 +1,10 @@
-//! Namespace: empties a namespace that is being deleted, then lets it go.
+//! Namespace: deletes the content of a terminating namespace, then finalizes it.
 //!
-//! Everything in it is deleted, of every kind that the API server knows, custom ones too; what
-//! stays (pods in their grace, objects with finalizers) is told in the namespace's conditions.
-//! Pods go first: as long as there is one, what protects or binds it stays (`OrderedNamespaceDeletion`).
-//! What is known is emptied even while an extension server is away; only once every group has been looked
-//! into and nothing is left the `kubernetes` finalizer is removed and the namespace is gone.
+//! Objects of every discovered kind are deleted, including custom resources. Conditions report what remains
+//! (terminating pods, objects with finalizers). Pods are deleted first, so that the policies that protect or
+//! restrict them outlive them (`OrderedNamespaceDeletion`). Known kinds are deleted even while an aggregated
+//! API server is unavailable, but the `kubernetes` finalizer is only removed once every group has been listed
+//! and is empty.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ use crate::reason::Reason;
 
 /// The finalizer that this controller removes.
 pub const FINALIZER: &str = "kubernetes";
-/// How soon to look again at contents that take their time (changes of pods are noticed at once).
+/// Requeue delay while content remains. Pod changes trigger a reconcile immediately.
 const RECHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(1);
-/// How soon to look again at a namespace that only an extension server's absence keeps, which can be for long.
+/// Requeue delay when only an unavailable API blocks the deletion, which can last long.
 const REDISCOVER_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 
 /// A kind and its objects.
@@ -38,11 +38,11 @@ pub struct Snapshot {
     pub discovery_failures: Vec<String>,
     /// What could not be listed.
     pub list_failures: Vec<String>,
-    /// Why objects of a kind could not be deleted when it was tried last, by kind.
+    /// The error of the last failed deletion, by kind.
     pub delete_failures: BTreeMap<String, String>,
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of a terminating namespace.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
@@ -74,7 +74,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     if !fresh.is_empty() {
         plan.note(Reason::DeletesContent(fresh.len()));
         plan.actions.push(Action::Batch(fresh));
-        // Most are gone at once; the conditions tell of those that are not.
+        // Most objects disappear immediately; the next plan reports the rest in conditions.
         plan.requeue(now);
         return plan;
     }
@@ -82,20 +82,20 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     plan.requeue(now.checked_add(delay).unwrap_or(Timestamp::MAX));
     update_status(namespace, status(snapshot, contents, now), &mut plan);
     if !retries.is_empty() {
-        // Last: the first refusal ends the plan.
+        // Retry these last, since the first failure ends the plan.
         plan.actions.push(Action::Batch(retries));
     }
     plan
 }
 
-/// Whether the namespace stays when this controller lets it go: others hold it too.
+/// Whether the namespace has finalizers besides this controller's.
 fn has_other_finalizers(namespace: &Namespace) -> bool {
     let own = namespace.spec.as_ref().and_then(|spec| spec.finalizers.as_deref()).unwrap_or_default();
     own.iter().any(|finalizer| finalizer != FINALIZER)
         || namespace.metadata.finalizers.as_ref().is_some_and(|all| !all.is_empty())
 }
 
-/// Writes the status if it says something new.
+/// Writes the status if it changed.
 fn update_status(namespace: &Namespace, status: NamespaceStatus, plan: &mut Plan) {
     if namespace.status.as_ref() != Some(&status) {
         let mut changed = namespace.clone();
@@ -112,7 +112,7 @@ fn finalized(namespace: &Namespace) -> Write {
     Write::update_part(&namespace, WrittenPart::Finalize)
 }
 
-/// The contents whose turn it is.
+/// The content to delete next: the pods if there are any, otherwise everything.
 fn next_to_delete(contents: &[Contents]) -> &[Contents] {
     let is_pods =
         |(kind, objects): &&Contents| kind.group.is_empty() && kind.plural == "pods" && !objects.is_empty();
@@ -192,7 +192,7 @@ fn status(snapshot: &Snapshot, contents: &[Contents], now: Timestamp) -> Namespa
     status
 }
 
-/// What could not be discovered, as client-go says it.
+/// The message for discovery failures, in client-go's wording.
 fn discovery_failure(failures: &[String]) -> Option<String> {
     let (count, all) = (failures.len(), failures.join(", "));
     let text = format!(
@@ -201,7 +201,7 @@ fn discovery_failure(failures: &[String]) -> Option<String> {
     (count > 0).then_some(text)
 }
 
-/// What could not be listed, and what did not let itself be deleted.
+/// The message for list and delete failures.
 fn deletion_failure(snapshot: &Snapshot) -> Option<String> {
     let remains = |kind: &str| snapshot.contents.iter().any(|(existing, _)| existing.kind == kind);
     let refusals =

@@ -1,11 +1,10 @@
-//! Node IPAM: gives each node a piece of the cluster's pod address range.
+//! Node IPAM: allocates each node a pod CIDR from the cluster CIDR.
 //!
-//! What is taken is read from the nodes themselves, so nothing has to be remembered and nothing
-//! can be given twice: a node keeps its range for life, and a deleted node's range is free. A node
-//! of which no kubelet has told yet gets none: who made it may have a range in mind. One plan
-//! serves all nodes that lack a range; plans must not be made concurrently.
+//! Allocations are read from the Nodes, so there is no other state: a node keeps its CIDR for life, and
+//! deleting the node frees it. A Node gets none until a kubelet reports its status, since its creator may
+//! want to set one. One plan serves all nodes that lack a CIDR; plans must not be made concurrently.
 //!
-//! A node that takes few pods gets a small range, so that there is room for a fleet of them.
+//! Nodes with a small pod capacity get a small CIDR, so that a large fleet fits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,16 +18,16 @@ use crate::action::{Plan, Severity, Write};
 use crate::object;
 use crate::reason::Reason;
 
-/// A node that takes at most so many pods gets a range of [`SMALL_MASK`], as nodes of Kubernetes do by default.
+/// A node with at most this pod capacity gets the prefix length [`SMALL_MASK`], Kubernetes' default.
 pub const SMALL_NODE_PODS: u32 = 250;
 const SMALL_MASK: u8 = 24;
 
-/// Where ranges come from.
+/// The address pool for pod CIDRs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
-    /// All pods' addresses.
+    /// The cluster CIDR.
     pub cluster: Ipv4Net,
-    /// The prefix length of one node's share, unless it takes few pods.
+    /// The prefix length of a node's CIDR, unless its pod capacity is small.
     pub node_mask: u8,
 }
 
@@ -37,11 +36,11 @@ pub struct Range {
 pub struct Snapshot {
     /// Every node.
     pub nodes: Vec<Arc<Node>>,
-    /// What there is to give.
+    /// The pool to allocate from.
     pub range: Range,
 }
 
-/// Decides; see the module.
+/// Plans a pod CIDR for every registered node that has none.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();
@@ -70,7 +69,7 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     plan
 }
 
-/// The addresses that no node has: of each gap the first, and the one behind its last.
+/// The unallocated addresses, as a map from each gap's start to its exclusive end.
 struct FreeRanges(BTreeMap<u64, u64>);
 
 impl FreeRanges {
@@ -90,7 +89,7 @@ impl FreeRanges {
         Self(gaps)
     }
 
-    /// The first free range of this prefix length.
+    /// Allocates the first free CIDR of this prefix length.
     fn allocate(&mut self, mask: u8) -> Option<Ipv4Net> {
         let size = 1_u64 << 32_u8.checked_sub(mask)?;
         let (&gap, &end) = self.0.iter().find(|(gap, end)| gap.next_multiple_of(size) + size <= **end)?;
@@ -113,7 +112,7 @@ fn is_registered(node: &Node) -> bool {
     version.is_some_and(|version| !version.is_empty()) || status.conditions.iter().flatten().next().is_some()
 }
 
-/// The ranges that a node has.
+/// A node's pod CIDRs.
 #[must_use]
 pub fn pod_cidrs(node: &Node) -> Vec<&str> {
     let Some(spec) = node.spec.as_ref() else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! Node lifecycle: notices nodes that fell silent, and what that means for their pods.
+//! Node lifecycle: detects missing heartbeats, taints nodes and evicts their pods.
 //!
 //! A kubelet renews its Lease; one that has not for [`GRACE_S`] seconds (by this process' own
 //! clock) has its node's conditions set to `Unknown` and its pods to not ready. Conditions become
@@ -24,9 +24,9 @@ use crate::object;
 use crate::reason::Reason;
 pub use zones::{EvictionPermit, Zones};
 
-/// How long a node may be silent, in seconds (`--node-monitor-grace-period` of kube-controller-manager).
+/// How long a node may miss heartbeats, in seconds (kube-controller-manager's `--node-monitor-grace-period`).
 pub const GRACE_S: i64 = 50;
-/// The same for a node whose kubelet has yet to speak (`--node-startup-grace-period`).
+/// The same for a node that has never posted its status (`--node-startup-grace-period`).
 pub const STARTUP_GRACE_S: i64 = 60;
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -48,13 +48,13 @@ const PRESSURES: [(&str, &str); 4] = [
 pub struct Snapshot {
     /// The node.
     pub node: Arc<Node>,
-    /// Whether this controller meets it for the first time.
+    /// Whether this controller sees it for the first time.
     pub is_new: bool,
-    /// Whether it is no more.
+    /// Whether it was deleted.
     pub is_deleted: bool,
     /// When its Lease, or its own status, was last seen to change, by this process' clock.
     pub heartbeat_at: Timestamp,
-    /// When the node's present `NoExecute` taints were first seen, for those without a time.
+    /// When its current `NoExecute` taints were first seen; used for those without `timeAdded`.
     pub tainted_at: Timestamp,
     /// Whether its pods may be evicted if it is not ready.
     pub permit: EvictionPermit,
@@ -62,7 +62,7 @@ pub struct Snapshot {
     pub pods: Vec<Arc<Pod>>,
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of a node.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
@@ -88,7 +88,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
             plan.write(Write::update_status(&changed));
             let message = format!("Node {name} status is now: NodeNotReady");
             plan.event(object::reference(node), Severity::Normal, "NodeNotReady", message);
-            // The taints follow in the next plan, on the version that this one makes.
+            // The next plan updates the taints, on the resourceVersion that this write produces.
             return plan;
         }
     } else {
@@ -127,8 +127,7 @@ fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
     node.status.as_ref()?.conditions.iter().flatten().find(|existing| existing.type_ == kind)
 }
 
-/// The node with conditions that only a kubelet could vouch for set to unknown; `None` if they
-/// are so already.
+/// Returns the node with the kubelet's conditions set to `Unknown`; `None` if they already are.
 fn with_unknown_conditions(node: &Node, now: Timestamp) -> Option<Node> {
     let mut node = node.clone();
     let status = node.status.get_or_insert_default();
@@ -154,7 +153,7 @@ fn with_unknown_conditions(node: &Node, now: Timestamp) -> Option<Node> {
     changed.then_some(node)
 }
 
-/// The write that tells the world that a pod no longer answers.
+/// The patch that sets a pod's `Ready` condition to `False`.
 fn not_ready(pod: &Pod, reason: &str, now: Timestamp) -> Write {
     let condition = PodCondition {
         type_: "Ready".to_owned(),
@@ -170,8 +169,8 @@ fn not_ready(pod: &Pod, reason: &str, now: Timestamp) -> Write {
     Write::Patch { target: Target::of(pod), part: WrittenPart::Status, patch: Patch::Strategic(patch) }
 }
 
-/// The patch that makes the node's taints follow its conditions, if they do not. Those of readiness evict pods
-/// only if it is admitted.
+/// The patch that syncs the node's taints with its conditions, if needed. `NoExecute` taints are only set if
+/// `evicts`.
 fn taint_patch(node: &Node, ready: &str, evicts: bool, now: Timestamp) -> Option<serde_json::Value> {
     let spec = node.spec.clone().unwrap_or_default();
     let present = spec.taints.unwrap_or_default();
@@ -212,7 +211,7 @@ fn desired_taints(node: &Node, ready: &str, unschedulable: bool) -> Vec<(&'stati
         "True" => {}
         "False" => desired.extend([(NOT_READY, NO_SCHEDULE), (NOT_READY, NO_EXECUTE)]),
         "Unknown" => desired.extend([(UNREACHABLE, NO_SCHEDULE), (UNREACHABLE, NO_EXECUTE)]),
-        // The kubelet has yet to speak: nothing is sent there, nothing there is ended.
+        // No status posted yet: schedule nothing there, but evict nothing.
         _ => desired.push((NOT_READY, NO_SCHEDULE)),
     }
     for (kind, key) in PRESSURES {

@@ -1,13 +1,12 @@
-//! PersistentVolume: gives claims their volumes, and volumes back when their claims are gone.
+//! PersistentVolume: binds claims to volumes, and reclaims volumes whose claims are deleted.
 //!
-//! A claim gets the volume that it names, the one that was promised to it, or the smallest that will
-//! do; where there is none, one is made by the provisioner of the claim's class. A class that waits
-//! for a pod leaves the choice to the scheduler, which promises a volume or names a node. Both
-//! sides refer to each other: first the volume, so that a claim is never given one that another
-//! took, then the claim, which is settled with that.
+//! A claim is bound to the volume it names, a pre-bound volume, or the smallest match. Otherwise its class's
+//! provisioner creates one. With `WaitForFirstConsumer`, the scheduler pre-binds a volume or selects a node.
+//! The volume's reference is written first, so that a claim never gets a volume that another took; updating
+//! the claim completes the binding.
 //!
-//! Volumes of [`crate::storage::local_path`] are made here, and grow here; others' provisioners are told by an
-//! annotation and, like the volumes that a user has made, never removed here.
+//! Volumes of [`crate::storage::local_path`] are provisioned and expanded here. External provisioners are
+//! triggered by an annotation. Their volumes, like static ones, are never deleted here.
 
 mod claim;
 mod resize;
@@ -27,13 +26,13 @@ use crate::action::{Patch, Plan, Target, TypedObject, Write, WrittenPart};
 /// What a decision depends on.
 #[derive(Clone, Debug)]
 pub enum Snapshot {
-    /// A claim, and what there is for it.
+    /// A claim and the objects needed to bind it.
     Claim(ClaimView),
     /// A volume, and the claim that it refers to, if that is still there.
     Volume(Arc<PersistentVolume>, Option<Arc<PersistentVolumeClaim>>),
 }
 
-/// A claim, and what there is for it.
+/// A claim and the objects needed to bind it.
 #[derive(Clone, Debug, Default)]
 pub struct ClaimView {
     /// The claim.
@@ -50,7 +49,7 @@ pub struct ClaimView {
     pub waiting_pod: Option<String>,
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of a claim or a volume.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
@@ -61,7 +60,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     plan
 }
 
-/// Changes an object's status, whatever version it has, if it still is the one that was seen.
+/// Merge-patches an object's status, with its uid as the only precondition.
 fn status_patch<K: TypedObject>(object: &K, status: Value) -> Write {
     let patch = json!({ "metadata": { "uid": object.metadata().uid }, "status": status });
     Write::Patch { target: Target::of(object), part: WrittenPart::Status, patch: Patch::Merge(patch) }

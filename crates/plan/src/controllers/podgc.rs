@@ -1,4 +1,4 @@
-//! Pod garbage: pods whose node is gone, or out of service for good, have no kubelet that could end them.
+//! Pod GC: force-deletes pods whose node is gone or out of service, since no kubelet can terminate them.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::object;
 
 /// How long a node may be missing, in seconds: it may come back under its name.
 const QUARANTINE_S: i64 = 40;
-/// The taint by which somebody vouches that nothing runs on a node any more.
+/// The taint by which an administrator asserts that nothing runs on a node any more.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// What is known of a node.
@@ -25,7 +25,7 @@ pub struct Snapshot {
     pub pods: Vec<Arc<Pod>>,
 }
 
-/// Whether pods that are to end on the node never will.
+/// Whether a node has the out-of-service taint and is not ready.
 #[must_use]
 pub fn is_out_of_service(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
@@ -34,7 +34,7 @@ pub fn is_out_of_service(node: &Node) -> bool {
         && !conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// Decides; see the module.
+/// Plans the deletion of one node's stranded pods.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
@@ -60,7 +60,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     plan
 }
 
-/// Deletes a pod without grace; one that had not ended has failed, as its owner is to know.
+/// Deletes a pod with no grace period. An unfinished one is first marked `Failed` for its owner.
 fn force_delete(pod: &Pod, disruption: Option<&str>, now: Timestamp, plan: &mut Plan) {
     if !object::is_finished(pod) {
         let condition = disruption.map(|message| object::disruption_target("DeletionByPodGC", message, now));

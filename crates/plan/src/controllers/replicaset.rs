@@ -1,7 +1,7 @@
 //! ReplicaSet: keeps as many pods of one template as the spec asks for.
 //!
-//! It adopts pods that nobody manages and its selector matches, lets go of those that no longer
-//! match, creates the missing in slowly growing batches, and deletes the surplus in the order of
+//! It adopts orphans that match its selector, releases pods that no longer match, creates missing pods in
+//! slow-start batches, and deletes excess ones in the order of
 //! [`ranking`]: those whose loss costs least first. The status counts what the snapshot holds.
 //!
 //! It must never count pods that have ended or are being deleted, and never act on pods that
@@ -33,7 +33,7 @@ pub const BURST_PODS_MAX: usize = 500;
 pub struct Snapshot {
     /// The ReplicaSet.
     pub replica_set: Arc<ReplicaSet>,
-    /// Its namespace's pods that it manages or that nobody does; others are ignored.
+    /// The pods in its namespace that it controls or that are orphans; others are ignored.
     pub pods: Vec<Arc<Pod>>,
     /// How many active pods of its own and its siblings (ReplicaSets of the same Deployment) each
     /// node runs.
@@ -47,11 +47,11 @@ pub struct Snapshot {
 pub struct ManageFailure {
     /// Whether it was a creation.
     pub creating: bool,
-    /// What the API answered.
+    /// The API's error message.
     pub message: String,
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of a ReplicaSet.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let set = &*snapshot.replica_set;
@@ -61,8 +61,8 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     })
 }
 
-/// Decides for `owner`, which the snapshot has as a ReplicaSet. `tell` makes of a status the write that
-/// gives it to the owner, unless it has it.
+/// Plans for `owner`, which the snapshot represents as a ReplicaSet. `status_write` turns a status into an
+/// update of the owner; `None` if it is unchanged.
 pub(super) fn plan_for<O: TypedObject>(
     owner: &O,
     snapshot: &Snapshot,
@@ -95,8 +95,8 @@ pub(super) fn plan_for<O: TypedObject>(
     }
 
     let next = status::compute(snapshot, &claimed, now, &mut plan);
-    // While pods come and go the watch will soon ask again, and that status will be true for
-    // longer; but a failure must be told before it is repeated.
+    // Skip the status while creating or deleting pods, since the watch will soon trigger another reconcile.
+    // But report a failure before retrying.
     let writes_status = pod_writes.is_empty() || snapshot.failure.is_some();
     if writes_status && let Some(write) = status_write(next) {
         plan.write(write);
@@ -136,7 +136,7 @@ fn deletions<O: TypedObject>(
     surplus.map(|pod| Write::delete(pod).with_events(outcome_events.clone())).collect()
 }
 
-/// A pod of `template`, managed by `owner`, whose name the API server makes up from the owner's.
+/// Builds a pod from `template`, with a generateName derived from `owner`.
 #[must_use]
 pub fn pod_from(template: &PodTemplateSpec, owner: &ObjectMeta, owner_ref: OwnerReference) -> Pod {
     let meta = template.metadata.clone().unwrap_or_default();

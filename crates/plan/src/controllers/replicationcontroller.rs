@@ -1,6 +1,6 @@
-//! ReplicationController: what was there before ReplicaSet, kept by the same rules.
+//! ReplicationController: the predecessor of ReplicaSet, reconciled by the same logic.
 //!
-//! It is decided about as if it were a ReplicaSet; what is written speaks of the ReplicationController.
+//! It is converted to a ReplicaSet for planning; the writes refer to the ReplicationController.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,13 +21,13 @@ use crate::object;
 pub struct Snapshot {
     /// The ReplicationController.
     pub controller: Arc<ReplicationController>,
-    /// Its namespace's pods that it manages or that nobody does; others are ignored.
+    /// The pods in its namespace that it controls or that are orphans; others are ignored.
     pub pods: Vec<Arc<Pod>>,
     /// Why the last plan's creations or deletions failed, if they did.
     pub failure: Option<ManageFailure>,
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of a ReplicationController.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let controller = &*snapshot.controller;
@@ -59,7 +59,7 @@ fn per_node(snapshot: &Snapshot) -> HashMap<String, usize> {
     counts
 }
 
-/// The ReplicaSet that does the same. Of the status it has the conditions, which are carried on.
+/// Converts to the equivalent ReplicaSet. Of the status, only the conditions are carried over.
 fn to_replica_set(controller: &ReplicationController) -> ReplicaSet {
     let spec = controller.spec.clone().map(|spec| ReplicaSetSpec {
         min_ready_seconds: spec.min_ready_seconds,

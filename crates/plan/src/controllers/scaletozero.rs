@@ -1,5 +1,5 @@
-//! Scale to zero: a workload with the annotation [`IDLE_TIME`] has as many pods as the concurrency at its Services needs,
-//! and none after that time without any. What nodes see and report is in [`crate::scale_to_zero`].
+//! Scale to zero: a workload with the [`IDLE_TIME`] annotation is scaled by the concurrency at its Services,
+//! and to zero after that long without load. The nodes' side is in [`crate::scale_to_zero`].
 //!
 //! There are three decisions: a workload's size ([`plan_workload`]), a Service's activation ([`plan_service`]), and the end
 //! of a report that is not renewed ([`plan_report`]). Times are kept in memory only. Without them, as after a change of

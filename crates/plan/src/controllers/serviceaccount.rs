@@ -1,8 +1,7 @@
-//! ServiceAccount and root CA: what every namespace has from its birth: a ServiceAccount named
-//! `default`, and a ConfigMap named `kube-root-ca.crt` with the certificate by which pods know
-//! the API server.
+//! ServiceAccount and root CA: gives every namespace a `default` ServiceAccount, and a `kube-root-ca.crt`
+//! ConfigMap with the CA by which pods verify the API server.
 //!
-//! Both are made anew when they are deleted; the certificate is corrected when it was changed.
+//! Both are recreated if deleted, and the certificate is restored if changed.
 
 use std::sync::Arc;
 
@@ -19,7 +18,7 @@ pub const ACCOUNT: &str = "default";
 pub const ROOT_CA: &str = "kube-root-ca.crt";
 /// The key of the certificate in it.
 pub const ROOT_CA_KEY: &str = "ca.crt";
-/// Says what the ConfigMap is for, in Kubernetes' words.
+/// The ConfigMap's description annotation, as in Kubernetes.
 const DESCRIPTION: (&str, &str) = (
     "kubernetes.io/description",
     "Contains a CA bundle that can be used to verify the kube-apiserver when using internal \
@@ -27,7 +26,7 @@ const DESCRIPTION: (&str, &str) = (
      guaranteed across distributions of Kubernetes clusters.",
 );
 
-/// What a namespace has and lacks.
+/// A namespace and its default objects.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
     /// The namespace.
@@ -40,7 +39,7 @@ pub struct Snapshot {
     pub ca_pem: Arc<str>,
 }
 
-/// Decides; see the module.
+/// Plans the creation or repair of a namespace's default objects.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();

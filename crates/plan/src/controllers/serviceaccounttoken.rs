@@ -1,8 +1,8 @@
-//! ServiceAccount tokens in Secrets: fills Secrets of type `kubernetes.io/service-account-token` with a token, the
-//! certificate by which the API server is known, and their namespace; and deletes them with their account.
+//! ServiceAccount token Secrets: fills Secrets of type `kubernetes.io/service-account-token` with a token,
+//! the API server's CA and their namespace, and deletes them with their account.
 //!
-//! The annotation `kubernetes.io/service-account.name` says whose a Secret is. Its account's uid is written
-//! beside it, so that an account that is made again under the name does not inherit it.
+//! The annotation `kubernetes.io/service-account.name` names the account. Its uid is recorded too, so that a
+//! recreated account does not inherit the Secret.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ pub struct Snapshot {
     pub account: Option<Arc<ServiceAccount>>,
     /// The certificate, in PEM; empty if this cluster publishes none.
     pub ca_pem: Arc<str>,
-    /// A token for it, where [`lacks_token`].
+    /// A new token, if the Secret [`lacks_token`].
     pub token: Option<String>,
 }
 
@@ -61,7 +61,7 @@ fn is_empty(secret: &Secret, key: &str) -> bool {
     secret.data.as_ref().and_then(|data| data.get(key)).is_none_or(|value| value.0.is_empty())
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of a token Secret.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();
@@ -108,7 +108,7 @@ fn filled(secret: &Secret, account: &ServiceAccount, snapshot: &Snapshot) -> Sec
     filled
 }
 
-/// The write by which an account stops listing a Secret, if it does.
+/// The update that removes a Secret from an account's `secrets`, if it is listed.
 fn without_reference(account: &ServiceAccount, secret: &str) -> Option<Write> {
     let mut account = account.clone();
     let listed = account.secrets.as_mut()?;

@@ -1,18 +1,17 @@
-//! StatefulSet: pods with names of their own, `web-0` to `web-<n-1>`, that keep them.
+//! StatefulSet: pods with stable identities, `web-0` to `web-<n-1>`.
 //!
-//! `OrderedReady` makes them one after the other, each when those before it are available, and
-//! ends them from the last one on; `Parallel` does not wait. A new template becomes a
-//! ControllerRevision and is brought out from the highest ordinal down to the partition, one at a time
-//! or as many as `maxUnavailable` says, each pod deleted and made anew; `OnDelete` leaves the deleting to
-//! the user. Each pod has the claims that the set's claim templates ask for; they stay when it goes,
-//! unless the set says otherwise.
+//! `OrderedReady` creates each pod once its predecessors are available, and deletes in reverse order;
+//! `Parallel` does not wait. A new template becomes a ControllerRevision and is rolled out by recreating pods
+//! from the highest ordinal down to the partition, one or `maxUnavailable` at a time. `OnDelete` leaves the
+//! deleting to the user. Each pod gets claims from `volumeClaimTemplates`, which outlive it unless the
+//! retention policy says otherwise.
 //!
 //! A pod whose node is [away](crate::autonomy) keeps its name and its revision until the node is back. No other pod waits
 //! for it.
 //!
-//! One thing is better than in kube-controller-manager: where `OrderedReady` would wait for ever for a pod
-//! that cannot start, and a rolling update has another revision for it, it is replaced, so that a broken rollout
-//! ends with `kubectl rollout undo` alone.
+//! Unlike kube-controller-manager, `OrderedReady` does not wait for ever for a stuck pod that a rolling
+//! update has another revision for. The pod is replaced, so `kubectl rollout undo` alone recovers from a
+//! broken rollout.
 
 mod identity;
 mod retention;
@@ -33,7 +32,7 @@ use crate::action::{Action, Plan, Severity, Write};
 use crate::object;
 use rollout::Rollout;
 
-/// The name of the revision that a pod was made from.
+/// Pod label that holds the name of the pod's revision.
 pub const REVISION_LABEL: &str = "controller-revision-hash";
 
 /// The claims of a namespace by name.
@@ -44,7 +43,7 @@ pub type Claims = BTreeMap<String, Arc<PersistentVolumeClaim>>;
 pub struct Snapshot {
     /// The StatefulSet.
     pub set: Arc<StatefulSet>,
-    /// Its namespace's pods that it manages or that nobody does; others are ignored.
+    /// The pods in its namespace that it controls or that are orphans; others are ignored.
     pub pods: Vec<Arc<Pod>>,
     /// The ControllerRevisions of the namespace.
     pub revisions: Vec<Arc<ControllerRevision>>,
@@ -52,7 +51,7 @@ pub struct Snapshot {
     pub claims: Claims,
 }
 
-/// Decides; see the module.
+/// Plans one reconcile of a StatefulSet.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let set = &*snapshot.set;
@@ -63,7 +62,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         plan.event(object::reference(set), Severity::Warning, "SelectingAll", message);
         return plan;
     }
-    // Only what is called as its pods are can be one of them.
+    // Only pods named `<set>-<ordinal>` can belong to the set.
     let named = snapshot.pods.iter().filter(|pod| identity::ordinal_of(set, pod).is_some());
     let may_adopt = |pod: &Pod| !object::is_finished(pod);
     let pods = object::claim_pods(set, &spec.selector, named, may_adopt, &[], &mut plan);
@@ -95,8 +94,8 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     );
     let writes = rollout.next_writes(&pods, &mut plan);
     let next = status::compute(&rollout, &pods, history.collisions, &mut plan);
-    // While pods come and go the watch will soon ask again; but that the template was seen is
-    // what `kubectl rollout status` waits for.
+    // Skip the status while creating or deleting pods, since the watch will soon trigger another reconcile.
+    // But `kubectl rollout status` waits for a new `observedGeneration`.
     let is_new_generation = old.observed_generation != next.observed_generation;
     if set.status.as_ref() != Some(&next) && (writes.is_empty() || is_new_generation) {
         let mut changed = StatefulSet::clone(set);

@@ -149,7 +149,7 @@ impl MakePod {
     }
 }
 
-/// Pods and revisions that become what plans say, so that a rollout can be played through.
+/// In-memory pods and revisions that plans are applied to, for simulating rollouts.
 #[derive(Default)]
 pub(crate) struct World {
     pub(crate) pods: Vec<Pod>,
@@ -160,7 +160,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Carries out a plan, and tells what it wrote: `create web-0`, `delete web-1`.
+    /// Applies a plan and summarises its writes: `create web-0`, `delete web-1`.
     pub(crate) fn apply(&mut self, plan: &Plan) -> Vec<String> {
         let mut summary = Vec::new();
         for write in plan.writes() {
@@ -203,7 +203,7 @@ impl World {
         name
     }
 
-    /// Every pod that is not ready becomes it.
+    /// Marks every pod ready.
     pub(crate) fn ready(&mut self, since: i64) {
         for pod in self.pods.iter_mut().filter(|pod| !object::is_ready(pod)) {
             *pod = MakePod(std::mem::take(pod)).ready(since).0;

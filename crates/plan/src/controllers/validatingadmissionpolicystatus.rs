@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicies: the status says what type checking found, once for each generation.
+//! ValidatingAdmissionPolicies: writes the type checking results to the status, once per generation.
 
 use coracle_machinery::type_checking;
 use jiff::Timestamp;
@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use crate::action::{Plan, Write};
 use crate::object;
 
-/// Who says so.
+/// The field manager of the status.
 const MANAGER: &str = "validatingadmissionpolicy-status";
 
-/// Decides; see the module.
+/// Type-checks a policy whose generation is new and plans the status update.
 #[must_use]
 pub fn plan(policy: &ValidatingAdmissionPolicy, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();

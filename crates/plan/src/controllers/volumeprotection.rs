@@ -1,7 +1,6 @@
-//! Volume protection: a claim that a pod uses, and a volume that is bound to a claim, stay until
-//! they are let go, although they were deleted.
+//! Volume protection: delays the deletion of a claim while a pod uses it, and of a volume while it is bound.
 //!
-//! The API server gives both a finalizer when they are made; it is removed here.
+//! The API server adds the finalizer on creation; this controller removes it.
 
 use std::sync::Arc;
 
@@ -13,12 +12,10 @@ use crate::action::{Plan, Write};
 use crate::object;
 use crate::storage::claim::pod_claim_names;
 
-/// Keeps claims.
 const PVC_FINALIZER: &str = "kubernetes.io/pvc-protection";
-/// Keeps volumes.
 const PV_FINALIZER: &str = "kubernetes.io/pv-protection";
 
-/// What may be let go.
+/// The object to reconcile.
 #[derive(Clone, Debug)]
 pub enum Snapshot {
     /// A claim, and the pods of its namespace.
@@ -27,7 +24,7 @@ pub enum Snapshot {
     Volume(Arc<PersistentVolume>),
 }
 
-/// Decides; see the module.
+/// Plans the removal of the finalizer from a deleted object that is no longer in use.
 #[must_use]
 pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let mut plan = Plan::default();
@@ -54,7 +51,7 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     plan
 }
 
-/// Whether nothing but a finalizer may keep an object that was deleted.
+/// Whether an object is being deleted and still has `finalizer`.
 fn is_deletion_candidate(meta: &ObjectMeta, finalizer: &str) -> bool {
     object::is_deleting(meta) && meta.finalizers.iter().flatten().any(|one| one == finalizer)
 }
@@ -65,7 +62,7 @@ fn remove_finalizer(meta: &mut ObjectMeta, finalizer: &str) {
     }
 }
 
-/// A pod uses its claims from when it has a node, which looks at them, until it has ended.
+/// A pod uses its claims from when it is scheduled until it has finished.
 fn uses(pod: &Pod, claim: &str) -> bool {
     let has_node = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());

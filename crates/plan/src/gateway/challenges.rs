@@ -1,6 +1,6 @@
-//! ACME challenges on their way from the controller that orders a certificate to the gateways, any of which the
-//! authority may ask. Each is a Secret in [`NAMESPACE`], named after its host, with the answers of both HTTP-01 and
-//! TLS-ALPN-01. Gateways keep ports 80 and 443 open while there is one.
+//! Distributes ACME challenges from the ordering controller to all gateways, since the CA may contact any of
+//! them. Each is a Secret in [`NAMESPACE`], named after its host, with the responses for HTTP-01 and
+//! TLS-ALPN-01. Gateways keep ports 80 and 443 open while one exists.
 
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
@@ -12,17 +12,17 @@ use crate::action::{Kind, Write};
 
 /// The `type` of these Secrets.
 pub const SECRET_TYPE: &str = "gateway.coracle.dev/acme-challenge";
-/// What the path of HTTP-01 has before the token.
+/// The HTTP-01 path prefix.
 const PATH: &str = "/.well-known/acme-challenge/";
-/// Key of the body that HTTP-01 is answered with: the token, a dot, and the account's thumbprint.
+/// Secret key of the HTTP-01 response body: the token, a dot and the account's thumbprint.
 const KEY_AUTHORIZATION: &str = "key-authorization";
-/// The protocol that a handshake of TLS-ALPN-01 asks for.
+/// The ALPN protocol of TLS-ALPN-01.
 pub const ALPN: &[u8] = b"acme-tls/1";
 
 /// The name of the Secret for a host, which is given in lower case.
 #[must_use]
 pub fn name(host: &str) -> String {
-    // With a dot, which the name of no copy has.
+    // The dot prevents collisions with the names of certificate copies.
     format!("acme.{}", hex::encode(&Sha256::digest(host)[..16]))
 }
 
@@ -32,7 +32,7 @@ pub fn is_challenge(secret: &Secret) -> bool {
     secret.type_.as_deref() == Some(SECRET_TYPE)
 }
 
-/// Hands the answers for a host to the gateways.
+/// Creates the Secret that gives gateways the challenge responses for a host.
 #[must_use]
 pub fn publish(host: &str, key_authorization: &str, certificate_pem: &str, key_pem: &str) -> Write {
     let object = json!({
@@ -48,13 +48,13 @@ pub fn publish(host: &str, key_authorization: &str, certificate_pem: &str, key_p
     }
 }
 
-/// The token that a request asks for, if it is one of HTTP-01.
+/// Extracts the token from an HTTP-01 request path.
 #[must_use]
 pub fn token(path: &str) -> Option<&str> {
     path.strip_prefix(PATH)
 }
 
-/// The answer to HTTP-01, if the token is this challenge's.
+/// The HTTP-01 response body, if the token is this challenge's.
 #[must_use]
 pub fn http_response<'a>(challenge: &'a Secret, token: &str) -> Option<&'a [u8]> {
     let body = challenge.data.as_ref()?.get(KEY_AUTHORIZATION)?.0.as_slice();

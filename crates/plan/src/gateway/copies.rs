@@ -20,13 +20,13 @@ use crate::object;
 pub const CERTIFICATE: &str = "tls.crt";
 /// Key of the private key, PEM.
 pub const PRIVATE_KEY: &str = "tls.key";
-/// Key of authorities' certificates, PEM.
+/// Key of the CA certificates, PEM.
 pub const AUTHORITIES: &str = "ca.crt";
 /// On a copy: its original, as `Secret/namespace/name`.
 const ORIGINAL: &str = "gateway.coracle.dev/original";
-/// On the namespace: gateways have been given the right to read there.
+/// Namespace annotation, set once gateways have been granted read access.
 const IS_READABLE: &str = "gateway.coracle.dev/readable";
-/// Who gateways are.
+/// The user that gateways authenticate as.
 const READER: &str = "system:kube-proxy";
 
 /// The keys of a Secret or ConfigMap that are copied.
@@ -37,9 +37,9 @@ pub type Material = BTreeMap<String, ByteString>;
 pub struct Snapshot {
     /// The original.
     pub reference: Reference,
-    /// Whether a route names it.
+    /// Whether a route references it.
     pub is_referenced: bool,
-    /// What it has; `None` where it does not exist.
+    /// The original's data; `None` if it does not exist.
     pub material: Option<Material>,
     /// The copy.
     pub copy: Option<Arc<Secret>>,
@@ -47,7 +47,7 @@ pub struct Snapshot {
     pub namespace: Option<Arc<Namespace>>,
 }
 
-/// Makes, renews or removes one copy. The namespace comes with the first that is wanted.
+/// Creates, updates or deletes one copy. The namespace is created on first use.
 pub fn plan(snapshot: &Snapshot) -> Plan {
     let mut plan = Plan::default();
     if snapshot.is_referenced {
@@ -64,7 +64,7 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     plan
 }
 
-/// Adds the writes that make [`NAMESPACE`] and let gateways read its Secrets, unless that is done.
+/// Adds the writes that create [`NAMESPACE`] and let gateways read its Secrets, if needed.
 pub fn prepare_namespace(namespace: Option<&Namespace>, plan: &mut Plan) {
     if namespace.is_some_and(is_readable) {
         return;
@@ -84,7 +84,7 @@ pub fn is_readable(namespace: &Namespace) -> bool {
         && object::annotation(&namespace.metadata, IS_READABLE).is_some()
 }
 
-/// The name of a copy in [`NAMESPACE`]: a digest, since the original's may be as long as a name can be.
+/// The name of a copy in [`NAMESPACE`]. It is hashed, since the original's may be of maximum length.
 pub fn name(reference: &Reference) -> String {
     format!("{}-{}", reference.namespace, hex::encode(&Sha256::digest(reference.to_string())[..16]))
 }
@@ -96,14 +96,14 @@ pub fn original(copy: &Secret) -> Option<Reference> {
     Some(Reference { kind, namespace: parts.next()?.to_owned(), name: parts.next()?.to_owned() })
 }
 
-/// What is copied of a Secret.
+/// Extracts the certificates and key from a Secret.
 pub fn secret_material(secret: &Secret) -> Material {
     let entries = secret.data.iter().flatten();
     let copied = entries.filter(|(key, _)| [CERTIFICATE, PRIVATE_KEY, AUTHORITIES].contains(&key.as_str()));
     copied.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
-/// What is copied of a ConfigMap.
+/// Extracts the CA certificates from a ConfigMap.
 pub fn config_map_material(map: &ConfigMap) -> Material {
     let text = map.data.as_ref().and_then(|data| data.get(AUTHORITIES));
     text.map(|text| (AUTHORITIES.to_owned(), ByteString(text.clone().into_bytes()))).into_iter().collect()
@@ -119,7 +119,7 @@ fn copy(reference: &Reference, material: &Material) -> Secret {
     Secret { metadata, data: Some(material.clone()), ..Secret::default() }
 }
 
-/// States an object that is named as the namespace is.
+/// Server-side applies an object that has the same name as the namespace.
 fn apply<K: k8s_openapi::Resource>(namespace: Option<&str>, mut object: Value) -> Write {
     object["apiVersion"] = K::API_VERSION.into();
     object["kind"] = K::KIND.into();

@@ -1,5 +1,5 @@
-//! The HTTP front door: from Ingresses and the objects of the Gateway API to the table that each node's gateway
-//! routes by. Controllers make the objects' statuses with the same functions, so the two cannot disagree.
+//! Translates Ingresses and Gateway API objects into the routing table of each node's gateway. Controllers
+//! compute the objects' statuses with the same functions, so the two cannot disagree.
 
 pub mod api;
 pub mod challenges;
@@ -9,7 +9,7 @@ pub mod issuance;
 pub mod nodes;
 pub mod table;
 
-/// The namespace of what controllers and gateways hand each other.
+/// The namespace of the objects shared between controllers and gateways.
 pub const NAMESPACE: &str = "coracle-gateway";
 /// `spec.controller` of our IngressClasses, and `spec.controllerName` of our GatewayClasses.
 pub const CONTROLLER: &str = "coracle.dev/gateway";

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Node;
 /// On a Node that runs a gateway: its [`OpenPorts`], such as `80=8080,443=8443,9000=`.
 pub const PORTS: &str = "gateway.coracle.dev/ports";
 
-/// For each port that routes ask for, the port of the host that serves it; `None` where none could be opened.
+/// Maps each requested port to the host port that serves it; `None` if none could be opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OpenPorts(pub BTreeMap<u16, Option<u16>>);
 
@@ -19,7 +19,7 @@ pub struct OpenPorts(pub BTreeMap<u16, Option<u16>>);
 pub struct GatewayNode {
     /// Its external address, or else its internal one.
     pub address: IpAddr,
-    /// What its gateway has open.
+    /// Its gateway's open ports.
     pub ports: OpenPorts,
 }
 
@@ -37,7 +37,7 @@ impl GatewayNode {
 }
 
 impl OpenPorts {
-    /// Entries that are no ports are left out.
+    /// Parses the annotation, skipping invalid entries.
     pub fn parse(text: &str) -> Self {
         let entry = |entry: &str| {
             let (requested, open) = entry.split_once('=')?;

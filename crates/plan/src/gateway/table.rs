@@ -1,17 +1,17 @@
-//! The routing table of a gateway: what Ingresses and the objects of the Gateway API mean, in one form. Nothing
-//! in it is left to be validated or ordered. It names Services and certificates without holding endpoints or
-//! keys, so that it stays the same while pods come and go and certificates are renewed.
+//! A gateway's routing table: the common form of Ingresses and Gateway API objects, fully validated and
+//! ordered. It references Services and certificates without holding endpoints or keys, so pod changes and
+//! certificate renewals do not change it.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Everything that a gateway routes by.
+/// A gateway's complete routing configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Table {
-    /// Those of Gateways and ListenerSets. No two have the same address, port and host: the routes of such are
-    /// merged. All of one address and port have TLS, or none.
+    /// The listeners of Gateways and ListenerSets, merged by address, port and host. Those on one address and
+    /// port either all use TLS or none do.
     pub listeners: Vec<Listener>,
     /// The routes of Ingresses, in the order of precedence. They are served at ports 80 and 443 of the node, after
     /// the routes of a listener that have the same host.
@@ -26,23 +26,23 @@ pub struct Table {
 pub struct Listener {
     /// `None` for the node's own address. Another is served by the nodes that have it.
     pub address: Option<IpAddr>,
-    /// As the object says it; where a node may not open 80 or 443, others stand for them.
+    /// The port in the spec. A node that may not bind 80 or 443 uses a substitute.
     pub port: u16,
-    /// Compared with the server name of TLS, and with the host of requests.
+    /// Matched against the TLS server name and the request's host.
     pub host: Host,
-    /// What is spoken there, and where it leads.
+    /// The protocol and its routes.
     pub protocol: Protocol,
 }
 
-/// What a listener speaks. Routes of a more specific host go first, whatever their order here; of those of one
-/// host, the first that matches counts.
+/// A listener's protocol and routes. More specific hosts take precedence regardless of order; within a host,
+/// the first match wins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Protocol {
     /// HTTP/1.1, and HTTP/2 with prior knowledge.
     Http(Vec<Route>),
     /// HTTP/1.1 and HTTP/2 over TLS.
     Https(ServerTls, Vec<Route>),
-    /// Byte streams by server name. Without settings TLS is passed through, with them it ends at the gateway.
+    /// Byte streams routed by SNI. TLS is terminated if there are settings, otherwise passed through.
     Tls(Option<ServerTls>, Vec<TlsRoute>),
 }
 
@@ -51,7 +51,7 @@ pub enum Protocol {
 pub struct ServerTls {
     /// The first that is valid for the client's server name is used, or else the first.
     pub certificates: Vec<Reference>,
-    /// Authorities of client certificates; with none, clients are not asked for one.
+    /// The CAs for client certificates; if empty, none is requested.
     pub client_authorities: Vec<Reference>,
     /// Whether clients without a valid certificate are served as well (`AllowInsecureFallback`).
     pub allows_unverified_clients: bool,
@@ -60,7 +60,7 @@ pub struct ServerTls {
 /// A Secret or ConfigMap with `tls.crt` and `tls.key`, or with `ca.crt`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Reference {
-    /// Which of the two.
+    /// Secret or ConfigMap.
     pub kind: ReferenceKind,
     /// Its namespace.
     pub namespace: String,
@@ -96,18 +96,18 @@ pub enum Host {
     Any,
 }
 
-/// Requests of one shape, and what is done with them.
+/// A request match and the rule that handles it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
-    /// The host that they name.
+    /// The host to match.
     pub host: Host,
-    /// What else they must have.
+    /// The other match conditions.
     pub matcher: Matcher,
-    /// What is done; shared by the routes that one rule of an object makes.
+    /// The handling; shared by all routes from one rule of an object.
     pub rule: Arc<Rule>,
 }
 
-/// TLS connections for a server name, and where they lead.
+/// Routes TLS connections by server name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsRoute {
     /// The server name.
@@ -119,13 +119,13 @@ pub struct TlsRoute {
 /// Conditions that a request must all meet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Matcher {
-    /// Of the path without its query.
+    /// Matches the path, without the query.
     pub path: PathMatch,
     /// Such as `GET`.
     pub method: Option<String>,
-    /// By name in lower case.
+    /// Header matches, by lower-case name.
     pub headers: Vec<(String, ValueMatch)>,
-    /// By name; of a parameter that is repeated the first counts.
+    /// Query matches, by name. Only the first value of a repeated parameter counts.
     pub query: Vec<(String, ValueMatch)>,
 }
 
@@ -136,9 +136,9 @@ pub enum PathMatch {
     Exact(String),
     /// This path, or one below it. It has no slash at its end, so the empty one matches all.
     Prefix(String),
-    /// Any that begins with this text, as a location of nginx does.
+    /// A string prefix, like an nginx location.
     StartsWith(String),
-    /// One in which this expression of the `regex` crate finds something; it has its own anchors.
+    /// A pattern of the `regex` crate, which includes its own anchors.
     Regex(String),
 }
 
@@ -157,20 +157,20 @@ pub enum ValueMatch {
     Regex(String),
 }
 
-/// What is done with a request.
+/// How a matched request is handled.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rule {
-    /// The object that says so, for metrics and logs.
+    /// The object that defines the rule, for metrics and logs.
     pub source: Source,
-    /// Applied in order; one that answers ends it.
+    /// Applied in order, until one produces a response.
     pub filters: Vec<Filter>,
-    /// One is chosen by weight. Without any of weight above 0 the answer is 500.
+    /// One is chosen by weight. If none has a weight above 0, the response is 500.
     pub backends: Vec<Backend>,
-    /// Limits of time.
+    /// The rule's timeouts.
     pub timeouts: Timeouts,
-    /// Bytes of a request's body; beyond them the answer is 413.
+    /// Maximum request body size; larger requests get 413.
     pub body_bytes_max: Option<u64>,
-    /// Keeps a client with its endpoint.
+    /// Cookie-based session affinity.
     pub affinity: Option<CookieAffinity>,
 }
 
@@ -185,14 +185,14 @@ pub struct Source {
     pub name: String,
 }
 
-/// Limits of time, beyond which the answer is 504, or is broken off.
+/// Timeouts. On expiry the gateway responds with 504 or aborts the response.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Timeouts {
-    /// From the request's head to the end of the answer; `None` is no limit.
+    /// From the request head to the end of the response; `None` is no limit.
     pub request: Option<Duration>,
-    /// The same for one try at one endpoint.
+    /// The same for one attempt at one endpoint.
     pub backend_request: Option<Duration>,
-    /// For a connection to an endpoint; `None` is the gateway's default.
+    /// For connecting to an endpoint; `None` is the gateway's default.
     pub connect: Option<Duration>,
     /// For an exchange in which no byte moves in either direction; `None` is the gateway's default.
     pub idle: Option<Duration>,
@@ -207,18 +207,18 @@ pub struct CookieAffinity {
     pub attributes: String,
 }
 
-/// One of the places that a rule leads to.
+/// One of a rule's weighted backends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backend {
     /// Its share of the requests.
     pub weight: u32,
-    /// Where; or the status code that its share gets, since it leads nowhere.
+    /// The Service port, or the response status if the backend is invalid.
     pub target: Result<ServicePort, u16>,
     /// Applied after those of the rule.
     pub filters: Vec<Filter>,
 }
 
-/// A port of a Service, and how its endpoints are spoken to.
+/// A Service port and the protocol of its endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ServicePort {
     /// Namespace of the Service.
@@ -242,56 +242,56 @@ pub struct BackendTls {
     pub trust: Trust,
     /// Host names and URIs, of which the certificate must have one.
     pub subject_alt_names: Vec<String>,
-    /// What the gateway proves itself with.
+    /// The client certificate that the gateway presents.
     pub client_certificate: Option<Reference>,
 }
 
-/// Whose certificates are accepted.
+/// How backend certificates are verified.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Trust {
-    /// Those of these authorities.
+    /// Against these CAs.
     Authorities(Vec<Reference>),
-    /// Those of the authorities that the node's system knows.
+    /// Against the node's system roots.
     System,
-    /// Anybody's, as ingress-nginx has it for `backend-protocol: HTTPS`.
+    /// Not at all, like ingress-nginx with `backend-protocol: HTTPS`.
     Unverified,
 }
 
-/// A step on a request's way, or on that of its answer.
+/// A processing step for a request or its response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Filter {
     /// Changes headers of the request.
     RequestHeaders(HeaderChanges),
-    /// Changes headers of the answer.
+    /// Changes headers of the response.
     ResponseHeaders(HeaderChanges),
-    /// Answers with a redirect to the request's URL with some parts replaced.
+    /// Redirects to the request's URL with some parts replaced.
     Redirect(Redirect),
-    /// Answers with a redirect to this URL, as it is.
+    /// Redirects to a fixed URL.
     RedirectTo {
         /// `Location`.
         url: String,
         /// 3xx.
         status: u16,
     },
-    /// Answers requests that came without TLS with a 308 to their URL with it.
+    /// Redirects plain HTTP requests to HTTPS with a 308.
     RequireTls,
-    /// Changes what the backend is asked for.
+    /// Rewrites the request before forwarding it.
     Rewrite {
-        /// Instead of the request's.
+        /// Replaces the host.
         host: Option<String>,
-        /// Instead of the request's.
+        /// Replaces the path.
         path: Option<PathChange>,
     },
-    /// Sends a copy of some requests elsewhere, and ignores the answer.
+    /// Mirrors a fraction of the requests and ignores the responses.
     Mirror {
-        /// Where to.
+        /// The mirror backend.
         target: ServicePort,
-        /// So many …
+        /// The fraction's numerator.
         numerator: u32,
-        /// … of so many, which is not 0.
+        /// The fraction's denominator; never 0.
         denominator: u32,
     },
-    /// Answers preflight requests, and adds to answers what browsers need (the Fetch standard).
+    /// Responds to preflight requests and adds CORS headers to responses (the Fetch standard).
     Cors(Cors),
 }
 
@@ -300,9 +300,9 @@ pub enum Filter {
 pub struct HeaderChanges {
     /// Replace all values of the name.
     pub set: Vec<(String, String)>,
-    /// Follow the values that are there.
+    /// Appended to existing values.
     pub add: Vec<(String, String)>,
-    /// Go.
+    /// Headers to remove.
     pub remove: Vec<String>,
 }
 
@@ -313,9 +313,9 @@ pub struct Redirect {
     pub scheme: Option<String>,
     /// Without a port.
     pub host: Option<String>,
-    /// Without one: that of `scheme` if there is one, else the listener's.
+    /// Defaults to the port of `scheme` if that is set, otherwise to the listener's.
     pub port: Option<u16>,
-    /// The query stays.
+    /// The new path; the query is preserved.
     pub path: Option<PathChange>,
     /// 3xx.
     pub status: u16,
@@ -324,11 +324,11 @@ pub struct Redirect {
 /// A new path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PathChange {
-    /// This one.
+    /// Replaces the whole path.
     Full(String),
-    /// This in the place of what [`PathMatch::Prefix`] has matched.
+    /// Replaces the part that [`PathMatch::Prefix`] matched.
     Prefix(String),
-    /// This, with `$1` to `$9` for what [`PathMatch::Regex`] has captured. It may have a query.
+    /// A template with `$1` to `$9` for the captures of [`PathMatch::Regex`]. It may have a query.
     Template(String),
 }
 

@@ -5,14 +5,14 @@ use std::fmt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodStatus;
 
-/// One step towards what the pod should be.
+/// One step towards the pod's desired state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Set up every volume.
     MountVolumes,
-    /// Make a sandbox.
+    /// Create a sandbox.
     CreateSandbox {
-        /// How many came before it.
+        /// The number of earlier sandboxes.
         attempt: u32,
     },
     /// Make sure that the node has the container's image, by its pull policy.
@@ -20,28 +20,28 @@ pub enum Action {
         /// The container's name.
         container: String,
     },
-    /// Make the container in the newest sandbox.
+    /// Create the container in the newest sandbox.
     CreateContainer {
         /// Its name.
         container: String,
         /// Its restart count.
         attempt: u32,
     },
-    /// Start the container just made.
+    /// Start the container just created.
     StartContainer {
         /// Its name.
         container: String,
     },
-    /// Give a running container the resources that it asks for now.
+    /// Resize a running container to its desired resources.
     ResizeContainer {
         /// Its id.
         id: String,
         /// Its name.
         container: String,
     },
-    /// Stop containers, all at the same time but for those that wait for others.
+    /// Stop containers concurrently, except where `after` orders them.
     StopContainers(Vec<Stop>),
-    /// Remove an ended container.
+    /// Remove an exited container.
     RemoveContainer {
         /// Its id.
         id: String,
@@ -69,9 +69,9 @@ pub struct Stop {
     pub id: String,
     /// Its name.
     pub container: String,
-    /// Seconds from now to being killed. Waiting for others and the `preStop` hook are part of them.
+    /// The remaining grace period in seconds, which includes waiting for `after` and the `preStop` hook.
     pub grace_s: i64,
-    /// Ids of containers that are to end before this one is asked to, as long as there is grace left.
+    /// Ids of containers that must exit before this one is stopped, within the grace period.
     pub after: Vec<String>,
     /// The message of the event.
     pub message: String,
@@ -84,18 +84,18 @@ pub struct PlannedEvent {
     pub container: String,
     /// Its reason, as in [`super::reason`].
     pub reason: &'static str,
-    /// Whether something is wrong.
+    /// Whether its type is `Warning`.
     pub is_warning: bool,
     /// Its message.
     pub message: String,
-    /// The end of the pause that it announces, or of the pod's time; to be noted in `Memory::announced`.
+    /// The end of the backoff or the pod deadline that it announces; stored in `PodSyncState::announced`.
     pub until: Timestamp,
 }
 
-/// What to do next and what to say.
+/// The next actions, status and events for a pod.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Plan {
-    /// In order. A failed action ends what depends on it; the driver plans again.
+    /// Run in order. A failed action skips those that depend on it; the driver plans again.
     pub actions: Vec<Action>,
     /// The status as it should be stored; `None` to leave what is there.
     pub status: Option<PodStatus>,
@@ -103,10 +103,9 @@ pub struct Plan {
     pub events: Vec<PlannedEvent>,
     /// Plan again at this time even if nothing happens.
     pub requeue_at: Option<Timestamp>,
-    /// The status is about to change again: unless that takes longer than this, one write
-    /// will do.
+    /// The status is about to change again: delay its write until this time to coalesce the two.
     pub hold_until: Option<Timestamp>,
-    /// Nothing is left of the pod: forget it.
+    /// The pod is fully cleaned up and can be forgotten.
     pub finished: bool,
 }
 

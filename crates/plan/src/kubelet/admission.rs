@@ -1,5 +1,5 @@
-//! Whether a new pod fits on its node. The scheduler sees to that; a pod that names its node itself
-//! has not asked it.
+//! Kubelet admission: whether a new pod fits on its node. Pods that set `nodeName` bypass the scheduler's
+//! checks.
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
@@ -9,8 +9,8 @@ use crate::node_selector::matches_required;
 use crate::scheduler::pod_info::HostPort;
 use crate::scheduler::resources::Resources;
 
-/// Why there is no room for a pod that asks for `asks` beside `pods` others that ask for `others`
-/// together. A node that does not know yet what it has takes every pod.
+/// Rejects a pod if `requested` does not fit beside `pods` other pods that request `others` in total.
+/// Resources whose allocatable amount is not known yet are not checked.
 #[must_use]
 pub fn resource_rejection(
     requested: &Resources,
@@ -44,7 +44,7 @@ pub fn resource_rejection(
     })
 }
 
-/// Why a pod cannot have `asks` shares of a device, of which the node has `has` and others have `used`.
+/// Rejects a pod if its device request exceeds the node's remaining capacity.
 #[must_use]
 pub fn device_rejection(resource: &str, requested: i64, used: i64, capacity: i64) -> Option<Eviction> {
     let message = || {
@@ -56,8 +56,7 @@ pub fn device_rejection(resource: &str, requested: i64, used: i64, capacity: i64
         .then(|| rejection("UnexpectedAdmissionError", &message()))
 }
 
-/// Why a pod may not run on any node that lets pods change only what is their own: it asks for a kernel
-/// setting of the machine.
+/// Rejects a pod that sets a sysctl that is unsafe or in a namespace shared with the host.
 #[must_use]
 pub fn sysctl_rejection(spec: &PodSpec) -> Option<Eviction> {
     let sysctls = spec.security_context.as_ref()?.sysctls.as_ref()?;
@@ -78,8 +77,8 @@ pub fn sysctl_rejection(spec: &PodSpec) -> Option<Eviction> {
     Some(rejection("SysctlForbidden", &format!("forbidden sysctl: {message}")))
 }
 
-/// Why a container may not be started that is to run as root where its pod forbids that. A guest has no user,
-/// so that nothing is wrong where none is named.
+/// The error for a container with `runAsUser: 0` and `runAsNonRoot`. A guest has no user, so an unset
+/// `runAsUser` is accepted.
 #[must_use]
 pub fn non_root_violation(pod: &Pod, container: &Container) -> Option<String> {
     let own = container.security_context.as_ref();
@@ -95,7 +94,7 @@ pub fn non_root_violation(pod: &Pod, container: &Container) -> Option<String> {
     })
 }
 
-/// The name of a kernel setting as it is usually written: slashes may stand for its dots, and dots for slashes.
+/// Normalises a sysctl name to dots. In the slash-separated form, dots and slashes are swapped.
 #[must_use]
 pub fn dotted_sysctl(name: &str) -> String {
     if name.find('/').is_none_or(|slash| name.find('.').is_some_and(|dot| dot < slash)) {
@@ -109,9 +108,8 @@ pub fn dotted_sysctl(name: &str) -> String {
     name.chars().map(swap).collect()
 }
 
-/// Why a pod that needs these `ports` of the host does not belong here, however much room there is;
-/// other pods have the ports `taken`. What the scheduler has placed was held to the node's labels as
-/// they were then.
+/// Rejects a pod whose node affinity does not match, or whose host `ports` conflict with `taken`. Affinity is
+/// not rechecked for pods that the scheduler placed.
 #[must_use]
 pub fn failed_predicate<'a>(
     pod: &Pod,
@@ -160,7 +158,7 @@ mod tests {
         assert_eq!(reason(requested(501, 51), requested(500, 50), 4), Some("OutOfcpu"));
         assert_eq!(reason(requested(500, 51), requested(500, 50), 4), Some("OutOfmemory"));
         assert_eq!(reason(requested(0, 0), requested(0, 0), 5), Some("OutOfpods"));
-        // Who asks for nothing has room where too much was promised.
+        // A pod without requests fits on an overcommitted node.
         assert_eq!(reason(requested(0, 0), requested(2000, 0), 0), None);
         assert_eq!(
             resource_rejection(&requested(9999, 0), &requested(0, 0), 0, 5, &NodeFacts::default()),

@@ -1,15 +1,15 @@
-//! When something that failed may be tried again.
+//! Exponential backoff for the kubelet's retries.
 //!
-//! Two shapes: a [`CrashLoop`] counts from the moment a container ended, as kubelets do
-//! (the first restart is immediate); a [`Failure`] counts from the failed attempt.
+//! A [`CrashLoop`] counts from the container's exit, as upstream does (the first restart is immediate); a
+//! [`Failure`] counts from the failed attempt.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Container;
 
 use super::reason;
 
-/// How delays grow: `initial_s`, doubled at every failure, never above `max_s`. After
-/// twice `max_s` without a failure the growth starts again.
+/// A backoff that starts at `initial_s` and doubles up to `max_s`. It resets after twice `max_s` without a
+/// failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackoffPolicy {
     /// First delay, in seconds.
@@ -22,12 +22,11 @@ pub struct BackoffPolicy {
 pub const CRASH_LOOP: BackoffPolicy = BackoffPolicy { initial_s: 10, max_s: 300 };
 /// Pulls of an image: 10 s to 5 min.
 pub const IMAGE_PULL: BackoffPolicy = BackoffPolicy { initial_s: 10, max_s: 300 };
-/// Configuration that a user repairs by hand (a missing ConfigMap): short, so that the
-/// repair shows soon.
+/// Configuration errors, such as a missing ConfigMap: short, so that a fix takes effect soon.
 pub const CONFIG: BackoffPolicy = BackoffPolicy { initial_s: 2, max_s: 20 };
-/// Containers that the runtime refuses: what is wrong with an image rarely heals.
+/// Containers that the runtime rejects: a broken image rarely recovers.
 pub const CREATE: BackoffPolicy = BackoffPolicy { initial_s: 5, max_s: 300 };
-/// Programs that are being compiled: nothing has failed, and the runtime is asked again.
+/// Polls the runtime while it compiles a program; not a failure.
 pub const COMPILE: BackoffPolicy = BackoffPolicy { initial_s: 1, max_s: 1 };
 /// Volumes.
 pub const MOUNT: BackoffPolicy = BackoffPolicy { initial_s: 1, max_s: 120 };
@@ -39,7 +38,7 @@ pub const API: BackoffPolicy = BackoffPolicy { initial_s: 1, max_s: 30 };
 /// How long `ErrImagePull` is shown before it becomes `ImagePullBackOff`, in seconds.
 pub const PULL_ERROR_SHOWN_S: i64 = 2;
 
-/// The rule that failures of this reason follow.
+/// The backoff policy for a failure reason.
 pub fn policy_for(reason: &str) -> BackoffPolicy {
     match reason {
         reason::ERR_IMAGE_PULL | reason::IMAGE_INSPECT_ERROR => IMAGE_PULL,
@@ -69,7 +68,7 @@ pub struct Failure {
     pub reason: &'static str,
     /// What went wrong, for the user.
     pub message: String,
-    /// The image that could not be had, where it is that of a volume.
+    /// The image that could not be pulled, if it belongs to an image volume.
     pub volume_image: Option<String>,
     /// When it failed.
     pub failed_at: Timestamp,
@@ -80,7 +79,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A failure at `at`, after `previous` if that was the same kind of failure.
+    /// Records a failure at `at`. The delay grows if `previous` had the same reason.
     pub fn after(
         previous: Option<&Self>,
         policy: BackoffPolicy,
@@ -96,7 +95,7 @@ impl Failure {
         Self { reason, message, volume_image: None, failed_at: at, delay_s, retry_at }
     }
 
-    /// The image that `container` could not be started for.
+    /// The image that failed: the volume's, or else `container`'s.
     pub fn image<'a>(&'a self, container: &'a Container) -> &'a str {
         self.volume_image.as_deref().or(container.image.as_deref()).unwrap_or_default()
     }
@@ -107,10 +106,10 @@ impl Failure {
     }
 }
 
-/// The restarts of one container so far.
+/// The crash loop backoff of one container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CrashLoop {
-    /// The pause that the next end of the container is followed by, in seconds.
+    /// The delay after the container's next exit, in seconds.
     pub delay_s: i64,
     /// When the container was last restarted.
     pub restarted_at: Timestamp,
@@ -138,12 +137,12 @@ pub fn seconds_between(a: Timestamp, b: Timestamp) -> i64 {
     b.as_second().saturating_sub(a.as_second())
 }
 
-/// `at` plus whole seconds, held inside the range of time stamps.
+/// `at` plus whole seconds; `Timestamp::MAX` on overflow.
 pub fn add_seconds(at: Timestamp, seconds: i64) -> Timestamp {
     at.checked_add(SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::MAX)
 }
 
-/// `at` plus milliseconds, held inside the range of time stamps.
+/// `at` plus milliseconds; `Timestamp::MAX` on overflow.
 pub fn add_millis(at: Timestamp, millis: i64) -> Timestamp {
     at.checked_add(SignedDuration::from_millis(millis)).unwrap_or(Timestamp::MAX)
 }

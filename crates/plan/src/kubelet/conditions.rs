@@ -12,29 +12,29 @@ use super::view::{ContainerKind, Eviction, containers};
 /// The condition types that this module writes.
 pub(super) const OWNED: [&str; 4] = ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady"];
 
-/// What is true of every pod that a kubelet sees.
+/// True for every pod that a kubelet sees.
 const SCHEDULED: &str = "PodScheduled";
 
-/// Those that go away again.
+/// The conditions that are removed when they no longer apply.
 pub(super) const TRANSIENT: [&str; 3] = [RESIZE_PENDING, RESIZE_IN_PROGRESS, RESTARTING];
 
-/// Says that a pod ends because its node, or somebody who may, wanted it.
+/// Marks a pod that is terminated by a disruption, such as an eviction.
 pub(super) const DISRUPTION_TARGET: &str = "DisruptionTarget";
 
-/// The condition of a pod that its node ends.
+/// The `DisruptionTarget` condition of a pod that the kubelet evicts.
 pub(super) fn disruption(cx: &Cx<'_>, eviction: &Eviction) -> PodCondition {
     true_condition(cx, DISRUPTION_TARGET, Some("TerminationByKubelet"), Some(eviction.message.clone()))
 }
 
-/// The node cannot grant a change of resources, now or ever.
+/// A resize is deferred or infeasible.
 pub(super) const RESIZE_PENDING: &str = "PodResizePending";
-/// A change of resources is being carried out.
+/// A resize is being applied.
 pub(super) const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
 
-/// A container's exit has all of them restarted.
+/// A container's exit triggered a restart of all containers.
 pub(super) const RESTARTING: &str = "AllContainersRestarting";
 
-/// A condition that holds from now on, unless it did before.
+/// Builds a `True` condition, keeping the transition time if it was already true.
 pub(super) fn true_condition(
     cx: &Cx<'_>,
     kind: &str,
@@ -46,7 +46,7 @@ pub(super) fn true_condition(
     build_condition(kind, verdict, view.status, view.pod.metadata.generation, view.now)
 }
 
-/// A verdict before it is dated.
+/// A condition's status, reason and message.
 struct Verdict {
     is_true: bool,
     reason: Option<&'static str>,
@@ -85,7 +85,7 @@ pub(super) fn conditions(cx: &Cx<'_>, phase: &str, statuses: &Statuses) -> Vec<P
     out
 }
 
-/// Keeps the transition time of a condition whose status stays the same.
+/// Builds a condition, keeping the transition time if its status is unchanged.
 fn build_condition(
     kind: &str,
     verdict: Verdict,

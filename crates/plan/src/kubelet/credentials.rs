@@ -1,6 +1,6 @@
-//! Which of a pod's pull secrets are for an image. The rules are those of Kubernetes' credential
-//! provider: a secret names registries, with `*` and `?` within each part of the host name, and may
-//! name the beginning of a path; the most precise entry is tried first.
+//! Matches a pod's pull secrets to an image, by the rules of Kubernetes' credential provider: an entry names
+//! a registry, with `*` and `?` within each label of the host name, and optionally a path prefix. The most
+//! specific entry is tried first.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 /// Docker's own registry, as its configuration files name it.
 const DOCKER_HUB: &str = "index.docker.io";
 
-/// What proves that somebody may pull.
+/// Registry credentials.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Login {
@@ -23,10 +23,10 @@ pub struct Login {
     pub password: String,
     /// Name and password together: base64 of `name:password`.
     auth: String,
-    /// A refresh token.
+    /// An OAuth refresh token.
     #[serde(rename = "identitytoken")]
     pub identity_token: String,
-    /// A token for the registry itself.
+    /// A bearer token for the registry.
     #[serde(rename = "registrytoken")]
     pub registry_token: String,
 }
@@ -38,8 +38,8 @@ struct DockerConfig {
     auths: BTreeMap<String, Login>,
 }
 
-/// The logins in `secrets` that are for `image`, those to be tried first first, and the secret of each.
-/// Secrets of other types and unreadable ones hold none.
+/// The logins in `secrets` that match `image`, most specific first, each with its Secret. Malformed Secrets
+/// and those without a Docker config are skipped.
 pub fn logins<'a>(secrets: impl IntoIterator<Item = &'a Secret>, image: &str) -> Vec<(Login, &'a Secret)> {
     let image = qualified_name(image);
     let mut found: Vec<(String, (Login, &Secret))> = Vec::new();
@@ -51,7 +51,7 @@ pub fn logins<'a>(secrets: impl IntoIterator<Item = &'a Secret>, image: &str) ->
             }
         }
     }
-    // Of two that fit, the longer path is the more precise.
+    // The longer path is more specific.
     found.sort_by(|(a, _), (b, _)| b.cmp(a));
     found.into_iter().map(|(_, login)| login).collect()
 }
@@ -65,7 +65,7 @@ fn parse_secret(secret: &Secret) -> BTreeMap<String, Login> {
 }
 
 impl Login {
-    /// What tells it from others without giving it away.
+    /// A SHA-256 hash that identifies the login without revealing it.
     pub fn fingerprint(&self) -> String {
         let Self { username, password, auth, identity_token, registry_token } = self;
         let mut digest = Sha256::new();
@@ -76,7 +76,7 @@ impl Login {
         hex::encode(digest.finalize())
     }
 
-    /// With name and password taken out of `auth`.
+    /// Decodes `auth` into the user name and password, unless one of them is set.
     fn decode_auth(mut self) -> Self {
         let decoded = STANDARD.decode(self.auth.trim()).ok().and_then(|pair| String::from_utf8(pair).ok());
         if let Some((name, password)) = decoded.as_deref().and_then(|pair| pair.split_once(':'))
@@ -99,7 +99,7 @@ fn key(server: &str) -> String {
     if path.is_empty() { host.to_owned() } else { format!("{host}/{path}") }
 }
 
-/// Host and path of an image; without a host it is Docker's.
+/// An image's host and path; the host defaults to Docker Hub.
 fn qualified_name(image: &str) -> String {
     match image.split_once('/') {
         Some(("docker.io", rest)) => format!("{DOCKER_HUB}/{rest}"),
@@ -128,9 +128,9 @@ fn matches(key: &str, image: &str) -> bool {
         && image_path.starts_with(path)
 }
 
-/// Whether `text` fits a pattern of `*`, `?` and other characters.
+/// Whether `text` matches a glob with `*` and `?`.
 fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
-    // Where to go on when the star that was met last must take one character more.
+    // `retry` is the backtracking point: the last `*` and the position in `text` it has reached.
     let (mut p, mut t, mut retry) = (0, 0, None);
     while t < text.len() {
         match pattern.get(p) {

@@ -1,4 +1,4 @@
-//! What is to become of each container, and whether the pod as a whole is to be ended.
+//! Decides what to do with each container, and whether to terminate the pod.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
@@ -7,44 +7,44 @@ use super::backoff::{Failure, add_seconds};
 use super::status;
 use super::view::{ContainerKind, ContainerPhase, ContainerRecord, PodView, Sandbox, containers, spec_hash};
 
-/// Why a pod is being ended.
+/// Why a pod is being terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TerminationCause {
     /// Its object is gone already.
     Gone,
     /// Its object is marked for deletion.
     Deleted,
-    /// It has run longer than it may.
+    /// It exceeded `activeDeadlineSeconds`.
     Deadline,
-    /// Its containers have all ended for good.
+    /// Its containers have exited and will not restart.
     Finished,
-    /// The node cannot keep it.
+    /// The kubelet evicted or rejected it.
     Evicted,
 }
 
-/// What is to become of one container.
+/// What to do with one container.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Decision<'a> {
     /// It runs as it should.
     Keep,
-    /// It has ended for good.
+    /// It has exited and will not restart.
     Done,
     /// It waits for containers before it.
     Blocked,
-    /// Start it, after removing a made but never started one.
+    /// Start it, after removing one that was created but never started.
     Start { attempt: u32, remove: Option<&'a str> },
-    /// It keeps ending: wait.
+    /// It is in crash loop backoff.
     CrashBackoff { until: Timestamp, delay_s: i64 },
     /// The last attempt to start it failed: wait.
     Failed(&'a Failure),
-    /// It must not run on as it is.
+    /// It must be stopped.
     Stop { id: &'a str, grace_s: Option<i64>, message: String },
 }
 
-/// A container, its part in the pod, and its decision.
+/// A container with its kind and decision.
 pub(super) type ContainerDecision<'a> = (ContainerKind, &'a Container, Decision<'a>);
 
-/// A view with what is looked up in it again and again.
+/// A pod view with its most frequent lookups resolved.
 #[derive(Clone, Copy)]
 pub(super) struct Cx<'a> {
     pub(super) view: &'a PodView<'a>,
@@ -85,13 +85,13 @@ impl<'a> Cx<'a> {
         self.view.containers.iter().any(|c| c.state == ContainerPhase::Running)
     }
 
-    /// Whether regular containers have begun in the newest sandbox: the pod is then initialized, and
-    /// stays so when all its containers are restarted.
+    /// Whether the newest sandbox has regular containers. The pod is then initialized, and stays so when all
+    /// its containers are restarted.
     pub(super) fn is_initialized(&self) -> bool {
         self.regular_records().next().is_some()
     }
 
-    /// Whether init is behind us, even if nothing is left of it in the runtime.
+    /// Whether init has completed, even if the runtime no longer has the init containers.
     pub(super) fn init_passed(&self) -> bool {
         self.regular_records().any(|record| !self.is_outdated(record))
     }
@@ -131,7 +131,7 @@ impl<'a> Cx<'a> {
             .collect()
     }
 
-    /// Whether an init container lets the next one go.
+    /// Whether an init container has succeeded, or a sidecar has started.
     fn init_complete(&self, kind: ContainerKind, container: &Container) -> bool {
         let Some(record) = self.latest(&container.name) else { return false };
         if !self.is_current(record) || self.is_outdated(record) {
@@ -161,8 +161,8 @@ impl<'a> Cx<'a> {
         }
     }
 
-    /// A container that runs where or when it must not: outside the pod's sandbox, in a state that the
-    /// runtime cannot tell, or on into a restart of them all.
+    /// Stops a container that runs outside the pod's sandbox, is in an unknown state, or predates a restart
+    /// of all containers.
     fn stop_if_stray(&self, container: &Container) -> Option<Decision<'a>> {
         let record = self.latest(&container.name)?;
         let restart = self.view.state.restart_all.as_ref().filter(|_| self.is_outdated(record));
@@ -231,7 +231,7 @@ impl<'a> Cx<'a> {
         record: &'a ContainerRecord,
     ) -> Decision<'a> {
         let next = record.attempt.saturating_add(1);
-        // A new sandbox runs the init containers again, whatever they said before.
+        // A new sandbox reruns the init containers, regardless of their earlier results.
         if kind == ContainerKind::Init && !self.is_current(record) {
             return self.start(container, next, None);
         }
@@ -247,7 +247,7 @@ impl<'a> Cx<'a> {
         }
     }
 
-    /// A start, unless the last attempt failed too short a time ago.
+    /// Starts the container, unless it is backing off from a failed attempt.
     fn start(&self, container: &Container, attempt: u32, remove: Option<&'a str>) -> Decision<'a> {
         match self.view.state.failures.get(&container.name) {
             Some(failure) if failure.is_backing_off(self.view.now) => Decision::Failed(failure),
@@ -255,7 +255,7 @@ impl<'a> Cx<'a> {
         }
     }
 
-    /// Whether, and why, the pod is to be ended, whatever its containers do.
+    /// Why the pod must be terminated regardless of its containers' states, if it must.
     pub(super) fn termination_cause(&self) -> Option<TerminationCause> {
         let view = self.view;
         if view.gone {

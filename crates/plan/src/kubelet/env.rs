@@ -1,5 +1,5 @@
-//! A container's environment: `envFrom`, then `env` in order with `$(NAME)` expanded, then
-//! what describes Services, each only where nothing before it has the name.
+//! Builds a container's environment: `envFrom`, then `env` in order with `$(NAME)` expanded, then the Service
+//! variables whose names are not set yet.
 
 use std::cell::LazyCell;
 use std::collections::HashMap;
@@ -15,13 +15,13 @@ use super::service_env;
 use super::sources::Sources;
 use super::view::NodeFacts;
 
-/// Bytes that the names and values of a container's own variables may have, and as many its command or arguments
-/// with the values that they refer to. A ConfigMap has one mebibyte at most, but may be named a thousand times.
+/// Size limit for a container's own variables, and for its expanded command or arguments. A ConfigMap has at
+/// most 1 MiB, but can be referenced a thousand times.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Bytes that a path may have with the values that it refers to: no system opens a longer one.
+/// Size limit for an expanded path: no system opens a longer one.
 const PATH_BYTES_MAX: usize = 4096;
 
-/// Why an environment cannot be made, as the user will read it.
+/// Why an environment cannot be built. The message is shown to the user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EnvError {
     /// The object is missing and not optional.
@@ -52,10 +52,10 @@ pub enum EnvError {
         /// The key.
         key: String,
     },
-    /// A file of variables is not there, or not written as it should be.
+    /// An env file is missing or malformed.
     #[error("couldn't parse env file")]
     File,
-    /// A file of variables does not set this one, which is not optional.
+    /// An env file lacks a required variable.
     #[error("environment variable key {key:?} not found in file {path:?}")]
     FileKey {
         /// The variable.
@@ -66,13 +66,13 @@ pub enum EnvError {
     /// A reference to the pod's own fields.
     #[error(transparent)]
     Field(#[from] FieldError),
-    /// There is more than a container is given.
+    /// The variables or expanded texts exceed the size limit.
     #[error("the container's variables, or the texts that refer to them, are larger than 16 MiB")]
     TooLarge,
-    /// A path that refers to variables leads nowhere.
+    /// An expanded path exceeds the size limit.
     #[error("the path is longer than 4096 bytes with the values of its variables")]
     PathTooLong,
-    /// A kind of source that is not offered.
+    /// The `valueFrom` source is not supported.
     #[error("environment variable {0} has a source that this kubelet does not support")]
     Source(String),
 }
@@ -92,7 +92,7 @@ pub struct EnvInput<'a> {
     pub hostname: &'a str,
     /// The objects it refers to.
     pub sources: &'a Sources,
-    /// The Services that it is told about.
+    /// The Services to set variables for.
     pub services: &'a [&'a Service],
 }
 
@@ -132,13 +132,13 @@ pub fn expand_path(path: &str, environment: &[(String, String)]) -> Result<Strin
     expand(path, |name| known.get(name).copied(), PATH_BYTES_MAX).ok_or(EnvError::PathTooLong)
 }
 
-/// The values of variables by their names, of which the last counts. Few texts refer to any variable, so that
-/// this is made for the first that does; but one may refer to as many as there are, as often as it has room for.
+/// Indexes variables by name; the last one wins. Callers build this lazily: few texts reference any variable,
+/// but one may reference very many.
 fn by_name<'a>(variables: impl IntoIterator<Item = &'a (String, String)>) -> HashMap<&'a str, &'a str> {
     variables.into_iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }
 
-/// What a container's `envFrom` and `env` say, which may refer to the variables of `services`.
+/// Evaluates a container's `envFrom` and `env`, which may reference the variables of `services`.
 fn own_variables(input: EnvInput<'_>, services: &[(String, String)]) -> Result<Variables, EnvError> {
     // Of two Services' variables with one name the first counts.
     let services = LazyCell::new(|| by_name(services.iter().rev()));
@@ -154,8 +154,8 @@ fn own_variables(input: EnvInput<'_>, services: &[(String, String)]) -> Result<V
     Ok(out)
 }
 
-/// The Services that a pod in `namespace` is told about: those of its namespace where it
-/// wants links, and always the API server's.
+/// The Services that a pod in `namespace` gets variables for: the API server's and, with `links`
+/// (`enableServiceLinks`), those of its namespace.
 pub fn visible_services<'a>(
     services: impl IntoIterator<Item = &'a Service>,
     namespace: &str,
@@ -180,9 +180,9 @@ pub fn visible_services<'a>(
 #[derive(Default)]
 struct Variables {
     list: Vec<(String, String)>,
-    /// Where in the list each name is.
+    /// Each name's index in `list`.
     indexes: HashMap<String, usize>,
-    /// Bytes of all that was set, also of what was replaced since.
+    /// Total bytes set, including overwritten values.
     bytes: usize,
 }
 

@@ -1,25 +1,24 @@
-//! Files of environment variables (KEP-3721): lines `NAME='value'`, which is the little of a shell's syntax
-//! that every shell reads the same way.
+//! Env files (KEP-3721): lines of `NAME='value'`, a subset of shell syntax that all shells parse alike.
 
 use std::collections::HashMap;
 
 const BLANK: [char; 2] = [' ', '\t'];
 
-/// The file is not written as it should be.
+/// The file has a syntax error.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Malformed;
 
-/// What a file says.
+/// A parsed env file.
 #[derive(Debug, Clone)]
 pub struct EnvFile {
     /// The first value of each variable.
     values: HashMap<String, String>,
-    /// Whether it could not be read to its end.
+    /// Whether parsing stopped at a syntax error.
     is_malformed: bool,
 }
 
 impl EnvFile {
-    /// Reads a file, as far as it is written as it should be.
+    /// Parses a file up to its first syntax error.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut values = HashMap::new();
@@ -27,7 +26,7 @@ impl EnvFile {
         Self { values, is_malformed }
     }
 
-    /// The value that the file gives to `key`, if any. What is wrong behind it does not matter.
+    /// The value of `key`, if any. A syntax error after its line is ignored.
     pub(super) fn value(&self, key: &str) -> Result<Option<&str>, Malformed> {
         match self.values.get(key) {
             None if self.is_malformed => Err(Malformed),
@@ -52,7 +51,7 @@ fn read(text: &str, values: &mut HashMap<String, String>) -> Result<(), Malforme
         if name.is_empty() || name.ends_with(BLANK) {
             return Err(Malformed);
         }
-        // The value may go on over further lines.
+        // A quoted value may span lines.
         let (_, raw) = rest.split_once('=').ok_or(Malformed)?;
         let (value, next) = match raw.strip_prefix('\'') {
             Some(quoted) => {
@@ -64,7 +63,7 @@ fn read(text: &str, values: &mut HashMap<String, String>) -> Result<(), Malforme
                 }
                 (value, next)
             }
-            // A shell gives such a variable nothing.
+            // As in a shell, a blank after `=` leaves the variable empty.
             None if raw.starts_with(BLANK) => ("", next),
             None => return Err(Malformed),
         };

@@ -1,6 +1,5 @@
-//! What a node does when it runs out of something: it says so in its conditions, and ends pods, those
-//! first that take more than they asked for and matter least (KubeletConfiguration: `evictionHard`,
-//! `evictionSoft`).
+//! Node-pressure eviction: computes the pressure conditions and picks pods to evict, first those that exceed
+//! their requests and have the lowest priority (KubeletConfiguration: `evictionHard`, `evictionSoft`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,21 +11,21 @@ use jiff::Timestamp;
 
 use super::backoff::seconds_between;
 
-/// From this priority on a pod is critical, and is not ended for others.
+/// Pods with at least this priority are critical and exempt from node-pressure eviction.
 pub const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
-/// Something that a node may run out of.
+/// An eviction signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Signal {
     /// Memory, in bytes.
     Memory,
     /// The disk with the kubelet's directory, in bytes.
     Disk,
-    /// The number of files on it.
+    /// Its free inodes.
     Files,
     /// The disk with the images, in bytes.
     ImageDisk,
-    /// The number of files on that.
+    /// The image file system's free inodes.
     ImageFiles,
     /// Processes and threads.
     Processes,
@@ -59,7 +58,7 @@ impl Signal {
         }
     }
 
-    /// Whether removing images and ended containers may help.
+    /// Whether removing images and exited containers may help.
     #[must_use]
     pub fn is_disk(self) -> bool {
         !matches!(self, Self::Memory | Self::Processes)
@@ -69,14 +68,14 @@ impl Signal {
 /// An amount of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Amount {
-    /// So much.
+    /// An absolute quantity.
     Units(u64),
-    /// So many thousandths of all there is.
+    /// Thousandths of the capacity.
     PerMille(u64),
 }
 
 impl Amount {
-    /// The amount, of a node that has `capacity`.
+    /// Resolves the amount against `capacity`.
     #[must_use]
     pub fn resolve(self, capacity: u64) -> u64 {
         match self {
@@ -88,30 +87,30 @@ impl Amount {
     }
 }
 
-/// The least that a node should have left.
+/// An eviction threshold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Threshold {
-    /// Of what.
+    /// The signal that it applies to.
     pub signal: Signal,
-    /// How much.
+    /// The minimum available amount.
     pub least: Amount,
-    /// Seconds for which it may have less before pods end.
+    /// How long it may be crossed before pods are evicted, in seconds.
     pub grace_s: i64,
 }
 
-/// When pods are ended.
+/// The eviction configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// In any order.
+    /// The hard and soft thresholds, in any order.
     pub thresholds: Vec<Threshold>,
     /// Seconds for which a condition stays after its cause is gone.
     pub transition_s: i64,
-    /// Seconds of grace for containers of a pod that ends for a threshold with grace.
+    /// The termination grace period for soft evictions, in seconds.
     pub pod_grace_s: i64,
 }
 
-/// What is read of `--eviction-hard` unless it is given: as the real kubelet's, but for a disk that
-/// may be fuller, since images of WebAssembly are small.
+/// The default of `--eviction-hard`. Like upstream's, but the disk may be fuller, since WebAssembly images
+/// are small.
 pub const HARD_DEFAULT: &str = "memory.available<100Mi,nodefs.available<5%,nodefs.inodesFree<5%";
 
 impl Default for Policy {
@@ -121,7 +120,7 @@ impl Default for Policy {
     }
 }
 
-/// A list of thresholds without grace, as `memory.available<100Mi,nodefs.available<5%`.
+/// A list of hard thresholds, such as `memory.available<100Mi,nodefs.available<5%`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Thresholds(pub Vec<Threshold>);
 
@@ -164,16 +163,16 @@ impl fmt::Display for Amount {
     }
 }
 
-/// How much there is of a resource, and how much is left.
+/// An observation of a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Level {
-    /// All of it.
+    /// The total amount.
     pub capacity: u64,
-    /// What is left.
+    /// The available amount.
     pub available: u64,
 }
 
-/// Which conditions of the node hold.
+/// The node's pressure conditions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Pressures {
     /// `MemoryPressure`.
@@ -184,21 +183,21 @@ pub struct Pressures {
     pub processes: bool,
 }
 
-/// A threshold that is crossed, long enough for pods to end.
+/// A threshold that has been crossed for at least its grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shortage {
     /// The threshold.
     pub threshold: Threshold,
-    /// What is left.
+    /// The available amount.
     pub available: u64,
 }
 
-/// What is remembered between two looks.
+/// Tracks crossed thresholds between observations.
 #[derive(Debug, Clone, Default)]
 pub struct ThresholdTracker {
     /// Since when each threshold is crossed.
     since: BTreeMap<usize, Timestamp>,
-    /// When each resource was last short.
+    /// When each signal last crossed a threshold.
     last: BTreeMap<Signal, Timestamp>,
 }
 
@@ -238,21 +237,21 @@ impl ThresholdTracker {
     }
 }
 
-/// A pod that could be ended.
+/// A pod that could be evicted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
     /// Its uid.
     pub uid: String,
     /// Its priority.
     pub priority: i32,
-    /// What it asked for of the resource that is short.
+    /// Its request for the starved resource.
     pub request: u64,
-    /// What it takes of it.
+    /// Its usage of that resource.
     pub usage: u64,
 }
 
-/// The pod to end: among those that take more than they asked for, else among all, the least important,
-/// and of these the one that exceeds its request most.
+/// Picks the pod to evict: those that exceed their request first, then the lowest priority, then the largest
+/// excess. Critical pods are exempt.
 #[must_use]
 pub fn select_victim(candidates: &[Candidate]) -> Option<&Candidate> {
     let all = candidates.iter().filter(|one| one.priority < CRITICAL_PRIORITY);
@@ -262,7 +261,7 @@ pub fn select_victim(candidates: &[Candidate]) -> Option<&Candidate> {
     })
 }
 
-/// What the pod's user reads.
+/// The eviction message for the pod's status.
 #[must_use]
 pub fn message(shortage: &Shortage, candidate: &Candidate) -> String {
     let Shortage { threshold, available } = shortage;

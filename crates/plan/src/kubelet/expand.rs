@@ -3,12 +3,12 @@
 //! `$(NAME)` becomes the variable's value, or stays as written when there is none; `$$`
 //! becomes `$` and so `$$(NAME)` stays `$(NAME)`. Nothing else is special.
 
-/// Expands `text`; `lookup` knows the variables. `None` where it would become longer than `bytes_max`: a few
-/// variables of which each names the one before twice would fill any memory.
+/// Expands `text` with the variables from `lookup`. Returns `None` if the result exceeds `bytes_max`:
+/// variables that each reference the previous one twice grow exponentially.
 pub fn expand<'a>(text: &str, lookup: impl Fn(&str) -> Option<&'a str>, bytes_max: usize) -> Option<String> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
-    // Behind the last bracket there is no reference, and whatever begins like one is not read to the end.
+    // No reference can start after the last `)`, so do not scan to the end for each `$(` there.
     let closing = text.rfind(')').map_or(usize::MAX, |at| text.len() - at);
     while let Some(at) = rest.find('$') {
         out.push_str(&rest[..at]);

@@ -1,5 +1,4 @@
-//! What pods may learn about themselves: `fieldRef` and `resourceFieldRef`, in environments
-//! and in downward API files.
+//! The downward API: `fieldRef` and `resourceFieldRef`, in environments and volumes.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Wire;
 use super::quantity::{milli, units};
 use super::view::NodeFacts;
 
-/// A selector that cannot be answered, as the user will read it.
+/// Why a selector cannot be resolved. The message is shown to the user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FieldError {
     /// The path names nothing that pods can refer to.

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Container, ImageVolumeSource};
 
-/// The longest image name that is looked at, in bytes.
+/// Maximum length of an image name, in bytes.
 const NAME_BYTES_MAX: usize = 1024;
 
 /// When an image is fetched.
@@ -12,14 +12,14 @@ pub enum PullPolicy {
     Always,
     /// When the node does not have it.
     IfNotPresent,
-    /// By no means.
+    /// Never pull.
     Never,
 }
 
 /// What to do for one start of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageStep {
-    /// The node's copy will do.
+    /// Use the local image.
     Use,
     /// Fetch it.
     Pull,
@@ -28,13 +28,13 @@ pub enum ImageStep {
 }
 
 impl PullPolicy {
-    /// The policy of `container`: what it says, else Always for a name tagged `latest` or not
-    /// at all, IfNotPresent for others.
+    /// A container's `imagePullPolicy`. Defaults to Always for an untagged or `latest` image, otherwise
+    /// IfNotPresent.
     pub fn of(container: &Container) -> Self {
         Self::resolve(container.image_pull_policy.as_deref(), container.image.as_deref().unwrap_or_default())
     }
 
-    /// As [`Self::of`], for an image that a volume is.
+    /// As [`Self::of`], for an image volume.
     pub fn for_volume(volume: &ImageVolumeSource) -> Self {
         Self::resolve(volume.pull_policy.as_deref(), volume.reference.as_deref().unwrap_or_default())
     }
@@ -115,7 +115,7 @@ fn is_host(host: &str) -> bool {
 /// Lower-case words joined by one of `.`, `_`, `__` or dashes.
 fn is_component(part: &str) -> bool {
     let is_separator = |text: &str| matches!(text, "." | "_" | "__") || text.bytes().all(|b| b == b'-');
-    // What is between the letters of a word, and before the first and after the last, is empty.
+    // Splitting at alphanumerics leaves the separators; the first and last piece must be empty.
     let mut between = part.split(|c: char| c.is_ascii_lowercase() || c.is_ascii_digit());
     between.next() == Some("") && between.next_back() == Some("") && between.all(is_separator)
 }

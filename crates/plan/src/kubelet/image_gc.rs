@@ -1,5 +1,5 @@
-//! Which images a node can do without when its disk fills up, as the real kubelet decides: beyond the
-//! high threshold, those unused for longest go until the low one is reached; some go for their age.
+//! Image garbage collection, as in the upstream kubelet: from the high threshold on, the least recently used
+//! images are removed until the low one is reached. Images can also expire by age.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,16 +7,16 @@ use jiff::Timestamp;
 
 use super::backoff::seconds_between;
 
-/// When images are removed (KubeletConfiguration: `imageGCHighThresholdPercent` and its kin).
+/// When images are removed (KubeletConfiguration: `imageGCHighThresholdPercent` and related fields).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
     /// Disk usage in percent from which images are removed. 100 switches that off.
     pub high_percent: u8,
-    /// Disk usage in percent down to which they are.
+    /// Disk usage in percent at which removal stops.
     pub low_percent: u8,
     /// Seconds for which a new image is left alone.
     pub min_age_s: i64,
-    /// Seconds after which an unused image goes in any case; 0 for never.
+    /// Seconds after which an unused image is removed regardless of disk usage; 0 for never.
     pub max_age_s: i64,
 }
 
@@ -40,7 +40,7 @@ pub struct Disk {
 pub struct ListedImage {
     /// Its id.
     pub id: String,
-    /// What it takes, in bytes.
+    /// Its size in bytes.
     pub size: u64,
     /// Never removed.
     pub pinned: bool,
@@ -50,11 +50,11 @@ pub struct ListedImage {
 struct ImageRecord {
     image: ListedImage,
     first_seen: Timestamp,
-    /// By a container, of whatever state.
+    /// When a container in any state last referenced it.
     last_used: Option<Timestamp>,
 }
 
-/// What a kubelet has seen of the node's images.
+/// Tracks when the node's images were first seen and last used.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ImageRecords(BTreeMap<String, ImageRecord>);
 
@@ -63,12 +63,12 @@ pub struct ImageRecords(BTreeMap<String, ImageRecord>);
 pub struct Removal {
     /// Ids, in this order.
     pub images: Vec<String>,
-    /// Where even that is not enough: the bytes that were wanted, and those that can be had.
+    /// If that is not enough: the bytes to free, and the bytes that can be freed.
     pub shortfall: Option<(u64, u64)>,
 }
 
 impl ImageRecords {
-    /// Notes which images there are, and which of them containers have.
+    /// Records the current images and which of them are in use.
     pub fn observe(&mut self, images: Vec<ListedImage>, in_use: &BTreeSet<String>, now: Timestamp) {
         let mut before = std::mem::take(&mut self.0);
         for image in images {
@@ -79,7 +79,7 @@ impl ImageRecords {
         }
     }
 
-    /// What to remove now, after [`Ledger::observe`] with the same `now`.
+    /// The images to remove, after [`ImageRecords::observe`] with the same `now`.
     pub fn removal(&self, policy: Policy, disk: Disk, now: Timestamp) -> Removal {
         let mut idle: Vec<&ImageRecord> =
             self.0.values().filter(|record| !record.image.pinned && record.last_used != Some(now)).collect();

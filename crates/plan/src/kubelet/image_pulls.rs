@@ -1,7 +1,7 @@
-//! Who may use an image that a node has because some pod had a secret for it. The rules are those that the
-//! real kubelet follows by default (KEP-2535, `NeverVerifyPreloadedImages`): pods that show the same login or
-//! the same secret may; others pull the image again, which asks the registry. What was pulled without a login,
-//! or came otherwise, is everybody's.
+//! Access control for cached images that were pulled with a secret, following the upstream default (KEP-2535,
+//! `NeverVerifyPreloadedImages`). Pods with the same login or the same Secret may use the image; others must
+//! pull it again, so that the registry authorizes them. Preloaded and anonymously pulled images are open to
+//! all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,18 +11,18 @@ use serde::{Deserialize, Serialize};
 use super::credentials::Login;
 use super::image::repository;
 
-/// Proofs that are kept for a name of an image; beyond, the oldest goes, and its holders pull again.
+/// Maximum credentials kept per image and repository. The oldest is dropped, and its holders pull again.
 const CREDENTIALS_MAX: usize = 100;
 
-/// A login and the secret that holds it, as they are kept: nobody can log in with it.
+/// A login's hash and the Secret that holds it. It cannot be used to log in.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HashedCredential {
     namespace: String,
     name: String,
-    /// Empty where nobody could be asked for the secret.
+    /// Empty if the Secret could not be fetched.
     uid: String,
-    /// Empty where nobody could be asked for the secret.
+    /// Empty if the Secret could not be fetched.
     login: String,
 }
 
@@ -30,22 +30,22 @@ pub struct HashedCredential {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Access {
     Anybody,
-    /// Whoever shows one of these.
+    /// Pods that present one of these credentials.
     Holders(Vec<HashedCredential>),
 }
 
-/// With what a node's images were pulled.
+/// Records which credentials a node's images were pulled with.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pulls {
     /// By id of the image, then by name without tag and digest.
     images: BTreeMap<String, BTreeMap<String, Access>>,
-    /// Whole names that are being pulled with a login. One that a kubelet left behind may have been pulled.
+    /// Full names of authenticated pulls in progress. One left by an earlier kubelet may have completed.
     underway: BTreeSet<String>,
 }
 
 impl HashedCredential {
-    /// That a pod has a secret with this login.
+    /// Hashes a login from `secret`.
     pub fn of(secret: &Secret, login: &Login) -> Self {
         let meta = &secret.metadata;
         Self {
@@ -56,13 +56,13 @@ impl HashedCredential {
         }
     }
 
-    /// That a pod names a secret of which nobody can be asked: without an API server pods go on with what
-    /// they had.
+    /// Identifies a Secret by name only, for when it cannot be fetched: pods keep their images while the API
+    /// server is unreachable.
     pub fn name_only(namespace: &str, name: &str) -> Self {
         Self { namespace: namespace.to_owned(), name: name.to_owned(), ..Self::default() }
     }
 
-    /// Whether it proves at least what `shown` does.
+    /// Whether `presented` has the same login or is the same Secret.
     fn covers(&self, presented: &Self) -> bool {
         let has_login = !presented.login.is_empty() && presented.login == self.login;
         has_login || (self.has_name_of(presented) && (presented.uid.is_empty() || presented.uid == self.uid))
@@ -74,7 +74,7 @@ impl HashedCredential {
 }
 
 impl Pulls {
-    /// Whether a pod that shows these may use an image that is there, without the registry's word.
+    /// Whether a pod with these credentials may use a cached image without pulling it again.
     pub fn is_accessible(&self, id: &str, image: &str, presented: &[HashedCredential]) -> bool {
         let Some(names) = self.images.get(id) else { return !self.underway.contains(image) };
         match names.get(repository(image)) {
@@ -82,22 +82,22 @@ impl Pulls {
             Some(Access::Holders(known)) => {
                 known.iter().any(|known| presented.iter().any(|presented| known.covers(presented)))
             }
-            // What anybody gets elsewhere is no secret here; other registries have a say of their own.
+            // Under a new repository name, only images that were always pulled anonymously are accessible.
             None => names.values().all(|access| *access == Access::Anybody),
         }
     }
 
-    /// Notes that a pull with a login begins; whether that is news, here and below.
+    /// Records the start of an authenticated pull. Like the methods below, returns whether anything changed.
     pub fn begin(&mut self, image: &str) -> bool {
         self.underway.insert(image.to_owned())
     }
 
-    /// Notes that a pull has failed. Of two at the same time the first to end takes the mark of both away.
+    /// Records a failed pull. Concurrent pulls share one marker, which the first to finish removes.
     pub fn fail(&mut self, image: &str) -> bool {
         self.underway.remove(image)
     }
 
-    /// Notes what a pull has brought, and with what proof.
+    /// Records a successful pull and its credential; `None` for an anonymous pull.
     pub fn succeed(&mut self, image: &str, id: &str, proof: Option<HashedCredential>) -> bool {
         let was_underway = self.underway.remove(image);
         let names = self.images.entry(id.to_owned()).or_default();
@@ -119,7 +119,7 @@ impl Pulls {
         true
     }
 
-    /// Ids of the images of which something is known.
+    /// Ids of the images that have a record.
     pub fn ids(&self) -> BTreeSet<String> {
         self.images.keys().cloned().collect()
     }

@@ -1,13 +1,12 @@
 //! The pod state machine: from a [`PodView`] to the next [`Action`]s and the status.
 //!
-//! A pod is either being run or being ended. Running: volumes and a sandbox, init containers
-//! in order, then the regular ones, each kept as the restart policy says. Ending, for
-//! whatever reason ([`TerminationCause`]): containers stop (sidecars last, in reverse order), the sandbox stops, the
-//! final status is stored, and a deleted pod's object and remains go away.
+//! A pod is either running or terminating. Running: volumes and a sandbox, init containers in order, then the
+//! regular ones, restarted as their policy says. Terminating ([`TerminationCause`]): containers stop
+//! (sidecars last, in reverse order), the sandbox stops, the final status is stored, and a deleted pod's
+//! object and resources are removed.
 //!
-//! The driver executes the actions in order, notes what failed in [`super::Memory`], looks
-//! again and plans again; when a plan has no actions, the pod rests until something changes
-//! or `requeue_at`.
+//! The driver executes the actions in order, records failures in [`super::PodSyncState`], refreshes the view
+//! and plans again. After a plan without actions, it waits for a change or `requeue_at`.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, PodStatus};
@@ -24,7 +23,7 @@ use super::view::{
     ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, PodView, Volumes, containers, full_name,
 };
 
-/// Seconds of grace for containers whose pod does not say.
+/// The default of `terminationGracePeriodSeconds`.
 pub const GRACE_DEFAULT_S: i64 = 30;
 /// How many ended containers of each name are kept for logs and `lastState`, the newest
 /// included.
@@ -32,7 +31,7 @@ const KEPT_PER_NAME: usize = 2;
 /// How long a status waits for a first probe result before it is written without one, in
 /// milliseconds: a pod that becomes Ready at once costs one write.
 const STATUS_HOLD_MS: i64 = 150;
-/// After how long a change of resources that the node could not grant is looked at again, in seconds.
+/// Seconds before a pending resize is retried.
 const RESIZE_RETRY_S: i64 = 30;
 
 /// Plans for one pod.
@@ -122,7 +121,7 @@ impl<'a> Cx<'a> {
         })
     }
 
-    /// Asks for volumes and a sandbox; whether containers may be started after that.
+    /// Plans the volumes and the sandbox. Returns whether containers may be started afterwards.
     fn prepare(&self, decisions: &[ContainerDecision<'a>], plan: &mut Plan) -> bool {
         let needs_sandbox = decisions.iter().any(|(_, _, d)| !matches!(d, Decision::Done));
         let mut ready = true;
@@ -177,15 +176,14 @@ impl<'a> Cx<'a> {
         self.announce(back_off(container, failure.retry_at, message), plan);
     }
 
-    /// Says something once.
+    /// Adds an event, unless it was already sent.
     fn announce(&self, event: PlannedEvent, plan: &mut Plan) {
         if self.view.state.announced.get(&event.container) != Some(&event.until) {
             plan.events.push(event);
         }
     }
 
-    /// Removes ended containers beyond those kept for `lastState`, and sandboxes that hold
-    /// nothing any more.
+    /// Removes exited containers beyond those kept for `lastState`, and old sandboxes that are empty.
     fn collect_garbage(&self, actions: &mut Vec<Action>) {
         let mut kept: Vec<&ContainerRecord> = Vec::new();
         for (_, container) in self.containers() {
@@ -276,8 +274,8 @@ impl<'a> Cx<'a> {
         plan
     }
 
-    /// All running containers. Sidecars wait for the regular containers and for the sidecars that were started
-    /// after them, within the pod's one grace period.
+    /// Stops all running containers. Sidecars wait for the regular containers and for later sidecars, within
+    /// the pod's single grace period.
     fn termination_stops(&self, cause: TerminationCause) -> Vec<Stop> {
         let grace_s = match cause {
             TerminationCause::Gone | TerminationCause::Deleted => {
@@ -288,7 +286,7 @@ impl<'a> Cx<'a> {
                 self.view.state.eviction.as_ref().map_or(0, |eviction| eviction.grace_s)
             }
         };
-        // Where in the order of starts a container stands; none for one that nobody waits for.
+        // A container's position in the start order; `None` if no sidecar waits for it.
         let rank = |name: &str| {
             let found = containers(self.spec).enumerate().find(|(_, (_, container))| container.name == name);
             found.filter(|(_, (kind, _))| *kind != ContainerKind::Init).map(|(at, (kind, _))| (at, kind))
@@ -316,7 +314,7 @@ impl<'a> Cx<'a> {
         let remains = !self.view.sandboxes.is_empty() || !self.view.containers.is_empty();
         match cause {
             TerminationCause::Gone => None,
-            // What was stored when it ended is the truth; the runtime may know less by now.
+            // The stored terminal status is authoritative; the runtime may know less by now.
             TerminationCause::Deleted if self.view.state.delete == ApiDelete::Sent => None,
             TerminationCause::Finished if !remains && is_terminal(self.view.status) => None,
             TerminationCause::Deleted if !remains && is_terminal(self.view.status) => None,

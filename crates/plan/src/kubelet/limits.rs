@@ -1,4 +1,4 @@
-//! Whether a pod takes more of its node than it may.
+//! Checks a pod's emptyDir usage against `sizeLimit`.
 
 use std::collections::BTreeMap;
 
@@ -6,23 +6,23 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::quantity::units;
 
-/// Seconds of grace for containers of a pod that takes too much: it would go on taking.
+/// The grace period for a pod over its limit, in seconds. Short, since its usage would keep growing.
 pub const GRACE_S: i64 = 1;
 
-/// What a pod takes.
+/// A pod's local storage usage.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Bytes in each emptyDir, by the volume's name.
     pub empty_dirs: BTreeMap<String, u64>,
 }
 
-/// Whether there is anything that a pod could take too much of.
+/// Whether a pod has an emptyDir with a `sizeLimit`.
 #[must_use]
 pub fn has_limits(pod: &Pod) -> bool {
     limits(pod).next().is_some()
 }
 
-/// What the pod takes too much of, for the user.
+/// The eviction message, if a volume exceeds its limit.
 #[must_use]
 pub fn excess(pod: &Pod, usage: &Usage) -> Option<String> {
     limits(pod).find_map(|(volume, limit, text)| {
@@ -32,7 +32,7 @@ pub fn excess(pod: &Pod, usage: &Usage) -> Option<String> {
     })
 }
 
-/// Volumes with their limits, in bytes and as the pod says them.
+/// The limited volumes: name, limit in bytes, and limit as written in the spec.
 fn limits(pod: &Pod) -> impl Iterator<Item = (&str, i128, &str)> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter_map(|volume| {

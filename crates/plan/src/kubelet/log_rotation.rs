@@ -1,7 +1,7 @@
 //! Which rotated logs of a container stay, as the kubelet's container log manager decides.
 //!
-//! A log that has grown too large is renamed to `<log>.<time>` and a new one begun. Of those renamed earlier the
-//! oldest go, and the others are compressed to `<log>.<time>.gz`.
+//! A log that grows too large is renamed to `<log>.<time>` and a new one started. Of the logs rotated
+//! earlier, the oldest are removed and the others compressed to `<log>.<time>.gz`.
 
 use std::collections::BTreeSet;
 
@@ -20,9 +20,9 @@ impl Default for Policy {
     }
 }
 
-/// Ending of a compressed log.
+/// Suffix of a compressed log.
 pub const COMPRESSED: &str = ".gz";
-/// Ending of a log that is being compressed. One that is left from before is of no use.
+/// Suffix of a log that is being compressed. Leftovers are removed.
 pub const UNFINISHED: &str = ".tmp";
 
 /// What is to be done before a log is renamed.
@@ -34,15 +34,15 @@ pub struct Cleanup<'a> {
     pub compress: Vec<&'a str>,
 }
 
-/// Decides about the rotated logs of one container, given by their names. These end with the time of their
-/// rotation, so that their order is that of their ages.
+/// Plans the clean-up of one container's rotated logs. Their names end with the rotation time, so they sort
+/// by age.
 pub fn clean_up<'a>(rotated: &[&'a str], policy: Policy) -> Cleanup<'a> {
     let names: BTreeSet<&str> = rotated.iter().copied().collect();
     let is_useless =
         |name: &str| name.ends_with(UNFINISHED) || names.contains(format!("{name}{COMPRESSED}").as_str());
     let (useless, mut kept): (Vec<&str>, Vec<&str>) =
         names.iter().copied().partition(|name| is_useless(name));
-    // The current log is about to join them, and a new one takes its place.
+    // Leave room for the log about to be rotated and for its replacement.
     let excess = kept.len().saturating_sub(policy.max_files.saturating_sub(2));
     let oldest: Vec<&str> = kept.drain(..excess).collect();
     kept.retain(|name| !name.ends_with(COMPRESSED));

@@ -1,4 +1,4 @@
-//! The kubelet's decisions: what to do next for a pod on a node, and what to say about it.
+//! The kubelet's decisions: the next actions for a pod, and its status.
 //!
 //! [`plan`] is the pod state machine: from what the API server wants, what the container
 //! runtime reports and what the kubelet remembers ([`PodView`]) it derives the next actions

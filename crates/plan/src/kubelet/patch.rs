@@ -26,11 +26,10 @@ struct Precondition {
     uid: String,
 }
 
-/// The patch from `stored` to `wanted`; `None` when there is nothing to say. It speaks of the fields that
-/// a kubelet owns.
+/// The patch from `stored` to `desired`, limited to the kubelet's fields; `None` if nothing differs.
 ///
 /// # Errors
-/// Only if a status cannot be made into JSON.
+/// Only if a status cannot be serialised.
 pub fn status_patch(
     uid: &str,
     stored: &PodStatus,
@@ -68,7 +67,7 @@ pub fn status_patch(
     Ok((!status.0.is_empty()).then_some(StatusPatch { metadata, status }))
 }
 
-/// Leaves out states that say nothing: the API server shows those that are not there as empty.
+/// Normalises empty states to `None`: the API server returns absent states as empty ones.
 fn without_empty_states(containers: &Option<Vec<ContainerStatus>>) -> Cow<'_, Option<Vec<ContainerStatus>>> {
     let empty = Some(ContainerState::default());
     let mut all = containers.iter().flatten();
@@ -86,23 +85,22 @@ fn without_empty_states(containers: &Option<Vec<ContainerStatus>>) -> Cow<'_, Op
     Cow::Owned(containers)
 }
 
-/// What is said of a condition.
+/// A patch entry for one condition.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum ConditionPatch<'a> {
-    /// All of it: it is new.
+    /// A new condition, in full.
     New(&'a PodCondition),
-    /// What becomes of one that is stored.
+    /// An update or deletion of a stored condition.
     Change(Value),
 }
 
-/// The fields that are to change, and the JSON of what to.
+/// The changed fields and their new JSON values.
 #[derive(Debug, Default, Serialize)]
 struct Changes(BTreeMap<&'static str, Box<RawValue>>);
 
 impl Changes {
-    /// Notes a field if it is to change. What JSON does not show, such as parts of a second, is no
-    /// difference.
+    /// Adds a field if it changed. Differences lost in JSON, such as fractions of a second, are ignored.
     fn field<T: PartialEq + Serialize>(
         &mut self,
         name: &'static str,
@@ -141,7 +139,7 @@ impl Changes {
         Ok(())
     }
 
-    /// Notes the new and changed conditions; fields of theirs that went away are set to null.
+    /// Adds the new, changed and removed conditions. Fields that were cleared are set to null.
     fn conditions(
         &mut self,
         stored: &[PodCondition],

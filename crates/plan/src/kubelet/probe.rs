@@ -14,8 +14,7 @@ use super::backoff::{add_seconds, go_duration};
 
 /// How long after a container's start a refused connection does not count, in milliseconds.
 pub const WARM_UP_MS: i64 = 1000;
-/// The first and the longest pause between attempts while a container warms up, in
-/// milliseconds.
+/// The initial and maximum retry delay during warm-up, in milliseconds.
 const WARM_UP_DELAY_MS: (i64, i64) = (4, 200);
 
 /// Which question a probe answers.
@@ -52,7 +51,7 @@ impl ProbeKind {
     }
 }
 
-/// A probe's numbers with Kubernetes' defaults filled in; all at least what makes sense.
+/// A probe's timing and thresholds, with Kubernetes' defaults for unset or invalid values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// Seconds from the container's start to the first run.
@@ -61,9 +60,9 @@ pub struct Timing {
     pub period_s: i64,
     /// Seconds that one run may take.
     pub timeout_s: u64,
-    /// Successes in a row that turn the verdict good.
+    /// Consecutive successes needed to pass.
     pub success_threshold: u32,
-    /// Failures in a row that turn the verdict bad.
+    /// Consecutive failures needed to fail.
     pub failure_threshold: u32,
 }
 
@@ -91,8 +90,8 @@ impl Timing {
     }
 }
 
-/// The pause before attempt number `attempt` (from 0) of a probe whose connection was
-/// refused `age_ms` after the container's start; `None` once refusals count.
+/// The delay before retry number `attempt` (from 0) of a probe whose connection was refused `age_ms` after
+/// the container's start; `None` once warm-up is over.
 pub fn warm_up_ms(attempt: u32, age_ms: i64) -> Option<i64> {
     let (first, longest) = WARM_UP_DELAY_MS;
     (age_ms < WARM_UP_MS).then(|| (first << attempt.min(8)).min(longest))
@@ -101,14 +100,14 @@ pub fn warm_up_ms(attempt: u32, age_ms: i64) -> Option<i64> {
 /// The results of one probe of one running container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProbeState {
-    /// What holds now; `None` before the first verdict.
+    /// Whether the probe passes; `None` until a threshold is first reached.
     pub verdict: Option<bool>,
     last: Option<bool>,
     consecutive: u32,
 }
 
 impl ProbeState {
-    /// Counts a result; the verdict if it has just changed.
+    /// Records a result. Returns the verdict if it changed.
     pub fn record(&mut self, success: bool, timing: &Timing) -> Option<bool> {
         if self.last == Some(success) {
             self.consecutive = self.consecutive.saturating_add(1);
@@ -138,7 +137,7 @@ pub struct ContainerProbes {
     pub restart: Option<Restart>,
 }
 
-/// Why probes want a container restarted.
+/// A restart caused by a failed probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restart {
     /// The probe that failed.
@@ -148,8 +147,8 @@ pub struct Restart {
 }
 
 impl ContainerProbes {
-    /// The probes of a container that starts now, or, with `ready` and `started` from its
-    /// stored status, of one that was running before this kubelet did.
+    /// Creates a container's probe state. `ready` and `started` come from the stored status if it was running
+    /// before this kubelet started.
     pub fn new(container: &Container, ready: bool, started: bool) -> Self {
         let state = |declared: bool, known: bool| {
             declared.then(|| ProbeState { verdict: known.then_some(true), ..Default::default() })
@@ -162,7 +161,7 @@ impl ContainerProbes {
         }
     }
 
-    /// What a probe of `kind` has found to hold; `None` before its first verdict.
+    /// Whether the probe of `kind` passes; `None` before its first verdict.
     pub fn verdict(&self, kind: ProbeKind) -> Option<bool> {
         match kind {
             ProbeKind::Startup => self.startup,
@@ -200,7 +199,7 @@ impl ContainerProbes {
         }
     }
 
-    /// Counts a result of `probe`; whether anything that others look at has changed.
+    /// Records a result of `probe`. Returns whether its verdict changed.
     pub fn record(&mut self, kind: ProbeKind, probe: &Probe, success: bool) -> bool {
         let state = match kind {
             ProbeKind::Startup => &mut self.startup,
@@ -217,7 +216,7 @@ impl ContainerProbes {
     }
 }
 
-/// The message of a probe that had no answer in time from `at`, an address with its port.
+/// The message for a probe of `at` (`host:port`) that timed out.
 pub fn timeout_message(probe: &Probe, at: &str, timing: &Timing) -> String {
     let limit = go_duration(i64::try_from(timing.timeout_s).unwrap_or(i64::MAX));
     if let Some(exec) = &probe.exec {

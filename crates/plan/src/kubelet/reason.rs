@@ -1,13 +1,13 @@
 //! The reasons that users meet in pod statuses and events, spelled as Kubernetes spells
 //! them: scripts and people match on these words.
 
-/// Waiting: the sandbox or the container is being made.
+/// Waiting: the sandbox or the container is being created.
 pub const CONTAINER_CREATING: &str = "ContainerCreating";
 /// Waiting: init containers have not finished.
 pub const POD_INITIALIZING: &str = "PodInitializing";
 /// Waiting: the last pull of the image failed just now.
 pub const ERR_IMAGE_PULL: &str = "ErrImagePull";
-/// Waiting: the next pull is some time away.
+/// Waiting: backing off before the next pull.
 pub const IMAGE_PULL_BACK_OFF: &str = "ImagePullBackOff";
 /// Waiting: the image's name cannot be parsed.
 pub const INVALID_IMAGE_NAME: &str = "InvalidImageName";
@@ -19,11 +19,11 @@ pub const IMAGE_INSPECT_ERROR: &str = "ImageInspectError";
 pub const CREATE_CONTAINER_CONFIG_ERROR: &str = "CreateContainerConfigError";
 /// Waiting: the runtime refused to create the container.
 pub const CREATE_CONTAINER_ERROR: &str = "CreateContainerError";
-/// Waiting: the runtime compiles the container's program. Only Coracle's has to.
+/// Waiting: the runtime is compiling the container's program. Specific to Coracle.
 pub const COMPILING: &str = "Compiling";
 /// Waiting: the runtime could not start the created container.
 pub const RUN_CONTAINER_ERROR: &str = "RunContainerError";
-/// Waiting: the container keeps ending and its next start is some time away.
+/// Waiting: the container keeps exiting and is backing off before its next start.
 pub const CRASH_LOOP_BACK_OFF: &str = "CrashLoopBackOff";
 /// Waiting or terminated: another container's exit restarts them all.
 pub const RESTARTING_ALL_CONTAINERS: &str = "RestartingAllContainers";
@@ -35,7 +35,7 @@ pub const ERROR: &str = "Error";
 pub const CONTAINER_STATUS_UNKNOWN: &str = "ContainerStatusUnknown";
 /// Pod: activeDeadlineSeconds has passed.
 pub const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
-/// Pod: the node could not keep it.
+/// Pod: the kubelet evicted it.
 pub const EVICTED: &str = "Evicted";
 /// Event: volumes could not be set up.
 pub const FAILED_MOUNT: &str = "FailedMount";

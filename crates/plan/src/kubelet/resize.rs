@@ -1,8 +1,8 @@
 //! Resizing in place: containers whose resources were changed while they run (KEP-1287).
 //!
-//! A change that the node can grant is applied to the running containers, or by restarting those that
-//! say so in their `resizePolicy`; what it cannot grant now is deferred, and what it never can is
-//! refused. Until then the containers keep what they had.
+//! A resize that fits the node is applied to the running containers, with a restart where `resizePolicy`
+//! requires one. Otherwise it is `Deferred`, or `Infeasible` if it can never fit, and the containers keep
+//! their resources.
 
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, PodCondition, ResourceRequirements};
 
@@ -13,24 +13,24 @@ use super::status;
 use super::view::{ContainerKind, ContainerPhase, ContainerRecord, PodView, containers};
 use crate::scheduler::resources::{Resources, pod_requests};
 
-/// What becomes of a change.
+/// The decision on a resize.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Resize<'a> {
-    /// There is none.
+    /// No resize is needed.
     Settled,
-    /// These are to get what they ask for; those with `true` by a restart.
+    /// The containers to resize, each with whether that needs a restart.
     Apply(Vec<(&'a ContainerRecord, &'a Container, bool)>),
     /// It cannot be granted: the reason and the message of the condition.
     Pending(&'static str, String),
 }
 
-/// Whether a pod's containers have something else than its specification says.
+/// Whether a running container's resources differ from the spec.
 #[must_use]
 pub fn is_requested(view: &PodView<'_>) -> bool {
     view.pod.spec.as_ref().is_some_and(|spec| !changed(&Cx::new(view, spec)).is_empty())
 }
 
-/// Decides about the changes of a pod.
+/// Decides whether a pod's resize can be applied.
 pub(super) fn decide<'a>(cx: &Cx<'a>) -> Resize<'a> {
     let changed = changed(cx);
     if changed.is_empty() {
@@ -65,7 +65,7 @@ pub(super) fn decide<'a>(cx: &Cx<'a>) -> Resize<'a> {
     Resize::Apply(steps.collect())
 }
 
-/// The conditions that tell of it.
+/// The pod conditions that report a resize.
 pub(super) fn conditions(cx: &Cx<'_>, resize: &Resize<'_>) -> Vec<PodCondition> {
     match resize {
         Resize::Settled => Vec::new(),
@@ -85,7 +85,7 @@ pub(super) fn conditions(cx: &Cx<'_>, resize: &Resize<'_>) -> Vec<PodCondition> 
     }
 }
 
-/// What a running container has, as far as is known.
+/// A running container's resources: as last applied, else from its status, else from the spec.
 pub(super) fn applied<'a>(
     cx: &Cx<'a>,
     record: &ContainerRecord,
@@ -103,7 +103,7 @@ pub(super) fn applied<'a>(
     stored.filter(is_same).and_then(|stored| stored.resources.as_ref()).or(own)
 }
 
-/// Running containers that have something else than they ask for.
+/// Running containers whose resources differ from the spec.
 fn changed<'a>(cx: &Cx<'a>) -> Vec<(&'a ContainerRecord, &'a Container)> {
     let all = containers(cx.spec).filter(|(kind, _)| *kind != ContainerKind::Init);
     let found = all.filter_map(|(_, container)| {
@@ -115,13 +115,13 @@ fn changed<'a>(cx: &Cx<'a>) -> Vec<(&'a ContainerRecord, &'a Container)> {
     found.collect()
 }
 
-/// Whether the pod as a whole was given other limits than its containers were told.
+/// Whether the pod-level resources changed since they were last applied.
 fn is_pod_level_new(cx: &Cx<'_>) -> bool {
     let known = cx.view.state.pod_applied.as_ref().or(cx.view.status.resources.as_ref());
     known.is_some_and(|known| amounts(Some(known)) != amounts(cx.spec.resources.as_ref()))
 }
 
-/// Processor time and memory: requests and limits, as numbers.
+/// The CPU and memory requests, then the CPU and memory limits.
 fn amounts(resources: Option<&ResourceRequirements>) -> [Option<i128>; 4] {
     let requests = resources.and_then(|resources| resources.requests.as_ref());
     let limits = resources.and_then(|resources| resources.limits.as_ref());

@@ -1,8 +1,8 @@
-//! Which containers start again after they have ended, and when one of them takes the others along.
+//! Restart policies: which exited containers restart, and when an exit restarts all of them.
 //!
-//! A container's own rules go first, then its own policy, then the pod's (KEP-5307). The action of a
-//! rule may also be to restart the pod in place (KEP-5532): whatever was made before such an exit was
-//! noticed is outdated, is ended if it still runs, and is made anew, init containers first.
+//! A container's rules take precedence, then its own policy, then the pod's (KEP-5307). A rule can also
+//! restart the pod in place (KEP-5532): containers created before that exit was observed are outdated, and
+//! are stopped and recreated, init containers first.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, PodSpec};
@@ -13,7 +13,7 @@ use super::view::{ContainerKind, ContainerPhase, ContainerRecord, PodSyncState, 
 /// The action that restarts the whole pod.
 const RESTART_ALL_CONTAINERS: &str = "RestartAllContainers";
 
-/// Whether a container of this pod may have all of them restarted.
+/// Whether any container has a `RestartAllContainers` rule.
 pub(super) fn may_restart_all(spec: &PodSpec) -> bool {
     let mut rules =
         containers(spec).flat_map(|(_, container)| container.restart_policy_rules.iter().flatten());
@@ -21,8 +21,8 @@ pub(super) fn may_restart_all(spec: &PodSpec) -> bool {
 }
 
 impl PodSyncState {
-    /// Notes an exit that restarts all containers: whatever has been made until `now` is outdated.
-    /// To be told before each plan; an exit from before this kubelet knew the pod counts from its time.
+    /// Records an exit that restarts all containers, outdating those created before `now`. Call before each
+    /// plan. An exit from before this kubelet saw the pod uses its own time instead.
     pub fn observe_restart_all(&mut self, spec: &PodSpec, records: &[ContainerRecord], now: Timestamp) {
         if !may_restart_all(spec) {
             return;
@@ -42,7 +42,7 @@ fn restarts_all(spec: &PodSpec, record: &ContainerRecord) -> bool {
     record.state == ContainerPhase::Exited && rule.is_some_and(|rule| rule.action == RESTART_ALL_CONTAINERS)
 }
 
-/// The first rule of a container that an exit code meets.
+/// The container's first restart rule that matches an exit code.
 fn rule(container: &Container, exit_code: i32) -> Option<&ContainerRestartRule> {
     container.restart_policy_rules.iter().flatten().find(|rule| {
         rule.exit_codes.as_ref().is_some_and(|codes| {
@@ -57,7 +57,7 @@ fn rule(container: &Container, exit_code: i32) -> Option<&ContainerRestartRule> 
 }
 
 impl Cx<'_> {
-    /// Whether a container whose newest run ended with `exit_code` starts again.
+    /// Whether a container that last exited with `exit_code` restarts.
     pub(super) fn should_restart(&self, kind: ContainerKind, container: &Container, exit_code: i32) -> bool {
         let policy = container.restart_policy.as_ref().or(self.spec.restart_policy.as_ref());
         let by_itself = match kind {
@@ -74,12 +74,12 @@ impl Cx<'_> {
         by_itself || self.latest(&container.name).is_some_and(|record| self.is_outdated(record))
     }
 
-    /// Whether a container is from before the last restart of them all.
+    /// Whether a container predates the last restart of all containers.
     pub(super) fn is_outdated(&self, record: &ContainerRecord) -> bool {
         self.view.state.restart_all.as_ref().is_some_and(|restart| record.created_at < restart.at)
     }
 
-    /// Whether a container ran on into the last restart of them all, which ended it.
+    /// Whether a container was stopped by the last restart of all containers.
     pub(super) fn was_stopped_for_restart(&self, record: &ContainerRecord) -> bool {
         let restart = self.view.state.restart_all.as_ref();
         restart.is_some_and(|restart| record.created_at < restart.at && Some(restart.at) < record.finished_at)

@@ -1,5 +1,4 @@
-//! The objects that a pod's environment and volumes are made from: which are needed, and
-//! what was found.
+//! The objects that a pod's environment and volumes reference, and their fetched values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,21 +24,21 @@ pub enum SourceRef {
 pub struct TokenRef {
     /// Its audience; empty for the API server's own.
     pub audience: String,
-    /// How long it shall be good for, in seconds.
+    /// Its requested lifetime, in seconds.
     pub expiration_s: i64,
 }
 
-/// How long a token is good for when the pod does not say, in seconds.
+/// The default token lifetime, in seconds.
 pub const TOKEN_EXPIRATION_DEFAULT_S: i64 = 3600;
 
-/// How often volumes are looked at whose contents may change at any time, in seconds (the kubelet's
+/// The refresh interval of volumes whose content can change at any time, in seconds (the kubelet's
 /// `syncFrequency`).
 const REFRESH_S: i64 = 60;
-/// The same where a volume gives access to the API and nothing else, as nearly every pod's does: well
-/// before the last fifth of a token's life, in which there is a new one.
+/// The refresh interval of the API access volume that nearly every pod has. Shorter than the last fifth of a
+/// token's lifetime, in which it is renewed.
 const ACCESS_REFRESH_S: i64 = 600;
 
-/// What was found. An object that is `None` does not exist.
+/// The fetched objects. `None` means that an object does not exist.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
     /// ConfigMaps by name.
@@ -50,7 +49,7 @@ pub struct Sources {
     pub tokens: BTreeMap<TokenRef, String>,
     /// Files of environment variables, by volume and path; one that cannot be read is missing.
     pub env_files: BTreeMap<(String, String), EnvFile>,
-    /// The volumes that the pod's claims have got, by the name of the pod's volume.
+    /// The volumes bound to the pod's claims, by pod volume name.
     pub volumes: BTreeMap<String, Arc<PersistentVolume>>,
 }
 
@@ -66,7 +65,7 @@ impl Sources {
     }
 }
 
-/// What the environment of `container` refers to.
+/// The objects that a container's environment references.
 pub fn env_references(container: &Container) -> BTreeSet<SourceRef> {
     let mut out = BTreeSet::new();
     for from in container.env_from.iter().flatten() {
@@ -88,7 +87,7 @@ pub fn env_references(container: &Container) -> BTreeSet<SourceRef> {
     out
 }
 
-/// What the pod's volumes refer to.
+/// The objects and tokens that a pod's volumes reference.
 pub fn volume_references(spec: &PodSpec) -> (BTreeSet<SourceRef>, BTreeSet<TokenRef>) {
     let (mut objects, mut tokens) = (BTreeSet::new(), BTreeSet::new());
     for volume in spec.volumes.iter().flatten() {
@@ -97,8 +96,7 @@ pub fn volume_references(spec: &PodSpec) -> (BTreeSet<SourceRef>, BTreeSet<Token
     (objects, tokens)
 }
 
-/// After how many seconds a pod's volumes must be set up again, since what they show may have changed;
-/// `None` where nothing can.
+/// Seconds until a pod's volumes must be refreshed; `None` if their content cannot change.
 pub fn refresh_after_s(spec: &PodSpec) -> Option<i64> {
     let of_volume = |volume: &Volume| match &volume.projected {
         Some(projected) => {
@@ -114,13 +112,13 @@ pub fn refresh_after_s(spec: &PodSpec) -> Option<i64> {
     spec.volumes.iter().flatten().filter_map(of_volume).min()
 }
 
-/// Whether a pod's volumes show what may change at any time: they are brought up to date when the pod is edited,
-/// and before a container of it starts again.
+/// Whether a pod has volumes whose content can change at any time. They are also refreshed when the pod is
+/// updated and before a container restarts.
 pub fn has_dynamic_volumes(spec: &PodSpec) -> bool {
     refresh_after_s(spec) == Some(REFRESH_S)
 }
 
-/// Whether a source is one of those that the admission of pods gives to all.
+/// Whether a source is one that ServiceAccount admission adds to every pod.
 fn is_api_access(source: &VolumeProjection) -> bool {
     let is_token =
         |token: &ServiceAccountTokenProjection| token.expiration_seconds >= Some(TOKEN_EXPIRATION_DEFAULT_S);

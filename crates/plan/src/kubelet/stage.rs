@@ -1,5 +1,5 @@
-//! Stages: what the containers of fake nodes pretend to do. The kubelet is the real one, so a stage states only
-//! what a program would do, and restarts, back-off, conditions and phases follow from that.
+//! Stages: the simulated behaviour of containers on fake nodes. The kubelet is the real one, so a stage only
+//! describes what a program would do; restarts, backoff, conditions and phases follow from that.
 //!
 //! The first stage that matches a run of a container decides. Without one a container starts at once and runs
 //! until it is stopped; init containers and those of Jobs exit with 0 at once.
@@ -17,10 +17,10 @@ use crate::object::selects;
 
 /// The annotation of a pod that holds a list of stages, which come before those of the cluster.
 pub const STAGES: &str = "fake.coracle.dev/stages";
-/// The longest that a start may take: the kubelet gives the call up after two minutes.
+/// The maximum start duration: the kubelet's call times out after two minutes.
 const START_MAX: Duration = Duration::from_secs(100);
 
-/// The life of some containers. Times are Go's durations, such as `1m30s`.
+/// The simulated lifecycle of matching containers. Times are Go durations, such as `1m30s`.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Stage {
@@ -30,30 +30,30 @@ pub struct Stage {
     pub namespace: Option<String>,
     /// Matches containers of this name. Init containers match by their name only.
     pub container: Option<String>,
-    /// Matches so many first runs of a container in its pod.
+    /// Matches only the first this many runs of a container.
     pub attempts: Option<u32>,
     /// Pulling the image fails with this message.
     pub pull_error: Option<String>,
     /// How long the start takes; at most 100 s.
     #[serde(deserialize_with = "duration")]
     pub start_after: Option<Duration>,
-    /// Startup and readiness probes fail for so long after the start.
+    /// Startup and readiness probes fail for this long after the start.
     #[serde(deserialize_with = "duration")]
     pub ready_after: Option<Duration>,
-    /// All probes fail from so long after the start on.
+    /// All probes fail once the container has run this long.
     #[serde(deserialize_with = "duration")]
     pub unhealthy_after: Option<Duration>,
-    /// The container exits so long after its start; at once if only `exit_code` or `reason` is given.
+    /// The container exits after this long; immediately if only `exit_code` or `reason` is set.
     #[serde(deserialize_with = "duration")]
     pub exit_after: Option<Duration>,
-    /// With this code.
+    /// The exit code.
     pub exit_code: Option<i32>,
-    /// For this reason, such as `OOMKilled`.
+    /// The termination reason, such as `OOMKilled`.
     pub reason: Option<String>,
     /// How long it takes to stop. It is killed if its grace period is shorter.
     #[serde(deserialize_with = "duration")]
     pub stop_after: Option<Duration>,
-    /// Up to so much is added to each time that is given, differently for each run.
+    /// The maximum extra delay added to each configured time; it varies per run.
     #[serde(deserialize_with = "duration")]
     pub jitter: Option<Duration>,
 }
@@ -87,13 +87,13 @@ pub fn select<'a>(stages: impl IntoIterator<Item = &'a Stage>, pod: &Pod, name: 
     }
 }
 
-/// A stage whose start would outlast the kubelet's patience.
+/// A stage whose start could exceed the kubelet's timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("startAfter and jitter together may be at most {} s", START_MAX.as_secs())]
 pub struct StartTooSlow;
 
 impl Stage {
-    /// Checks what the types do not.
+    /// Validates the start duration.
     ///
     /// # Errors
     /// See [`StartTooSlow`].
@@ -102,7 +102,7 @@ impl Stage {
         if longest > Some(START_MAX) { Err(StartTooSlow) } else { Ok(()) }
     }
 
-    /// Whether a probe succeeds so long after the container's start.
+    /// Whether a probe succeeds `age` after the container's start.
     #[must_use]
     pub fn passes(&self, probe: ProbeKind, age: Duration) -> bool {
         self.unhealthy_after.is_none_or(|after| age < after)

@@ -1,5 +1,4 @@
-//! Static pods: what a node runs because a file of its own says so, and the mirror pods by which the
-//! API server shows them.
+//! Static pods, which a node runs from local manifests, and the mirror pods that represent them in the API.
 
 use std::collections::BTreeMap;
 
@@ -8,17 +7,17 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-/// On a pod: where the kubelet has it from.
+/// Annotation with a pod's configuration source.
 const SOURCE: &str = "kubernetes.io/config.source";
-/// On a static pod and its mirror: which version of the file it is.
+/// Annotation with the manifest's hash, on a static pod and its mirror.
 const HASH: &str = "kubernetes.io/config.hash";
-/// On a mirror pod: the same, and that it is one.
+/// Annotation that marks a mirror pod and holds the same hash.
 pub(crate) const MIRROR: &str = "kubernetes.io/config.mirror";
 
-/// Why a file is no static pod.
+/// Why a manifest is not a valid static pod.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// It is something else.
+    /// It is not a `v1` Pod.
     #[error("it holds no v1 Pod but {0}")]
     Kind(String),
     /// It has no name.
@@ -58,19 +57,19 @@ pub fn from_manifest(manifest: &Value, node: &str) -> Result<Pod, ManifestError>
     Ok(pod)
 }
 
-/// Whether a pod is from a file of the node.
+/// Whether a pod is a static pod.
 #[must_use]
 pub fn is_static(pod: &Pod) -> bool {
     annotation(pod, SOURCE) == Some("file") && annotation(pod, MIRROR).is_none()
 }
 
-/// Whether a pod only shows what a node runs.
+/// Whether a pod is a mirror pod.
 #[must_use]
 pub fn is_mirror(pod: &Pod) -> bool {
     annotation(pod, MIRROR).is_some()
 }
 
-/// Whether a mirror pod shows this static pod as it is, and is to stay.
+/// Whether a mirror pod matches this static pod's hash and is not being deleted.
 #[must_use]
 pub fn mirrors(mirror: &Pod, pod: &Pod) -> bool {
     mirror.metadata.deletion_timestamp.is_none() && annotation(mirror, MIRROR) == annotation(pod, HASH)

@@ -19,7 +19,7 @@ use super::view::{ContainerKind, ContainerPhase, ContainerRecord, PodView, conta
 
 /// Exit code of a container that the runtime has lost.
 const LOST_EXIT_CODE: i32 = 137;
-/// Why a pod ends whose `activeDeadlineSeconds` have passed.
+/// The status message of a pod that exceeded `activeDeadlineSeconds`.
 pub(super) const DEADLINE_MESSAGE: &str = "Pod was active on the node longer than the specified deadline";
 
 /// The container statuses of a pod.
@@ -32,14 +32,14 @@ pub(super) struct Statuses {
     ephemeral: Vec<ContainerStatus>,
 }
 
-/// The status of a pod that is being run, whose containers have these statuses and add up to this phase.
+/// The status of a pod that is not terminating.
 pub(super) fn running(cx: &Cx<'_>, phase: &str, statuses: Statuses, resize: &Resize<'_>) -> PodStatus {
     let mut status = PodStatus { reason: None, message: None, ..assemble(cx, phase, statuses) };
     status.conditions.get_or_insert_default().extend(resize::conditions(cx, resize));
     status
 }
 
-/// The status of a pod that is being ended.
+/// The status of a terminating pod.
 pub(super) fn terminating(cx: &Cx<'_>, cause: TerminationCause) -> PodStatus {
     let mut statuses = container_statuses(cx, &[]);
     let stopped = !cx.any_running();
@@ -62,7 +62,7 @@ pub(super) fn terminating(cx: &Cx<'_>, cause: TerminationCause) -> PodStatus {
         status.reason = Some(eviction.reason.to_owned());
         status.message = Some(eviction.message.clone());
         if eviction.is_rejection {
-            // Nothing of it has ever run, so that kubectl shows the reason.
+            // A rejected pod never ran. Omit the container statuses so that kubectl shows the reason.
             return PodStatus { init_container_statuses: None, container_statuses: None, ..status };
         }
         let conditions = status.conditions.get_or_insert_default();
@@ -80,7 +80,7 @@ pub(super) fn terminating(cx: &Cx<'_>, cause: TerminationCause) -> PodStatus {
     status
 }
 
-/// The status of every container; `decisions` may be empty for a pod that is being ended.
+/// The status of every container; `decisions` may be empty for a terminating pod.
 pub(super) fn container_statuses(cx: &Cx<'_>, decisions: &[ContainerDecision<'_>]) -> Statuses {
     let regular = Vec::with_capacity(cx.spec.containers.len());
     let mut statuses = Statuses { init: Vec::new(), regular, ephemeral: Vec::new() };
@@ -96,7 +96,7 @@ pub(super) fn container_statuses(cx: &Cx<'_>, decisions: &[ContainerDecision<'_>
     statuses
 }
 
-/// The phase that container statuses add up to.
+/// Computes the pod phase from the container statuses.
 pub(super) fn phase(cx: &Cx<'_>, statuses: &Statuses) -> &'static str {
     let passed = cx.is_initialized();
     let mut pending = false;
@@ -143,22 +143,22 @@ pub(super) fn stored<'a>(
     list.iter().flatten().find(|s| s.name == name)
 }
 
-/// Whether a stored status tells of a container that has been started.
+/// Whether a stored status has a container id.
 pub(super) fn has_run(stored: &ContainerStatus) -> bool {
     stored.container_id.as_deref().is_some_and(|id| !id.is_empty())
 }
 
-/// How a container that only its stored status tells of has ended, or must have.
+/// The exit code, recorded or assumed, of a container that the runtime no longer has.
 pub(super) fn stored_exit_code(stored: &ContainerStatus) -> i32 {
     lost_termination(stored).exit_code
 }
 
-/// When the kubelet took the pod on.
+/// The pod's `startTime`: the stored one, or when this kubelet first saw it.
 pub(super) fn start_time(view: &PodView<'_>) -> Option<Timestamp> {
     view.status.start_time.as_ref().map(|t| t.0).or(view.state.first_seen)
 }
 
-/// A time as the API stores it.
+/// Truncates a time to whole seconds, as the API stores it.
 pub(super) fn time(at: Timestamp) -> Time {
     Time(Timestamp::from_second(at.as_second()).unwrap_or(at))
 }
@@ -206,7 +206,7 @@ fn assemble(cx: &Cx<'_>, phase: &str, statuses: Statuses) -> PodStatus {
         observed_generation: view.pod.metadata.generation,
         reason: stored.reason.clone(),
         message: stored.message.clone(),
-        // What follows is told by others.
+        // Other components own the following fields.
         qos_class: stored.qos_class.clone(),
         nominated_node_name: stored.nominated_node_name.clone(),
         resize: stored.resize.clone(),
@@ -237,7 +237,7 @@ fn container_status(
         None => container.resources.as_ref(),
     };
     let resources = resources.filter(|given| given.requests.is_some() || given.limits.is_some()).cloned();
-    // Pods are resized only where what runs tells its resources, be there none.
+    // A pod can only be resized if its running containers report `resources`, even empty ones.
     let resources = resources.or_else(|| running.map(|_| ResourceRequirements::default()));
     let image = container.image.clone().unwrap_or_default();
     ContainerStatus {
@@ -265,7 +265,7 @@ fn container_status(
     }
 }
 
-/// What the container mounts; nothing promises more than `readOnly` of what is mounted below a volume.
+/// The container's mount statuses. Recursive read-only is always reported as `Disabled`.
 fn volume_mounts(container: &Container) -> Option<Vec<VolumeMountStatus>> {
     let mounts = container.volume_mounts.as_ref().filter(|mounts| !mounts.is_empty())?;
     let status = |mount: &VolumeMount| {
@@ -322,8 +322,8 @@ fn states(
     }
 }
 
-/// Whether a container that has ended is shown as waiting for its next start, whose last
-/// attempt may have `failed`, or which is `outdated`.
+/// Whether an exited container is reported as waiting. `failed`: its last start failed; `outdated`: it
+/// predates a restart of all containers.
 fn is_waiting_after_exit(decision: Option<&Decision<'_>>, failed: bool, outdated: bool) -> bool {
     match decision {
         Some(Decision::CrashBackoff { .. } | Decision::Failed(_)) => true,
@@ -333,8 +333,7 @@ fn is_waiting_after_exit(decision: Option<&Decision<'_>>, failed: bool, outdated
     }
 }
 
-/// What the stored status knows of the container before `record`, when the runtime has
-/// forgotten it.
+/// The `lastState` for `record` from the stored status, if the runtime no longer has its predecessor.
 fn carried_over(
     cx: &Cx<'_>,
     record: &ContainerRecord,
@@ -370,7 +369,7 @@ fn waiting_state(
     }
 }
 
-/// What a container is said to wait for when nothing is wrong.
+/// A container's waiting reason when nothing has failed.
 fn creating_reason(cx: &Cx<'_>, kind: ContainerKind) -> &'static str {
     if cx.is_restarting_all() {
         return reason::RESTARTING_ALL_CONTAINERS;
@@ -402,7 +401,7 @@ fn crash_message(pod: &Pod, container: &str, delay_s: i64) -> String {
     format!("back-off {} restarting failed container={container} pod={pod}", go_duration(delay_s))
 }
 
-/// Turns a container that never ran, and now never will, into an ended one.
+/// Marks a container that will never start as terminated.
 fn mark_terminated(status: &mut ContainerStatus) {
     if termination(status).is_some() {
         return;
@@ -426,7 +425,7 @@ fn terminated_state(end: ContainerStateTerminated) -> ContainerState {
     ContainerState { terminated: Some(end), ..ContainerState::default() }
 }
 
-/// How a container has ended; `known` is what was told of it before.
+/// A container's terminated state; `known` is its previously reported status.
 fn terminated(
     cx: &Cx<'_>,
     record: &ContainerRecord,
@@ -435,7 +434,7 @@ fn terminated(
     let id = container_id(cx, record);
     let reported = known.into_iter().flat_map(|status| [&status.state, &status.last_state]).flatten();
     let mut reported = reported.filter_map(|state| state.terminated.as_ref());
-    // Only the restart itself can tell its victims from others: once it is past, their status does.
+    // Only the last restart is tracked; for earlier ones, the stored status shows whom they stopped.
     let was_victim = reported.any(|end| {
         end.container_id.as_ref() == Some(&id)
             && end.reason.as_deref() == Some(reason::RESTARTING_ALL_CONTAINERS)
@@ -457,7 +456,7 @@ fn terminated(
     }
 }
 
-/// The end of a container that only its stored status tells of.
+/// The terminated state of a container that the runtime no longer has, from its stored status.
 fn lost_termination(stored: &ContainerStatus) -> ContainerStateTerminated {
     if let Some(end) = termination(stored) {
         return end.clone();

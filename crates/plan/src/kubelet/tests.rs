@@ -1,4 +1,4 @@
-//! Scenarios of pods' lives: a script of what happens, and after each step the plan.
+//! Pod lifecycle scenarios: scripted events, with the plan after each step.
 //!
 //! Each file in `scenarios/` is a list of blocks: a command, `----`, what it prints, an empty
 //! line. The runner plays kubelet and runtime: `run` executes plans until nothing is left to
@@ -28,7 +28,7 @@ struct World {
     memory: PodSyncState,
     now: Timestamp,
     next_id: u32,
-    /// What other pods of the node ask for.
+    /// The requests of the node's other pods.
     others: Resources,
     /// Steps that fail, as `pull web`, `create web`, `start web`, `mount`.
     failing: Vec<String>,
@@ -491,7 +491,7 @@ fn ephemeral_containers_run_once_beside_the_others() {
     play("debug", one_container("Always"));
 }
 
-/// A restart policy of its own for a container: one rule, and Never else.
+/// Gives a container `restartPolicy: Never` and one restart rule.
 fn with_rule(container: Value, action: &str, operator: &str, code: i32) -> Value {
     let mut container = container;
     container["restartPolicy"] = json!("Never");

@@ -1,10 +1,8 @@
-//! What a pod asks for that this kubelet does not carry out yet, so that nobody has to find
-//! out by watching it not happen.
+//! Finds the pod fields that this kubelet does not implement yet, so that they are not silently ignored.
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
-/// The fields of `spec` that have no effect here, as paths with what is missing. Empty for a
-/// pod that gets all it asks for.
+/// Returns the path and an explanation for each field of `spec` that has no effect here.
 #[must_use]
 pub fn unsupported_fields(spec: &PodSpec) -> Vec<String> {
     let mut found = Vec::new();

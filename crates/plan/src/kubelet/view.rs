@@ -1,5 +1,5 @@
-//! What the state machine looks at: the pod as the API server has it, the sandboxes and
-//! containers as the runtime reports them, and what the kubelet remembers between.
+//! The state machine's input: the pod from the API server, its sandboxes and containers from the runtime, and
+//! the kubelet's state between syncs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ pub struct PodView<'a> {
     pub pod: &'a Pod,
     /// Its ephemeral containers, as [`ephemeral`] gives them.
     pub ephemeral: &'a [Container],
-    /// What the node's other pods ask for; only needed where [`super::resize::is_wanted`].
+    /// The requests of the node's other pods; only needed if [`super::resize::is_requested`].
     pub others: &'a Resources,
-    /// The API server has it no more.
+    /// Whether the pod was removed from the API server.
     pub gone: bool,
     /// The newest status known to be stored: what was last read or written.
     pub status: &'a PodStatus,
@@ -30,13 +30,13 @@ pub struct PodView<'a> {
     pub sandboxes: &'a [Sandbox],
     /// Every container of this pod that the runtime has, in any of its sandboxes.
     pub containers: &'a [ContainerRecord],
-    /// What the kubelet remembers about it.
+    /// The kubelet's in-memory state for it.
     pub state: &'a PodSyncState,
     /// The time.
     pub now: Timestamp,
 }
 
-/// What pods may learn about their node, and what statuses repeat of it.
+/// The node's properties, for the downward API, admission and pod statuses.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct NodeFacts {
     /// Its name.
@@ -45,7 +45,7 @@ pub struct NodeFacts {
     pub host_ips: Vec<String>,
     /// The runtime's name, which container ids begin with.
     pub runtime_name: String,
-    /// Allocatable processor time, in thousandths of a core.
+    /// Allocatable CPU, in millicores.
     pub allocatable_cpu_milli: i128,
     /// Allocatable memory, in bytes.
     pub allocatable_memory: i128,
@@ -64,14 +64,14 @@ pub struct Sandbox {
     pub attempt: u32,
     /// Whether it can hold running containers.
     pub ready: bool,
-    /// When it was made.
+    /// When it was created.
     pub created_at: Timestamp,
     /// Its addresses, the main one first.
     pub ips: Vec<String>,
 }
 
 impl Sandbox {
-    /// The addresses that the pod is known by: the node's where it has the host's network.
+    /// The pod's IPs: the node's with `hostNetwork`, otherwise the sandbox's.
     pub fn pod_ips<'a>(&'a self, spec: Option<&PodSpec>, node: &'a NodeFacts) -> &'a [String] {
         if spec.is_some_and(|spec| spec.host_network == Some(true)) { &node.host_ips } else { &self.ips }
     }
@@ -80,11 +80,11 @@ impl Sandbox {
 /// The state of a container in the runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContainerPhase {
-    /// Made, never started.
+    /// Created, never started.
     Created,
     /// Running.
     Running,
-    /// Ended.
+    /// Exited.
     Exited,
     /// The runtime cannot tell.
     Unknown,
@@ -103,17 +103,17 @@ pub struct ContainerRecord {
     pub attempt: u32,
     /// Its state.
     pub state: ContainerPhase,
-    /// When it was made.
+    /// When it was created.
     pub created_at: Timestamp,
     /// When it was started.
     pub started_at: Option<Timestamp>,
-    /// When it ended.
+    /// When it exited.
     pub finished_at: Option<Timestamp>,
-    /// Its exit code, once it ended.
+    /// Its exit code, once it has exited.
     pub exit_code: i32,
-    /// One word on why it ended.
+    /// The termination reason.
     pub reason: String,
-    /// More on why it ended.
+    /// The termination message.
     pub message: String,
     /// The image as the pod names it.
     pub image: String,
@@ -123,34 +123,35 @@ pub struct ContainerRecord {
     pub hash: String,
 }
 
-/// What the kubelet remembers about a pod; lost at a restart and then relearned.
+/// The kubelet's in-memory state for a pod; lost at a restart and then rebuilt.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct PodSyncState {
     /// When this kubelet first saw the pod.
     pub first_seen: Option<Timestamp>,
-    /// Restarts by container name.
+    /// Crash loop backoffs by container name.
     pub crashes: BTreeMap<String, CrashLoop>,
     /// The last failed attempt to start each container.
     pub failures: BTreeMap<String, Failure>,
-    /// The last failed attempt to make a sandbox.
+    /// The last failed attempt to create a sandbox.
     pub sandbox_failure: Option<Failure>,
     /// The pod's volumes.
     pub volumes: Volumes,
     /// Probe results by container id.
     pub probes: BTreeMap<String, ContainerProbes>,
-    /// The pause that each container's BackOff event was sent for; under no name, the end of the pod's time.
+    /// The backoff expiry that each container's `BackOff` event was sent for. The empty name holds the pod's
+    /// deadline.
     pub announced: BTreeMap<String, Timestamp>,
     /// The deletion of the API object.
     pub delete: ApiDelete,
-    /// Why the node wants the pod to end, if it does.
+    /// Set if the kubelet evicts or rejects the pod.
     pub eviction: Option<Eviction>,
-    /// Whether the node needs the room that an ended pod's containers and logs take.
+    /// Whether to remove a finished pod's containers and logs to reclaim disk space.
     pub prune: bool,
     /// The resources that containers were given, by their ids.
     pub applied: BTreeMap<String, ResourceRequirements>,
-    /// Those of the pod as a whole that they were told.
+    /// The pod-level resources that were last applied.
     pub pod_applied: Option<ResourceRequirements>,
-    /// The last attempt to give them others, if it failed.
+    /// The last resize attempt, if it failed.
     pub resize_failure: Option<Failure>,
     /// The last restart of all containers.
     pub restart_all: Option<RestartAll>,
@@ -159,41 +160,41 @@ pub struct PodSyncState {
 /// A restart of all containers of a pod, after the exit of one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestartAll {
-    /// The name of the container that ended.
+    /// The name of the container whose exit triggered it.
     pub cause: String,
-    /// What was made before then is outdated.
+    /// Containers created before this time are outdated.
     pub at: Timestamp,
 }
 
-/// The node cannot keep a pod any longer, or not take it at all.
+/// The kubelet's eviction of a pod, or its rejection at admission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Eviction {
     /// The reason of the pod's status: `Evicted`, `Terminated`, `OutOfcpu`.
     pub reason: &'static str,
     /// What happened, for the user.
     pub message: String,
-    /// Seconds from asking the containers to end to killing them.
+    /// The termination grace period, in seconds.
     pub grace_s: i64,
-    /// The pod never began here: nothing is disrupted.
+    /// The pod was rejected at admission and never ran, so it gets no `DisruptionTarget`.
     pub is_rejection: bool,
 }
 
-/// Whether the pod's volumes are there.
+/// The mount state of a pod's volumes.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub enum Volumes {
     /// Not set up, or not known to be.
     #[default]
     Unmounted,
-    /// All are there.
+    /// All are mounted.
     Mounted,
-    /// At least one is not, and why.
+    /// At least one failed to mount.
     Failed(Failure),
 }
 
-/// The last step of a pod's life: its object is deleted.
+/// The state of the final delete request for a pod's API object.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub enum ApiDelete {
-    /// Not asked for.
+    /// Not sent yet.
     #[default]
     Pending,
     /// The API server has accepted it; finalizers may still hold the object.
@@ -203,13 +204,13 @@ pub enum ApiDelete {
 }
 
 impl PodSyncState {
-    /// Notes that `container` could not be started.
+    /// Records that `container` failed to start.
     pub fn start_failed(&mut self, container: &str, reason: &'static str, message: String, now: Timestamp) {
         let failure = Failure::after(self.failures.get(container), policy_for(reason), reason, message, now);
         self.failures.insert(container.to_owned(), failure);
     }
 
-    /// Notes that `container` runs; `previous_end` is when the one before it ended.
+    /// Records that `container` started; `previous_end` is when its predecessor exited.
     pub fn started(&mut self, container: &str, previous_end: Option<Timestamp>, now: Timestamp) {
         self.failures.remove(container);
         if let Some(finished) = previous_end {
@@ -224,16 +225,16 @@ impl PodSyncState {
     }
 }
 
-/// What part a container plays in its pod.
+/// A container's role in its pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContainerKind {
-    /// Runs to its end before what follows it in the pod.
+    /// Runs to completion before later containers start.
     Init,
     /// An init container with restartPolicy Always: started in order, then runs beside.
     Sidecar,
     /// An ordinary container.
     Regular,
-    /// Added while the pod runs, to look into it; never restarted.
+    /// Added to a running pod for debugging; never restarted.
     Ephemeral,
 }
 
@@ -252,7 +253,7 @@ pub fn ephemeral(spec: &PodSpec) -> Vec<Container> {
     all.filter_map(|one| serde_json::from_value(serde_json::to_value(one).ok()?).ok()).collect()
 }
 
-/// Where events point: `spec.containers{web}`.
+/// The `fieldPath` for a container's events: `spec.containers{web}`.
 pub fn field_path(kind: ContainerKind, container: &str) -> String {
     match kind {
         ContainerKind::Regular => format!("spec.containers{{{container}}}"),

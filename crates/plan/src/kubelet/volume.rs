@@ -1,4 +1,4 @@
-//! Which files a volume made of API objects holds. Writing them is the driver's part.
+//! The content of ConfigMap, Secret, downward API and projected volumes. The driver writes the files.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,9 @@ use super::field::{self, Addresses, FieldError};
 use super::sources::{Sources, TOKEN_EXPIRATION_DEFAULT_S, TokenRef};
 use super::view::NodeFacts;
 
-/// The mode of files when the pod does not say.
+/// The default file mode.
 const MODE_DEFAULT: i32 = 0o644;
-/// What a pod's `fsGroup` adds to them.
+/// The mode bits added if the pod has an `fsGroup`.
 const GROUP_READS: u32 = 0o440;
 
 /// A file of a volume.
@@ -28,10 +28,10 @@ pub struct File {
 /// Files by their path below the volume's root; every path is relative and stays inside.
 pub type Payload = BTreeMap<String, File>;
 
-/// What a volume is, as far as this kubelet can make it.
+/// The volume types that this kubelet distinguishes.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum VolumeKind<'a> {
-    /// An empty directory with the pod's life.
+    /// An emptyDir on disk.
     EmptyDir,
     /// The same, in memory.
     Memory,
@@ -39,7 +39,7 @@ pub enum VolumeKind<'a> {
     Files,
     /// A directory or file of the node.
     HostPath(&'a str),
-    /// The volume that a claim has got.
+    /// The volume bound to a claim.
     Claim,
     /// The files of an image.
     Image(&'a ImageVolumeSource),
@@ -47,7 +47,7 @@ pub enum VolumeKind<'a> {
     Unsupported(&'static str),
 }
 
-/// Why a volume cannot be set up, as the user will read it.
+/// Why a volume cannot be set up. The message is shown to the user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeError {
     /// The object is missing and not optional.
@@ -74,15 +74,15 @@ pub enum VolumeError {
     /// A reference to the pod's own fields.
     #[error(transparent)]
     Field(#[from] FieldError),
-    /// The token could not be had.
+    /// The token could not be obtained.
     #[error("no token for audience {0:?}")]
     Token(String),
-    /// A projection that is not offered.
+    /// The projected source is not supported.
     #[error("projected source {0} is not supported by this kubelet")]
     Projection(&'static str),
 }
 
-/// What `volume` is.
+/// Classifies a volume by its source.
 pub fn kind(volume: &Volume) -> VolumeKind<'_> {
     if let Some(path) = &volume.host_path {
         return VolumeKind::HostPath(&path.path);
@@ -138,7 +138,7 @@ pub fn payload(
     }
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     if context.is_some_and(|context| context.fs_group.is_some()) {
-        // Guests have no groups, but programs look at modes: the group may read its files.
+        // Guests have no groups, but programs check modes, so make the files group-readable.
         out.values_mut().for_each(|file| file.mode |= GROUP_READS);
     }
     Ok(out)

@@ -1,4 +1,4 @@
-//! Who reaches whom under which policies.
+//! Tests of connectivity under NetworkPolicies.
 
 use serde_json::{Value, json};
 
@@ -39,7 +39,7 @@ fn decide(policies: &[NetworkPolicy], extra: &[core::Pod], node: &str) -> Rules 
     rules(policies, &namespaces, &pods, node)
 }
 
-/// Whether the rules of a direction let traffic pass with an address, at a port of whoever is connected to.
+/// Whether a direction's rules allow traffic with a peer at a destination port.
 fn passes(
     rules: &Rules,
     direction: Option<&Vec<Allowance>>,

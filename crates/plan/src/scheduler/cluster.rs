@@ -1,10 +1,8 @@
-//! The nodes of the cluster and the pods on them, assumed ones included: what a scheduling
-//! cycle looks at. Every change is an increment; nothing here is proportional to the cluster
-//! but iterating over its nodes.
+//! The scheduler cache: the nodes and their pods, including assumed ones. Updates are incremental; only
+//! iterating over the nodes scales with the cluster's size.
 //!
-//! A pod that was given a node is *assumed* to be there before the API says so. Once its
-//! binding was written the assumption has a deadline: should the API never confirm it, the
-//! pod's share of the node is freed again.
+//! A scheduled pod is *assumed* to be on its node before the API confirms it. Once the binding is written,
+//! the assumption has a deadline, after which its resources are freed.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
@@ -24,23 +22,23 @@ use crate::object::Labels;
 /// confirmation that takes this long will not come.
 pub const ASSUMED_TTL: Duration = Duration::from_secs(30);
 
-/// The scheduler's picture of the cluster.
+/// The scheduler's cache of the cluster.
 #[derive(Debug, Default)]
 pub struct Cluster {
     nodes: Vec<NodeInfo>,
     index: HashMap<Arc<str>, usize>,
-    /// Those of `nodes` whose object is known.
+    /// The number of `nodes` whose Node object is known.
     node_count: usize,
     pods: HashMap<Uid, Placed>,
     /// Written, unconfirmed bindings by deadline.
     deadlines: BTreeSet<(Duration, Uid)>,
-    /// On how many nodes an image is.
+    /// The number of nodes that have each image.
     image_nodes: HashMap<String, usize>,
-    /// In a cell, since a question that a cycle asks is remembered.
+    /// In a `RefCell`, since queries cache their results.
     topology: RefCell<Topology>,
     namespaces: Namespaces,
     storage: Storage,
-    /// Pods that wait for others to leave a node.
+    /// Preemptors and their nominated nodes.
     nominated: HashMap<Uid, (Arc<PodInfo>, Arc<str>)>,
 }
 
@@ -54,7 +52,7 @@ struct Placed {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// The API says so.
+    /// The API has confirmed the binding.
     Confirmed,
     /// Its binding is being written.
     Assumed,
@@ -78,31 +76,32 @@ impl Cluster {
         self.index.get(name).map(|at| &self.nodes[*at]).filter(|info| info.node().is_some())
     }
 
-    /// The nodes, beginning at some turn; the order only changes when nodes come and go.
+    /// Iterates over all nodes from `offset`, wrapping around. The order only changes when nodes are added or
+    /// removed.
     pub fn nodes_from(&self, offset: usize) -> impl Iterator<Item = &NodeInfo> {
         let start = offset.checked_rem(self.nodes.len()).unwrap_or(0);
         let (before, after) = self.nodes.split_at(start);
         after.iter().chain(before).filter(|info| info.node().is_some())
     }
 
-    /// On how many nodes an image is.
+    /// The number of nodes that have an image.
     pub fn nodes_with_image(&self, image: &str) -> usize {
         self.image_nodes.get(image).copied().unwrap_or(0)
     }
 
-    /// Pods by topology domain. Drop the answer before the cluster changes, or it has to be copied.
+    /// Counts pods by topology domain. Drop the result before the cluster changes, or it must be copied.
     pub fn count_pods(&self, query: Query) -> Arc<DomainCounts> {
         self.topology.borrow_mut().counts(query, self.nodes_from(0), &self.namespaces)
     }
 
-    /// Where the pods are whose anti-affinity keeps this one away, each count with its topology key.
+    /// For each existing anti-affinity term that matches `pod`: its topology key and its pods per domain.
     pub fn anti_affinity_counts(&self, pod: &PodInfo) -> Vec<(String, Arc<DomainCounts>)> {
         let topology = self.topology.borrow();
         let terms = topology.anti_affinities().iter().filter(|term| self.selects(&term.selector, pod));
         terms.map(|term| (term.topology_key.clone(), Arc::clone(&term.owners))).collect()
     }
 
-    /// Whether a selector matches a pod, by the labels that namespaces have here.
+    /// Whether a selector matches a pod, using the cached namespace labels.
     pub fn selects(&self, selector: &PodSelector, pod: &PodInfo) -> bool {
         selector.matches(pod, &self.namespaces)
     }
@@ -112,28 +111,28 @@ impl Cluster {
         &self.storage
     }
 
-    /// Records what becomes of claims, volumes and classes.
+    /// Mutable access to claims, volumes and classes.
     pub fn storage_mut(&mut self) -> &mut Storage {
         &mut self.storage
     }
 
-    /// Keeps room on a node for a pod that waits for others to leave it.
+    /// Nominates a node for a preemptor, reserving its resources there.
     pub fn nominate(&mut self, pod: &Arc<PodInfo>, node: Arc<str>) {
         self.nominated.insert(Arc::clone(&pod.uid), (Arc::clone(pod), node));
     }
 
-    /// Forgets about it: the pod has a node, or is gone.
+    /// Removes a pod's nomination.
     pub fn remove_nomination(&mut self, uid: &str) {
         self.nominated.remove(uid);
     }
 
-    /// The node that a pod waits for.
+    /// A pod's nominated node.
     pub fn nominated_node(&self, uid: &str) -> Option<&Arc<str>> {
         self.nominated.get(uid).map(|(_, node)| node)
     }
 
-    /// The node as a pod finds it that leaves room for others which are as important: `None` where
-    /// there are none.
+    /// A copy of the node with its nominated pods of equal or higher priority added; `None` if there are
+    /// none.
     pub fn with_nominated(&self, node: &NodeInfo, pod: &PodInfo) -> Option<NodeInfo> {
         let mut full = None;
         for (other, nominated_node) in self.nominated.values() {
@@ -160,7 +159,7 @@ impl Cluster {
         self.pods.contains_key(uid)
     }
 
-    /// Records a node's object; tells what changed about it that may matter to pods.
+    /// Adds or updates a node. Returns the changes that may affect scheduling.
     pub fn set_node(&mut self, node: &Arc<Node>) -> NodeChange {
         let Some(name) = node.metadata.name.as_deref() else { return NodeChange::NONE };
         let at = self.slot(name);
@@ -195,7 +194,7 @@ impl Cluster {
         self.drop_if_empty(at);
     }
 
-    /// Records a pod that has a node according to the API; gives what was known of it.
+    /// Adds or updates a pod that the API shows as bound. Returns its previous entry.
     pub fn set_pod(&mut self, info: Arc<PodInfo>) -> Option<Arc<PodInfo>> {
         let node: Arc<str> = info.node_name().map(Arc::from)?;
         let known = self.remove_pod(&info.uid);
@@ -228,7 +227,7 @@ impl Cluster {
         assumed
     }
 
-    /// A pod is gone, or takes nothing any more.
+    /// Removes a deleted or finished pod.
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let placed = self.pods.remove(uid)?;
         if let State::Written { deadline } = placed.state {
@@ -242,7 +241,7 @@ impl Cluster {
         Some(placed.info)
     }
 
-    /// Forgets written bindings that were never confirmed, and tells which.
+    /// Removes and returns the assumed pods whose written bindings were not confirmed in time.
     pub fn expire(&mut self, now: Duration) -> Vec<Arc<PodInfo>> {
         let mut expired = Vec::new();
         while let Some((deadline, uid)) = self.deadlines.first().cloned() {

@@ -1,4 +1,4 @@
-//! The `PodScheduled` condition: what a pod's status says about a pod that has no node.
+//! The `PodScheduled` condition of an unscheduled pod.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
@@ -12,11 +12,11 @@ pub const UNSCHEDULABLE: &str = "Unschedulable";
 pub const SCHEDULING_GATED: &str = "SchedulingGated";
 /// The scheduler itself failed.
 pub const SCHEDULER_ERROR: &str = "SchedulerError";
-/// What a gated pod's condition says.
+/// The condition message of a gated pod.
 pub const GATED_MESSAGE: &str = "Scheduling is blocked due to non-empty scheduling gates";
 
-/// A strategic merge patch of the pod's status that says it is not scheduled and why; `None`
-/// when its status says so already.
+/// A strategic merge patch that sets `PodScheduled` to `False` with this reason and message; `None` if it
+/// already is.
 pub fn not_scheduled(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Option<Value> {
     let existing = current(pod);
     let is_current = existing.is_some_and(|existing| {

@@ -31,7 +31,7 @@ use super::pod_info::PodInfo;
 /// The best score that a plugin gives a node; the worst is 0.
 pub const SCORE_MAX: i64 = 100;
 
-/// A rule of the scheduler.
+/// A scheduler plugin.
 pub trait Plugin: Send + Sync {
     /// The name Kubernetes gives it.
     fn name(&self) -> &'static str;
@@ -44,30 +44,30 @@ pub trait Plugin: Send + Sync {
         EventMask::NONE
     }
 
-    /// Whether an event of [`Plugin::interest`] may help this pod.
+    /// The queueing hint: whether an event in [`Plugin::interest`] may make this pod schedulable.
     fn hint(&self, _pod: &PodInfo, _event: &ClusterEvent<'_>) -> bool {
         true
     }
 }
 
-/// May the pod be tried at all?
+/// Decides whether a pod may enter the active queue.
 pub trait PreEnqueue: Plugin {
-    /// An error keeps the pod waiting until it is changed.
+    /// An error keeps the pod gated until it is updated.
     fn pre_enqueue(&self, pod: &PodInfo) -> Result<(), Rejection>;
 }
 
-/// Which pod is next?
+/// Orders the active queue.
 pub trait QueueSort: Plugin {
-    /// Where a pod stands that became ready to be tried at `since`; the lowest is next.
+    /// The sort key of a pod that became active at `since`; the lowest is next.
     fn rank(&self, pod: &PodInfo, since: Duration) -> Rank;
 }
 
-/// A pod's place in the queue.
+/// A pod's sort key in the queue.
 pub type Rank = (Reverse<i32>, Duration);
 
-/// Once per pod, before its nodes are looked at.
+/// Runs once per pod before filtering.
 pub trait PreFilter: Plugin {
-    /// An error says that no node can do.
+    /// An error rejects all nodes.
     fn pre_filter(
         &self,
         state: &mut CycleState,
@@ -79,27 +79,27 @@ pub trait PreFilter: Plugin {
 /// What a [`PreFilter`] found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PreFiltered {
-    /// Every node may do.
+    /// All nodes are candidates.
     Any,
-    /// Every node will do: the plugin's [`Filter`] need not be asked for this pod.
+    /// Skip the plugin's [`Filter`] for this pod.
     Skip,
-    /// Only these may do.
+    /// Only these nodes are candidates.
     Only(Vec<Arc<str>>),
 }
 
-/// Can this node run the pod?
+/// Decides whether a node can run the pod.
 pub trait Filter: Plugin {
-    /// An error says why not.
+    /// An error rejects the node.
     fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection>;
 }
 
-/// No node can: what else could help?
+/// Runs when no node is feasible.
 pub trait PostFilter: Plugin {
-    /// What there is to say beyond the reasons of the nodes; empty for nothing.
+    /// Returns text to append to the failure message; may be empty.
     fn post_filter(&self, pod: &PodInfo, cluster: &Cluster, rejections: &[(Arc<str>, Rejection)]) -> String;
 }
 
-/// Once per pod, before the nodes that can run it are compared.
+/// Runs once per pod before the feasible nodes are scored.
 pub trait PreScore: Plugin {
     /// [`PreScored::Skip`] when every node would score the same.
     fn pre_score(&self, state: &mut CycleState, pod: &PodInfo, nodes: &[&NodeInfo]) -> PreScored;
@@ -108,13 +108,13 @@ pub trait PreScore: Plugin {
 /// What a [`PreScore`] found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PreScored {
-    /// The nodes differ.
+    /// Score the nodes.
     Score,
-    /// The plugin's [`Score`] need not be asked for this pod.
+    /// Skip the plugin's [`Score`] for this pod.
     Skip,
 }
 
-/// How good is the node?
+/// Scores a feasible node.
 pub trait Score: Plugin {
     /// A number that [`Score::normalize`] brings to 0..=[`SCORE_MAX`].
     fn score(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo, cluster: &Cluster) -> i64;
@@ -123,13 +123,13 @@ pub trait Score: Plugin {
     fn normalize(&self, _scores: &mut [i64]) {}
 }
 
-/// What is to be written before the binding?
+/// Adds the actions that must precede the binding.
 pub trait PreBind: Plugin {
-    /// Carried out in order; a failure gives the node up.
+    /// The actions run in order; a failure aborts the binding.
     fn pre_bind(&self, state: &CycleState, pod: &PodInfo, node: &str) -> Vec<Action>;
 }
 
-/// How is the pod given its node?
+/// Binds the pod to its node.
 pub trait Bind: Plugin {
     /// `None` leaves it to the next plugin.
     fn bind(&self, pod: &PodInfo, node: &str) -> Option<Action>;
@@ -149,14 +149,14 @@ pub enum Action {
         /// The node.
         node: String,
     },
-    /// Replace a volume by one that refers to the pod's claim.
+    /// Update a volume with a `claimRef` to the pod's claim.
     PreBindVolume {
         /// Its name.
         name: String,
         /// The whole object, at the version that was decided on.
         volume: Value,
     },
-    /// Tell the provisioner of a claim where its volume is to be.
+    /// Set a claim's selected node, for its provisioner.
     SelectNode {
         /// Namespace of the claim.
         namespace: String,
@@ -167,7 +167,7 @@ pub enum Action {
         /// The node.
         node: String,
     },
-    /// Wait until claims have their volumes.
+    /// Wait until the claims are bound.
     AwaitClaims {
         /// Their namespace.
         namespace: String,
@@ -179,40 +179,40 @@ pub enum Action {
 /// Why a pod cannot run, on a node or at all.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
-    /// The plugin that says so.
+    /// The plugin that rejected it.
     pub plugin: &'static str,
     /// Whether removing other pods could help.
     pub resolvable: bool,
-    /// As users know them.
+    /// The user-facing reasons.
     pub reasons: Vec<Cow<'static, str>>,
 }
 
 impl Rejection {
-    /// Removing other pods could help.
+    /// A rejection that preemption might resolve.
     pub fn new(plugin: &'static str, reason: impl Into<Cow<'static, str>>) -> Self {
         Self { plugin, resolvable: true, reasons: vec![reason.into()] }
     }
 
-    /// Removing other pods would not help.
+    /// A rejection that preemption cannot resolve.
     pub fn unresolvable(plugin: &'static str, reason: impl Into<Cow<'static, str>>) -> Self {
         Self { resolvable: false, ..Self::new(plugin, reason) }
     }
 }
 
-/// What plugins remember within one cycle.
+/// Per-plugin state for one scheduling cycle.
 #[derive(Default)]
 pub struct CycleState {
     entries: Vec<(&'static str, Box<dyn Any + Send + Sync>)>,
 }
 
 impl CycleState {
-    /// Remembers a plugin's value; it replaces an earlier one.
+    /// Stores a plugin's value, replacing any earlier one.
     pub fn write<T: Any + Send + Sync>(&mut self, plugin: &'static str, value: T) {
         self.entries.retain(|(name, _)| *name != plugin);
         self.entries.push((plugin, Box::new(value)));
     }
 
-    /// The plugin's value, if it remembers one of this type.
+    /// The plugin's value, if it stored one of this type.
     pub fn read<T: Any>(&self, plugin: &str) -> Option<&T> {
         let (_, value) = self.entries.iter().find(|(name, _)| *name == plugin)?;
         value.downcast_ref()
@@ -233,7 +233,7 @@ pub struct ExtensionPoints {
     pub(super) bind: Vec<&'static dyn Bind>,
 }
 
-/// A set of plugins at work.
+/// A set of registered plugins.
 pub struct Framework {
     plugins: Vec<&'static dyn Plugin>,
     pub(super) points: ExtensionPoints,
@@ -241,7 +241,7 @@ pub struct Framework {
 }
 
 impl Framework {
-    /// The framework of some plugins; see [`super::plugins::ALL`] for the usual ones.
+    /// Registers `plugins`; see [`super::plugins::ALL`] for the default set.
     pub fn new(plugins: &[&'static dyn Plugin]) -> Self {
         let mut points = ExtensionPoints::default();
         let mut interest = EventMask::NONE;
@@ -252,12 +252,12 @@ impl Framework {
         Self { plugins: plugins.to_vec(), points, interest }
     }
 
-    /// Whether the pod may be tried.
+    /// Runs the `PreEnqueue` plugins.
     pub fn pre_enqueue(&self, pod: &PodInfo) -> Result<(), Rejection> {
         self.points.pre_enqueue.iter().try_for_each(|plugin| plugin.pre_enqueue(pod))
     }
 
-    /// Where a pod stands in the queue; first come first served without a [`QueueSort`].
+    /// A pod's sort key in the queue; first come, first served without a [`QueueSort`].
     pub fn rank(&self, pod: &PodInfo, since: Duration) -> Rank {
         self.points.queue_sort.map_or((Reverse(0), since), |plugin| plugin.rank(pod, since))
     }
@@ -267,8 +267,8 @@ impl Framework {
         self.interest.contains(event.kind())
     }
 
-    /// Whether an event may help a pod that these plugins rejected. A pod that nobody
-    /// rejected, since there was no node to ask about, is helped by any.
+    /// Whether an event may help a pod that these plugins rejected. Always true if none did, which means that
+    /// there were no nodes.
     pub fn may_help(&self, pod: &PodInfo, rejected_by: &[&'static str], event: &ClusterEvent<'_>) -> bool {
         rejected_by.is_empty()
             || self.plugins.iter().any(|plugin| {
@@ -278,7 +278,7 @@ impl Framework {
             })
     }
 
-    /// Everything that is to be written to bind a pod, in order.
+    /// The `PreBind` and `Bind` actions for a pod, in order.
     pub fn binding(&self, state: &CycleState, pod: &PodInfo, node: &str) -> Vec<Action> {
         let before = self.points.pre_bind.iter().flat_map(|plugin| plugin.pre_bind(state, pod, node));
         let bind = self.points.bind.iter().find_map(|plugin| plugin.bind(pod, node));
@@ -286,18 +286,18 @@ impl Framework {
     }
 }
 
-/// Something happened that may help a waiting pod.
+/// A cluster event that may make a pod schedulable.
 #[derive(Debug)]
 pub enum ClusterEvent<'a> {
-    /// A node came.
+    /// A node was added.
     NodeAdded(&'a NodeInfo),
-    /// A node changed in these respects, of which there is at least one.
+    /// A node was updated; the set of changes is not empty.
     NodeUpdated(&'a NodeInfo, NodeChange),
-    /// A pod got a node.
+    /// A pod was assigned to a node.
     PodAssigned(&'a PodInfo),
-    /// A pod left its node, or takes less of it than before.
+    /// A pod left its node or reduced its requests.
     PodLeft(&'a PodInfo),
-    /// A claim (its namespace and name), a volume or a class came, changed or went.
+    /// A claim (given by namespace and name), a volume or a class was added, updated or deleted.
     StorageChanged(Option<(&'a str, &'a str)>),
 }
 
@@ -320,7 +320,7 @@ pub struct EventMask(u8);
 impl EventMask {
     /// No event.
     pub const NONE: Self = Self(0);
-    /// A node came.
+    /// A node was added.
     pub const NODE_ADDED: Self = Self(1);
     /// A node's allocatable resources changed.
     pub const NODE_ALLOCATABLE: Self = Self(2);
@@ -330,9 +330,9 @@ impl EventMask {
     pub const NODE_TAINTS: Self = Self(8);
     /// A pod left its node.
     pub const POD_LEFT: Self = Self(16);
-    /// A pod got a node.
+    /// A pod was assigned to a node.
     pub const POD_ASSIGNED: Self = Self(32);
-    /// A claim, a volume or a class came, changed or went.
+    /// A claim, a volume or a class was added, updated or deleted.
     pub const STORAGE: Self = Self(64);
 
     /// Whether the sets have a kind in common.
@@ -349,17 +349,17 @@ impl BitOr for EventMask {
     }
 }
 
-/// In what respects a node changed.
+/// The changes of a node that affect scheduling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeChange(EventMask);
 
 impl NodeChange {
-    /// In none that matters to pods.
+    /// No relevant change.
     pub const NONE: Self = Self(EventMask::NONE);
     /// It is new.
     pub const ADDED: Self = Self(EventMask::NODE_ADDED);
 
-    /// The difference between what was known of a node and what is.
+    /// Compares a node with its cached version.
     pub fn between(old: Option<&Node>, new: &Node) -> Self {
         let Some(old) = old else { return Self::ADDED };
         let mut change = EventMask::NONE;

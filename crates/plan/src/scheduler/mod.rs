@@ -1,14 +1,14 @@
-//! The scheduler's decisions: which pod is next, which node it goes to, and why not. Pure:
-//! the time and random numbers are arguments, and the API is another's to talk to.
+//! The scheduler's decisions: which pod is next, and its node or why there is none. Pure: time and randomness
+//! are arguments, and the driver talks to the API.
 //!
-//! - [`cluster`] holds the nodes and what their pods take, kept up to date by increments;
+//! - [`cluster`] caches the nodes and their pods, updated incrementally;
 //! - [`storage`] holds claims, volumes and classes;
 //! - [`topology`] counts pods by zone or host;
-//! - [`queue`] holds the pods that wait, and knows when to look at them again;
+//! - [`queue`] holds the pending pods and decides when to retry them;
 //! - [`schedule`] finds a node for one pod through the plugins of a [`framework`];
-//! - [`preemption`] finds less important pods to make room;
+//! - [`preemption`] finds lower-priority pods to evict;
 //! - [`plugins`] are the rules, one file each, under the names Kubernetes gives them;
-//! - [`condition`] says the outcome as the pod's `PodScheduled` condition.
+//! - [`condition`] reports the outcome in the pod's `PodScheduled` condition.
 
 pub mod cluster;
 pub mod condition;

@@ -1,5 +1,4 @@
-//! A node with what its pods take, kept as sums so that a look at a node costs the same
-//! however many pods it runs.
+//! A node with its pods' aggregated requests, so that evaluating it costs the same however many pods it runs.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use super::topology_labels::TopologyLabels;
 pub struct NodeInfo {
     name: Arc<str>,
     node: Option<Arc<Node>>,
-    /// Copied from the object, which a look at thousands of nodes then need not load.
+    /// Copied from the Node, so that filtering thousands of nodes need not load their objects.
     taints: Vec<Taint>,
     topology_labels: TopologyLabels,
     is_unschedulable: bool,
@@ -54,7 +53,7 @@ impl NodeInfo {
         &self.name
     }
 
-    /// The object; pods may be known to be on a node that itself is not known.
+    /// The Node object; `None` if only pods bound to it are known.
     pub fn node(&self) -> Option<&Node> {
         self.node.as_deref()
     }
@@ -75,7 +74,7 @@ impl NodeInfo {
         self.is_unschedulable
     }
 
-    /// What pods may take of it.
+    /// Its allocatable resources.
     pub fn allocatable(&self) -> &Resources {
         &self.allocatable
     }
@@ -85,12 +84,12 @@ impl NodeInfo {
         self.allocatable_pods
     }
 
-    /// What its pods asked for.
+    /// The sum of its pods' requests.
     pub fn requested(&self) -> &Resources {
         &self.requested
     }
 
-    /// What its pods are taken to use.
+    /// The sum of its pods' requests with defaults applied, for scoring.
     pub fn usage(&self) -> &Resources {
         &self.usage
     }
@@ -105,7 +104,7 @@ impl NodeInfo {
         self.pods.values().map(|pod| &**pod)
     }
 
-    /// Its pods, to keep.
+    /// Its pods, as `Arc`s that can be cloned.
     pub fn shared_pods(&self) -> impl Iterator<Item = &Arc<PodInfo>> {
         self.pods.values()
     }
@@ -120,7 +119,7 @@ impl NodeInfo {
         self.priorities.keys().next().copied()
     }
 
-    /// Whether one of its pods has a port that cannot be shared with `wanted`.
+    /// Whether one of its pods uses a host port that conflicts with `requested`.
     pub fn has_port_conflict(&self, requested: &HostPort) -> bool {
         let taken = self.ports.get(&(requested.protocol.clone(), requested.port));
         taken.is_some_and(|ips| ips.iter().any(|ip| ips_conflict(ip, &requested.ip)))

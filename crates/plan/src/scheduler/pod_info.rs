@@ -1,4 +1,4 @@
-//! A pod with what the scheduler needs of it, worked out once.
+//! A pod with its scheduling data precomputed.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Affinity, Container, Pod, PodAffinityTerm, PodS
 
 use super::resources::{Resources, pod_requests, pod_usage};
 
-/// Identifies a pod: its uid, so that a successor of the same name is another.
+/// Identifies a pod by uid, so that a recreated pod of the same name is distinct.
 pub type Uid = Arc<str>;
 
 /// A pod as the scheduler sees it.
@@ -18,11 +18,11 @@ pub struct PodInfo {
     pub uid: Uid,
     /// Higher goes first.
     pub priority: i32,
-    /// What it asks for.
+    /// Its effective requests.
     pub requests: Resources,
-    /// What it is taken to use when nodes are compared.
+    /// Its requests with defaults for unset CPU and memory, for scoring.
     pub usage: Resources,
-    /// Ports of the host that it needs.
+    /// Its host ports.
     pub host_ports: Vec<HostPort>,
 }
 
@@ -46,7 +46,7 @@ impl HostPort {
 }
 
 impl PodInfo {
-    /// Works a pod out.
+    /// Precomputes a pod's scheduling data.
     pub fn new(pod: Arc<Pod>) -> Self {
         let none = PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&none);
@@ -75,12 +75,12 @@ impl PodInfo {
         self.pod.spec.as_ref()
     }
 
-    /// The node that it was given, if any.
+    /// Its `spec.nodeName`, if set.
     pub fn node_name(&self) -> Option<&str> {
         node_name(&self.pod)
     }
 
-    /// The pods that it must not be near to.
+    /// Its required anti-affinity terms.
     pub fn anti_affinity(&self) -> &[PodAffinityTerm] {
         let affinity = self.spec().and_then(|spec| spec.affinity.as_ref()?.pod_anti_affinity.as_ref());
         let required =
@@ -88,7 +88,7 @@ impl PodInfo {
         required.unwrap_or_default()
     }
 
-    /// Whether it likes some nodes better than others, by their labels or by the pods there.
+    /// Whether it has preferred affinity terms or `ScheduleAnyway` spread constraints.
     pub fn has_preferences(&self) -> bool {
         let Some(spec) = self.spec() else { return false };
         let mut constraints = spec.topology_spread_constraints.iter().flatten();
@@ -124,18 +124,18 @@ pub fn uid(pod: &Pod) -> Uid {
     }
 }
 
-/// The node that a pod was given, if any.
+/// A pod's `spec.nodeName`, if set.
 pub fn node_name(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
 }
 
-/// Whether a pod has finished for good, and so takes nothing any more.
+/// Whether a pod is `Succeeded` or `Failed`, and so uses no resources.
 pub fn is_terminal(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// An empty address is every address.
+/// Whether two host IPs overlap; an empty one is the wildcard.
 pub(super) fn ips_conflict(one: &str, other: &str) -> bool {
     one.is_empty() || other.is_empty() || one == other
 }

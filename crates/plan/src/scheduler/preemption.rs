@@ -1,10 +1,9 @@
-//! Preemption: a pod that no node can run takes the place of less important ones.
+//! Preemption: makes room for an unschedulable pod by evicting lower-priority ones.
 //!
-//! On each node that other pods keep it from, all less important pods are taken away in thought; if the
-//! pod fits then, as many as possible are given back, those first whose disruption budgets would be
-//! broken, then the more important ones. What is left are the node's victims, and the node is chosen
-//! where they matter least. The pod is nominated for it: others that are not more important leave it
-//! the room while the victims end.
+//! On each candidate node, the removal of all lower-priority pods is simulated. If the pod then fits, as many
+//! as possible are reprieved: first those whose eviction would violate a disruption budget, then by priority.
+//! The rest are the node's victims, and the node with the lowest cost wins. The nomination reserves the space
+//! against pods of equal or lower priority while the victims terminate.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -17,19 +16,19 @@ use super::pod_info::PodInfo;
 use super::schedule::{FitError, fits};
 use crate::object;
 
-/// Nodes that are looked at; in a larger cluster the choice is among these (kube-scheduler's figure).
+/// Maximum candidate nodes to evaluate (kube-scheduler's figure).
 const CANDIDATES_MAX: usize = 100;
 
-/// Where a pod is to run, and who is to go for it.
+/// A nominated node and its victims.
 #[derive(Debug, Clone)]
 pub struct Nomination {
     /// The node.
     pub node: Arc<str>,
-    /// Pods to delete; none where those that end already are enough.
+    /// Pods to delete; empty if those already terminating free enough.
     pub victims: Vec<Arc<PodInfo>>,
 }
 
-/// Finds a node whose less important pods can make room. `cluster` is as before in the end.
+/// Finds a node where preemption makes the pod fit. `cluster` is restored before returning.
 pub fn find(
     framework: &Framework,
     cluster: &mut Cluster,
@@ -58,7 +57,7 @@ pub fn find(
     choices.min_by(|(one, _), (other, _)| one.cmp(other)).map(|(_, nomination)| nomination)
 }
 
-/// Whether the pod has its nomination, and those that it waits for are still ending.
+/// Whether lower-priority pods are still terminating on the pod's nominated node.
 fn is_waiting(cluster: &Cluster, pod: &PodInfo) -> bool {
     let Some(node) = cluster.nominated_node(&pod.uid).and_then(|name| cluster.node(name)) else {
         return false;
@@ -66,8 +65,7 @@ fn is_waiting(cluster: &Cluster, pod: &PodInfo) -> bool {
     node.pods().any(|other| other.priority < pod.priority && object::is_deleting(&other.pod.metadata))
 }
 
-/// What the loss of a node's victims is worth: broken budgets, the most important of them, all their
-/// priorities, their number.
+/// The cost of a node's victims: budget violations, highest priority, sum of priorities, count.
 type Cost = (usize, i32, i64, usize);
 
 fn cost(victims: &[Arc<PodInfo>], violations: usize) -> Cost {
@@ -77,7 +75,7 @@ fn cost(victims: &[Arc<PodInfo>], violations: usize) -> Cost {
     (violations, highest, sum, victims.len())
 }
 
-/// Who has to go from a node, and how many budgets that breaks; `None` if even all would not do.
+/// A node's victims and how many of them violate a budget; `None` if the pod cannot fit there.
 fn victims(
     framework: &Framework,
     cluster: &mut Cluster,
@@ -85,7 +83,7 @@ fn victims(
     node: &str,
     budgets: &[Arc<PodDisruptionBudget>],
 ) -> Option<(Vec<Arc<PodInfo>>, usize)> {
-    // One that is only assumed to be there has no word of the API yet.
+    // Skip assumed pods, whose binding the API has not confirmed yet.
     let is_lower = |other: &&Arc<PodInfo>| other.priority < pod.priority && other.node_name().is_some();
     let all: Vec<Arc<PodInfo>> = cluster.node(node)?.shared_pods().filter(is_lower).cloned().collect();
     let (terminating, mut lower): (Vec<_>, Vec<_>) =
@@ -117,7 +115,7 @@ fn victims(
     can_fit.then_some((chosen, violations))
 }
 
-/// Those pods whose going would break a budget, if they went in this order.
+/// The pods whose eviction, in this order, would violate a disruption budget.
 fn violating_pods(pods: &[Arc<PodInfo>], budgets: &[Arc<PodDisruptionBudget>]) -> Vec<super::pod_info::Uid> {
     let allowed = |budget: &PodDisruptionBudget| {
         budget.status.as_ref().map_or(0, |status| status.disruptions_allowed.unwrap_or(0))

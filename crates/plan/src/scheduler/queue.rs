@@ -1,4 +1,4 @@
-//! The pods that wait for a node, and when to look at each again.
+//! The scheduling queue: the pending pods, and when to retry each.
 //!
 //! | place | holds | leaves it |
 //! |---|---|---|
@@ -18,29 +18,28 @@ use std::time::Duration;
 use super::framework::{ClusterEvent, Framework, Rank, Rejection};
 use super::pod_info::{PodInfo, Uid};
 
-/// The pause after a pod's first failed try; it doubles with every further one.
+/// The backoff after a pod's first failed attempt; it doubles with every further one.
 pub const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// The longest pause between two tries.
+/// The maximum backoff.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// An unschedulable pod is tried again after this long even if nothing happened that seems
-/// to help it: a net below the events.
+/// An unschedulable pod is retried after this long even without a relevant event, as a safety net.
 pub const UNSCHEDULABLE_MAX: Duration = Duration::from_secs(300);
 
-/// A pod to be tried.
+/// A scheduling attempt.
 #[derive(Debug, Clone)]
 pub struct Attempt {
     /// The pod.
     pub pod: Arc<PodInfo>,
-    /// Which try it is, from 1.
+    /// The attempt number, from 1.
     pub number: u32,
 }
 
-/// What became of a pod that was put into the queue.
+/// The result of adding a pod to the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Queued {
-    /// It waits for its turn, or its pause.
+    /// It is queued.
     Waiting,
-    /// It may not be tried.
+    /// A `PreEnqueue` plugin holds it back.
     Gated(Rejection),
 }
 
@@ -60,7 +59,7 @@ pub struct Queue {
 struct Entry {
     pod: Arc<PodInfo>,
     attempts: u32,
-    /// When it was tried last.
+    /// The time of its last attempt.
     attempted_at: Duration,
     rejected_by: Vec<&'static str>,
     state: QueueState,
@@ -98,8 +97,7 @@ impl Queue {
         due || !self.active.is_empty() || !self.backoff.is_empty()
     }
 
-    /// Records a pod, or its new version. What only the status says about a pod is not
-    /// news: a pod that waits goes on waiting.
+    /// Adds or updates a pod. Only a change of its spec or labels requeues an unschedulable pod.
     pub fn put(&mut self, framework: &Framework, pod: Arc<PodInfo>, now: Duration) -> Queued {
         let gate = framework.pre_enqueue(&pod).err();
         let uid = Arc::clone(&pod.uid);
@@ -130,15 +128,15 @@ impl Queue {
         gate.map_or(Queued::Waiting, Queued::Gated)
     }
 
-    /// Takes a pod out: it is gone, or has a node.
+    /// Removes a pod that was deleted or bound.
     pub fn remove(&mut self, uid: &str) {
         if let Some(entry) = self.entries.remove(uid) {
             self.leave(entry.state);
         }
     }
 
-    /// The pod to be tried next; it is in flight then. When no pod is active, one in its
-    /// back-off need not wait for the end of it: the pause only lets others go first.
+    /// Takes the next pod and marks it in flight. If none is active, one is taken from the backoff queue
+    /// early, since that backoff only lets others go first.
     pub fn pop(&mut self, framework: &Framework, now: Duration) -> Option<Attempt> {
         self.flush(framework, now);
         let next = self.active.pop_first().map(|(_, uid)| uid);
@@ -150,7 +148,7 @@ impl Queue {
         Some(Attempt { pod: Arc::clone(&entry.pod), number: entry.attempts })
     }
 
-    /// The try failed: no node can run the pod, says whom it must please.
+    /// Moves an in-flight pod to the unschedulable set, with the plugins that rejected it.
     pub fn unschedulable(&mut self, uid: &str, rejected_by: Vec<&'static str>, now: Duration) {
         let Some((uid, entry)) = self.in_flight(uid) else { return };
         entry.rejected_by = rejected_by;
@@ -158,7 +156,7 @@ impl Queue {
         self.move_to(&uid, state);
     }
 
-    /// The try failed for a reason that is not the pod's: it is tried again after its pause.
+    /// Requeues an in-flight pod after an error. It waits out its whole backoff.
     pub fn retry(&mut self, framework: &Framework, uid: &str, now: Duration) {
         let Some((uid, entry)) = self.in_flight(uid) else { return };
         let due = entry.attempted_at + backoff_delay(entry.attempts);
@@ -170,7 +168,7 @@ impl Queue {
         }
     }
 
-    /// Something happened: pods that it may help are tried again. Returns how many.
+    /// Requeues the unschedulable pods that an event may help. Returns their number.
     pub fn on_event(&mut self, framework: &Framework, event: &ClusterEvent<'_>, now: Duration) -> usize {
         if self.unschedulable.is_empty() || !framework.is_interested(event) {
             return 0;
@@ -190,7 +188,7 @@ impl Queue {
         helped.len()
     }
 
-    /// When the queue next changes by itself.
+    /// When the next backoff or unschedulable timeout expires.
     pub fn next_deadline(&self) -> Option<Duration> {
         let backoff = self.backoff.keys().next().map(|(due, _)| *due);
         let paused = self.paused.keys().next().map(|(due, _)| *due);
@@ -208,7 +206,7 @@ impl Queue {
         }
     }
 
-    /// Active, or to the end of its pause first.
+    /// Activates a pod, or moves it to the backoff queue until its backoff expires.
     fn requeue(&mut self, framework: &Framework, uid: &Uid, now: Duration) {
         let Some(entry) = self.entries.get(uid) else { return };
         let due = entry.attempted_at + backoff_delay(entry.attempts);
@@ -274,7 +272,7 @@ impl Queue {
     }
 }
 
-/// The first pod whose time has come.
+/// The first pod, if it is due.
 fn first_due(waiting: &BTreeMap<(Duration, u64), Uid>, now: Duration) -> Option<Uid> {
     let (&(due, _), uid) = waiting.first_key_value()?;
     (due <= now).then(|| Arc::clone(uid))

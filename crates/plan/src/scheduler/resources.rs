@@ -1,6 +1,5 @@
-//! Amounts of resources, and how much of them a pod asks for. A pod takes what its
-//! containers take together, or what its hungriest init container takes if that is more,
-//! and its overhead; sidecars count on both sides, since they run all along.
+//! Resource amounts and a pod's effective requests: the sum of its containers or its largest init container,
+//! whichever is greater, plus overhead. Sidecars count towards both, since they keep running.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +7,9 @@ use coracle_api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as WireQuantity;
 
-/// What a container that asks for no CPU is taken to use when nodes are compared, in
-/// thousandths of a core.
+/// The CPU assumed in scoring for a container without a request, in millicores.
 pub const MILLI_CPU_DEFAULT: i64 = 100;
-/// What a container that asks for no memory is taken to use when nodes are compared.
+/// The memory assumed in scoring for a container without a request.
 pub const MEMORY_BYTES_DEFAULT: i64 = 200 * 1024 * 1024;
 
 type List = BTreeMap<String, WireQuantity>;
@@ -30,7 +28,7 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Reads a resource list; names in no list are zero, and so is what is no quantity.
+    /// Parses a resource list. Missing and invalid quantities are zero.
     pub fn from_list(list: &List) -> Self {
         let mut all = Self::default();
         for (name, quantity) in list {
@@ -39,7 +37,7 @@ impl Resources {
         all
     }
 
-    /// Adds what another takes.
+    /// Adds `other`, saturating.
     pub fn add(&mut self, other: &Self) {
         self.milli_cpu = self.milli_cpu.saturating_add(other.milli_cpu);
         self.memory = self.memory.saturating_add(other.memory);
@@ -50,7 +48,7 @@ impl Resources {
         }
     }
 
-    /// Takes away what was added.
+    /// Subtracts amounts that were added earlier.
     pub fn subtract(&mut self, other: &Self) {
         self.milli_cpu = self.milli_cpu.saturating_sub(other.milli_cpu);
         self.memory = self.memory.saturating_sub(other.memory);
@@ -80,7 +78,7 @@ impl Resources {
             "cpu" => self.milli_cpu = amount,
             "memory" => self.memory = amount,
             "ephemeral-storage" => self.ephemeral_storage = amount,
-            // A count of pods is a node's, not a pod's.
+            // The pod count applies only to nodes and is read separately.
             "pods" => {}
             _ if amount == 0 => {
                 self.scalar.remove(name);
@@ -92,13 +90,12 @@ impl Resources {
     }
 }
 
-/// What a pod asks for.
+/// A pod's effective requests.
 pub fn pod_requests(spec: &PodSpec) -> Resources {
     total(spec, &container_requests)
 }
 
-/// What a pod is taken to use when nodes are compared: containers that ask for no CPU or
-/// memory count with a default.
+/// A pod's requests for scoring, with defaults for containers that request no CPU or memory.
 pub fn pod_usage(spec: &PodSpec) -> Resources {
     total(spec, &|container: &Container| {
         let mut usage = container_requests(container);
@@ -114,7 +111,7 @@ pub fn pod_usage(spec: &PodSpec) -> Resources {
     })
 }
 
-/// The number in a node's list of allocatable resources; 0 when it is not there.
+/// The `pods` entry of a node's allocatable resources; 0 if absent.
 pub fn allocatable_pods(list: &List) -> i64 {
     list.get("pods").map_or(0, |quantity| amount("pods", quantity))
 }

@@ -1,6 +1,5 @@
-//! One scheduling cycle: from a pod to the node it should run on, or to the reasons why
-//! there is none. Looks at each node once, and in a large cluster at only as many as are
-//! needed for a good choice.
+//! One scheduling cycle: finds a node for a pod, or the reasons why none fits. In a large cluster, filtering
+//! stops once enough feasible nodes are found.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,30 +10,30 @@ use super::framework::{CycleState, Framework, PreFiltered, PreScored, Rejection,
 use super::node_info::NodeInfo;
 use super::pod_info::PodInfo;
 
-/// Among so many nodes all that can run the pod are compared.
+/// Filtering continues until at least this many feasible nodes are found.
 const FEASIBLE_NODES_MIN: usize = 100;
-/// The least share of a large cluster that is compared for a pod with preferences, in percent.
+/// The minimum percentage of a large cluster to score for a pod with preferences.
 const FEASIBLE_PERCENT_MIN: usize = 5;
-/// The share begins at 50% and falls by one for each so many nodes.
+/// The percentage starts at 50 and drops by one per this many nodes.
 const NODES_PER_PERCENT: usize = 125;
 
-/// What kube-scheduler adds where a pod was refused before any node was looked at: the plugins that could
-/// help have not prepared for it.
+/// What kube-scheduler appends after a `PreFilter` rejection, when its `PostFilter` plugins find no cycle
+/// state.
 const NOT_PREPARED: &str = "not found";
 
-/// Where a pod goes.
+/// The result of a successful cycle.
 pub struct Placement {
     /// The node.
     pub node: Arc<str>,
-    /// What the plugins remember of the cycle.
+    /// The plugins' cycle state.
     pub state: CycleState,
-    /// How many nodes were looked at.
+    /// The number of nodes evaluated.
     pub evaluated: usize,
     /// How many of them could run the pod.
     pub feasible: usize,
 }
 
-/// Why a pod goes nowhere. `Display` is what users read in events and conditions.
+/// Why a pod is unschedulable. `Display` is the message in events and conditions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
     /// The cluster has no node.
@@ -48,16 +47,16 @@ pub enum Failure {
 pub struct FitError {
     /// How many nodes there are.
     pub nodes: usize,
-    /// What was wrong before any node was looked at.
+    /// The `PreFilter` rejection, if any.
     pub pre_filter: Option<Rejection>,
-    /// What was wrong with each node.
+    /// The rejection of each node.
     pub rejections: Vec<(Arc<str>, Rejection)>,
-    /// What else there is to say.
+    /// The `PostFilter` message.
     pub post_filter: String,
 }
 
-/// Finds a node. `turn` is where the last cycle stopped looking, so that all nodes of a
-/// large cluster have theirs; `tie` is a random number that chooses among equals.
+/// Finds a node for `pod`. `next_start` is where the last cycle's search stopped, so that all nodes of a
+/// large cluster get evaluated; `tie` is a random tie-breaker.
 pub fn schedule(
     framework: &Framework,
     cluster: &Cluster,
@@ -96,7 +95,7 @@ struct Cycle<'a> {
     cluster: &'a Cluster,
     pod: &'a PodInfo,
     state: CycleState,
-    /// A bit for each filter plugin that need not be asked.
+    /// A bit for each filter plugin to skip.
     skipped: u64,
 }
 
@@ -107,7 +106,7 @@ struct FeasibleNodes<'a> {
 }
 
 impl<'a> Cycle<'a> {
-    /// The names of the only nodes that can do, where some plugin knows them.
+    /// Runs the `PreFilter` plugins. Returns the candidate nodes if one restricts them.
     fn pre_filter(&mut self) -> Result<Option<Vec<Arc<str>>>, Rejection> {
         let mut only: Option<Vec<Arc<str>>> = None;
         for plugin in &self.framework.points.pre_filter {
@@ -133,7 +132,7 @@ impl<'a> Cycle<'a> {
     }
 
     fn filter(&self, only: Option<&[Arc<str>]>, next_start: &mut usize) -> FeasibleNodes<'a> {
-        // The room that others have left for it comes first.
+        // Try the nominated node first.
         if let Some(node) = self.cluster.nominated_node(&self.pod.uid)
             && only.is_none_or(|names| names.contains(node))
         {
@@ -157,7 +156,7 @@ impl<'a> Cycle<'a> {
     }
 
     fn filter_all(&self, next_start: &mut usize) -> FeasibleNodes<'a> {
-        // Without preferences a pod looks for little but room, and a hundred nodes show enough of that.
+        // Without preferences, the score is mostly free capacity, for which 100 nodes are enough.
         let mut has_preferences = self.pod.has_preferences();
         let mut found = FeasibleNodes::default();
         let mut evaluated = 0;
@@ -238,7 +237,7 @@ impl<'a> Cycle<'a> {
         Failure::Unfit(FitError { nodes: self.cluster.len(), pre_filter, rejections, post_filter })
     }
 
-    /// The nodes that no plugin was asked about, because others were named.
+    /// Adds rejections for the nodes that `PreFilter` excluded.
     fn reject_unnamed(&self, rejections: &mut Vec<(Arc<str>, Rejection)>) {
         let evaluated: std::collections::HashSet<Arc<str>> =
             rejections.iter().map(|(name, _)| Arc::clone(name)).collect();
@@ -251,7 +250,7 @@ impl<'a> Cycle<'a> {
 }
 
 impl Failure {
-    /// The plugins that a change must please.
+    /// The plugins that rejected the pod.
     pub fn rejected_by(&self) -> Vec<&'static str> {
         let Self::Unfit(unfit) = self else { return Vec::new() };
         let per_node = unfit.rejections.iter().map(|(_, rejection)| rejection.plugin);
@@ -300,7 +299,7 @@ pub(super) fn histogram(reasons: &BTreeMap<&str, usize>) -> String {
     lines.join(", ")
 }
 
-/// How many nodes that can run a pod are enough for a good choice.
+/// The number of feasible nodes to find before scoring.
 fn feasible_nodes_to_find(all: usize) -> usize {
     if all < FEASIBLE_NODES_MIN {
         return all;

@@ -1,7 +1,7 @@
-//! Claims, volumes and classes as a scheduling cycle looks at them.
+//! The scheduler's cache of claims, volumes and classes.
 //!
-//! A volume that a cycle has promised to a claim is taken from then on, although the API does not
-//! say so yet; it is free again when the binding of the pod has failed.
+//! A volume that a cycle chose for a claim is assumed to be taken before the API confirms it. It becomes free
+//! again if the pod's binding fails.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use super::framework::Action;
 use super::pod_info::Uid;
 use crate::storage::local_path;
 
-/// The scheduler's picture of the cluster's storage.
+/// The cached storage objects.
 #[derive(Debug, Default)]
 pub struct Storage {
     claims: HashMap<(String, String), Arc<PersistentVolumeClaim>>,
     volumes: BTreeMap<String, Arc<PersistentVolume>>,
     classes: HashMap<String, Arc<StorageClass>>,
-    /// Volumes that pods have which are being bound.
+    /// Volumes reserved by bindings in flight, with the pod's uid.
     assumed: HashMap<String, Uid>,
 }
 
@@ -42,12 +42,12 @@ impl Storage {
         self.classes.get(name)
     }
 
-    /// The volumes that no pod has been promised just now.
+    /// The volumes that no binding in flight has reserved.
     pub fn free_volumes(&self) -> impl Iterator<Item = &Arc<PersistentVolume>> {
         self.volumes.iter().filter(|(name, _)| !self.assumed.contains_key(*name)).map(|(_, volume)| volume)
     }
 
-    /// Bytes of each node's disk that local volumes have.
+    /// Bytes reserved by local-path volumes, by node.
     #[must_use]
     pub fn local_bytes(&self) -> HashMap<String, i128> {
         let mut sums: HashMap<String, i128> = HashMap::new();
@@ -84,7 +84,7 @@ impl Storage {
         };
     }
 
-    /// Notes what the binding of a pod is about to promise.
+    /// Reserves the volumes that a pod's binding is about to pre-bind.
     pub fn assume_bindings(&mut self, pod: &Uid, actions: &[Action]) {
         for action in actions {
             if let Action::PreBindVolume { name, .. } = action {
@@ -93,7 +93,7 @@ impl Storage {
         }
     }
 
-    /// The binding of a pod has ended: what it promised is in the API, or nowhere.
+    /// Drops a pod's reservations once its binding has succeeded or failed.
     pub fn forget_assumed(&mut self, pod: &Uid) {
         self.assumed.retain(|_, owner| owner != pod);
     }

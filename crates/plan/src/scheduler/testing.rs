@@ -59,12 +59,12 @@ impl MakePod {
         Self(pod)
     }
 
-    /// Changes the spec in a way that has no word of its own here.
+    /// Applies an arbitrary change to the spec.
     pub(crate) fn spec(self, change: impl FnOnce(&mut PodSpec)) -> Self {
         self.edit(change)
     }
 
-    /// A volume that is a claim.
+    /// Adds a volume that uses a claim.
     pub(crate) fn claim(self, name: &str) -> Self {
         let claim = PersistentVolumeClaimVolumeSource { claim_name: name.to_owned(), read_only: None };
         let volume =
@@ -212,7 +212,7 @@ impl MakePod {
 }
 
 impl MakeNode {
-    /// A node with room for much.
+    /// A node with ample capacity.
     pub(crate) fn new(name: &str) -> Self {
         let mut node = Node::default();
         node.metadata.name = text(name);

@@ -1,8 +1,9 @@
-//! How many pods of some sort are in each topology domain: the nodes that have one value of a label, such as a
-//! zone or a host. Inter-pod affinity and topology spread ask this for every pod, and pods come in runs that ask
-//! the same. So an answer is counted once and then kept up to date as pods come and go.
+//! Counts of matching pods per topology domain: the nodes that share a label's value, such as a zone or a
+//! host. Inter-pod affinity and topology spread need them for every pod, and consecutive pods tend to make
+//! the same query. Results are therefore cached and updated incrementally.
 //!
-//! A kept answer must always equal a fresh count: whatever cannot be followed by an increment drops it.
+//! A cached result must always equal a fresh count: any change that cannot be applied incrementally
+//! invalidates it.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -16,8 +17,7 @@ use crate::node_selector::matches_required;
 use crate::object::{Labels, selects};
 use crate::taint::tolerates;
 
-/// Answers that are kept. Each costs a selector's match whenever a pod comes or goes; beyond, the least recently
-/// used is dropped, and counted again when it is asked for.
+/// Size of the LRU query cache. Each entry costs a selector match whenever a pod is added or removed.
 const QUERIES_MAX: usize = 256;
 
 /// The labels of namespaces, by name.
@@ -68,15 +68,15 @@ pub struct DomainCounts {
 /// The required anti-affinity of the pods that have one term in common.
 #[derive(Debug)]
 pub struct AntiAffinity {
-    /// The pods that they keep away.
+    /// The pods that the term matches.
     pub selector: PodSelector,
-    /// From the domains of this label.
+    /// The term's topology key.
     pub topology_key: String,
-    /// Where they are.
+    /// The pods that have the term, per domain.
     pub owners: Arc<DomainCounts>,
 }
 
-/// The answers that are kept, the most recently used first, and the anti-affinity of all pods.
+/// The cached query results, most recently used first, and the anti-affinity of all pods.
 #[derive(Debug, Default)]
 pub(super) struct Topology {
     cache: VecDeque<(Query, Arc<DomainCounts>)>,
@@ -84,7 +84,7 @@ pub(super) struct Topology {
 }
 
 impl PodSelector {
-    /// What a term of `owner` selects. Without namespaces it is about the owner's own.
+    /// The selector of one of `owner`'s affinity terms. Defaults to the owner's namespace.
     pub fn from_term(term: &PodAffinityTerm, owner: &PodInfo) -> Self {
         let mut namespaces = term.namespaces.clone().unwrap_or_default();
         if namespaces.is_empty() && term.namespace_selector.is_none() {
@@ -169,7 +169,7 @@ impl DomainCounts {
         self.histogram.iter().map(|(pods, domains)| pods * domains).sum()
     }
 
-    /// The fewest pods in a domain of the eligible nodes. What is missing to `domains_min` counts as empty.
+    /// The minimum count over the eligible domains; 0 if there are fewer than `domains_min`.
     pub fn min_count(&self, domains_min: usize) -> usize {
         if self.pods.len() < self.domains.max(domains_min) {
             return 0;
@@ -195,7 +195,7 @@ impl DomainCounts {
 }
 
 impl Topology {
-    /// The answer to a query about `nodes`, which are all that there are.
+    /// Returns a query's counts, from the cache or by counting over `nodes`, which must be all nodes.
     pub(super) fn counts<'a>(
         &mut self,
         query: Query,
@@ -216,12 +216,12 @@ impl Topology {
         &self.anti_affinities
     }
 
-    /// Drops the kept answers: labels or taints of nodes, or labels of namespaces, have changed.
+    /// Clears the cache, after node labels or taints or namespace labels changed.
     pub(super) fn invalidate(&mut self) {
         self.cache.clear();
     }
 
-    /// A pod has come to a node (1) or left it (-1).
+    /// Updates the counts for a pod added to (1) or removed from (-1) a node.
     pub(super) fn update(&mut self, pod: &PodInfo, node: &NodeInfo, change: isize, namespaces: &Namespaces) {
         for (query, counts) in self.cache.iter_mut().filter(|(query, _)| query.matches(pod, namespaces)) {
             if let Some(domain) = query.domain(node) {
@@ -265,7 +265,7 @@ mod tests {
         vec![query(None), query(Some(eligible))]
     }
 
-    /// Changes a cluster in one of all ways, which `dice` chooses.
+    /// Applies a random change, chosen by `dice`.
     fn change(cluster: &mut Cluster, mut dice: impl FnMut(u64) -> u64) {
         let (node, pod) = (format!("n{}", dice(6)), format!("p{}", dice(20)));
         match dice(12) {

@@ -20,7 +20,7 @@ impl TopologyLabels {
         }))
     }
 
-    /// `None` where the object has to be asked.
+    /// The label's value; `None` if it is not held inline and must be read from the Node.
     pub(super) fn get(&self, key: &str) -> Option<&str> {
         let (length, bytes) = self.0[KEYS.iter().position(|known| *known == key)?].as_ref()?;
         str::from_utf8(&bytes[..usize::from(*length)]).ok()

@@ -27,9 +27,9 @@ pub struct LoadBalancer {
     pub node_addresses: Vec<IpAddr>,
     /// Every node listens at these.
     pub virtual_addresses: Vec<IpAddr>,
-    /// The Service's ports that it was given.
+    /// The ports assigned to the Service.
     pub ports: Vec<(Protocol, u16)>,
-    /// The clients that are admitted. Empty: all.
+    /// The allowed client CIDRs; empty allows all.
     pub source_ranges: Vec<IpNet>,
 }
 

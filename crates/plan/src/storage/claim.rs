@@ -1,4 +1,4 @@
-//! What a claim asks for, and how far it has come.
+//! Accessors for a claim's request and binding state.
 
 use coracle_api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::{BIND_COMPLETED, SELECTED_NODE};
 use crate::object::{annotation, name, uid};
 
-/// Names the class of claims and volumes as before there was a field.
+/// The legacy storage class annotation of claims and volumes.
 const CLASS_BETA: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The claim's class; empty for none.
@@ -19,7 +19,7 @@ pub fn class_of(claim: &PersistentVolumeClaim) -> &str {
     annotation(&claim.metadata, CLASS_BETA).or(field).unwrap_or_default()
 }
 
-/// Whether the claim has said of its class that there is none, or which.
+/// Whether the claim sets its class explicitly, possibly to the empty one.
 #[must_use]
 pub fn has_explicit_class(claim: &PersistentVolumeClaim) -> bool {
     let field = claim.spec.as_ref().is_some_and(|spec| spec.storage_class_name.is_some());
@@ -39,7 +39,7 @@ pub fn volume_of(claim: &PersistentVolumeClaim) -> &str {
     claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default()
 }
 
-/// Whether claim and volume are settled, so that the volume can be used.
+/// Whether the claim's binding is complete, so that its volume can be used.
 #[must_use]
 pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     !volume_of(claim).is_empty() && annotation(&claim.metadata, BIND_COMPLETED).is_some()
@@ -57,20 +57,20 @@ pub fn selected_node(claim: &PersistentVolumeClaim) -> Option<&str> {
     annotation(&claim.metadata, SELECTED_NODE).filter(|node| !node.is_empty())
 }
 
-/// How many bytes the claim asks for.
+/// The claim's storage request, in bytes.
 #[must_use]
 pub fn requested_bytes(claim: &PersistentVolumeClaim) -> i128 {
     let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     bytes(resources.and_then(|resources| resources.requests.as_ref()?.get("storage")))
 }
 
-/// How many bytes the claim has been told that it has.
+/// The claim's `status.capacity`, in bytes.
 #[must_use]
 pub fn status_bytes(claim: &PersistentVolumeClaim) -> i128 {
     bytes(claim.status.as_ref().and_then(|status| status.capacity.as_ref()?.get("storage")))
 }
 
-/// How many bytes a volume has.
+/// A volume's capacity, in bytes.
 #[must_use]
 pub fn capacity_bytes(volume: &PersistentVolume) -> i128 {
     bytes(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()?.get("storage")))
@@ -82,13 +82,13 @@ pub fn mode(mode: Option<&str>) -> &str {
     mode.unwrap_or("Filesystem")
 }
 
-/// Whether volumes of the class wait for a pod, so that they are where it can run.
+/// Whether the class's binding mode is `WaitForFirstConsumer`.
 #[must_use]
 pub fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 
-/// How a volume refers to the claim that has it.
+/// Builds a `claimRef` to the claim.
 #[must_use]
 pub fn reference(claim: &PersistentVolumeClaim) -> ObjectReference {
     let meta = &claim.metadata;
@@ -103,7 +103,7 @@ pub fn reference(claim: &PersistentVolumeClaim) -> ObjectReference {
     }
 }
 
-/// Whether a volume's reference means this claim: the same name, and the same uid if it has one.
+/// Whether a `claimRef` refers to this claim: same namespace and name, and same uid if it has one.
 #[must_use]
 pub fn refers_to(reference: &ObjectReference, claim: &ObjectMeta) -> bool {
     reference.name == claim.name
@@ -111,7 +111,7 @@ pub fn refers_to(reference: &ObjectReference, claim: &ObjectMeta) -> bool {
         && reference.uid.as_deref().filter(|uid| !uid.is_empty()).is_none_or(|known| known == uid(claim))
 }
 
-/// The name of the claim that a pod's volume is, if it is one.
+/// The name of the claim behind a pod's volume, including generic ephemeral ones.
 #[must_use]
 pub fn volume_claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
     let named = volume.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.clone());
@@ -119,7 +119,7 @@ pub fn volume_claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
     named.or_else(|| volume.ephemeral.is_some().then(own))
 }
 
-/// Names of the claims that a pod's volumes are.
+/// The names of all claims that a pod uses.
 pub fn pod_claim_names(pod: &Pod) -> impl Iterator<Item = String> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter_map(|volume| volume_claim_name(pod, volume))

@@ -1,9 +1,9 @@
 //! The built-in provisioner `coracle.dev/local-path`: a volume is a directory on the node that its
 //! first pod runs on, below the node's data directory.
 //!
-//! A node that offers this says where in an annotation. Its volumes carry its name as a label, so
-//! that it finds them, and a finalizer, so that a volume which is to be deleted stays until its
-//! node has removed the directory. What a node's volumes were promised is subtracted from its disk.
+//! A node that offers this names the directory in an annotation. Its volumes are labelled with its name, so
+//! that it can find them, and have a finalizer, so that a deleted volume stays until the node has removed the
+//! directory. Their capacities are reserved against the node's disk.
 
 use std::sync::Arc;
 
@@ -18,22 +18,22 @@ use coracle_api::quantity::Quantity;
 
 /// The provisioner's name in StorageClasses.
 pub const PROVISIONER: &str = "coracle.dev/local-path";
-/// The class that there is without anybody making it.
+/// The name of the built-in StorageClass.
 pub const CLASS: &str = "local-path";
 /// On a Node: the directory that its volumes are in.
 pub const DIRECTORY: &str = "storage.coracle.dev/local-path";
 /// On a volume: the node that has its directory.
 pub const NODE: &str = "storage.coracle.dev/node";
-/// On a volume: its directory is there, or may be.
+/// Volume finalizer, present while the directory may exist.
 pub const FINALIZER: &str = "storage.coracle.dev/local-path";
 
-/// Why a volume cannot be made for a claim on a node.
+/// Why a volume cannot be provisioned for a claim on a node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProvisionError {
-    /// The node does not offer it.
+    /// The node has no local-path storage.
     #[error("node {0:?} keeps no local volumes")]
     NotOffered(String),
-    /// The node's disk is promised to others.
+    /// The node has too little unreserved disk space.
     #[error("node {node:?} has {free} of its disk left for volumes, and {requested} were asked for")]
     NoSpace {
         /// The node.
@@ -43,21 +43,21 @@ pub enum ProvisionError {
         /// Bytes, as a quantity.
         requested: String,
     },
-    /// Only one node can have it.
+    /// The claim requests multi-node access.
     #[error("a directory of one node can only be {}", ACCESS_MODES.join(" or "))]
     AccessMode,
-    /// A directory is no device.
+    /// The claim requests `volumeMode: Block`.
     #[error("a directory is no block device: volumeMode must be Filesystem")]
     BlockDevice,
-    /// It begins empty.
+    /// The claim has a data source.
     #[error("its content cannot be taken from a data source")]
     DataSource,
 }
 
-/// How such a volume may be mounted.
+/// The supported access modes.
 const ACCESS_MODES: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 
-/// The class that is there where nodes keep volumes; the default one unless another is.
+/// Builds the built-in StorageClass.
 #[must_use]
 pub fn class(is_default: bool) -> StorageClass {
     let class = json!({
@@ -83,7 +83,7 @@ pub fn node_of(volume: &PersistentVolume) -> Option<&str> {
     volume.metadata.labels.as_ref()?.get(NODE).filter(|_| is_ours).map(String::as_str)
 }
 
-/// Bytes of a node's disk that no volume was promised.
+/// Bytes of a node's disk that no volume has reserved.
 pub fn free_bytes<'a>(node: &Node, volumes: impl IntoIterator<Item = &'a PersistentVolume>) -> i128 {
     let own = name(&node.metadata);
     let reserved: i128 =
@@ -99,16 +99,16 @@ pub fn disk_bytes(node: &Node) -> i128 {
     disk.map_or(0, |quantity| quantity.units())
 }
 
-/// What a node is to do with a volume of its own whose object was deleted.
+/// What a node does with one of its volumes that was deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OrphanAction {
-    /// Remove the directory, then let the object go.
+    /// Remove the directory, then the finalizer.
     Remove,
-    /// Let the object go; the directory stays.
+    /// Remove the finalizer and keep the directory.
     Keep,
 }
 
-/// Whether, and how, a node is to let go of a volume.
+/// The node's clean-up for a volume; `None` unless it is deleted, unprotected and has our finalizer.
 #[must_use]
 pub fn orphan_action(volume: &PersistentVolume) -> Option<OrphanAction> {
     let held_by = |name: &str| volume.metadata.finalizers.iter().flatten().any(|one| one == name);
@@ -119,13 +119,13 @@ pub fn orphan_action(volume: &PersistentVolume) -> Option<OrphanAction> {
     Some(if policy == Some("Delete") { OrphanAction::Remove } else { OrphanAction::Keep })
 }
 
-/// On a volume: a claim has it.
+/// The finalizer that protects a bound volume.
 const PROTECTION: &str = "kubernetes.io/pv-protection";
 
-/// What is against such a volume for a claim, wherever it is.
+/// Checks that a local-path volume can satisfy a claim, regardless of the node.
 ///
 /// # Errors
-/// [`Refusal::AccessMode`], [`Refusal::BlockDevice`] or [`Refusal::DataSource`].
+/// [`ProvisionError::AccessMode`], [`ProvisionError::BlockDevice`] or [`ProvisionError::DataSource`].
 pub fn check(claim: &PersistentVolumeClaim) -> Result<(), ProvisionError> {
     let Some(spec) = &claim.spec else { return Ok(()) };
     if spec.access_modes.iter().flatten().any(|mode| !ACCESS_MODES.contains(&mode.as_str())) {
@@ -140,7 +140,7 @@ pub fn check(claim: &PersistentVolumeClaim) -> Result<(), ProvisionError> {
     Ok(())
 }
 
-/// Whether a node's disk has so much left for volumes.
+/// Checks that a node has `requested` unreserved bytes.
 fn check_space<'a>(
     node: &Node,
     volumes: impl IntoIterator<Item = &'a PersistentVolume>,
@@ -158,10 +158,10 @@ fn check_space<'a>(
     })
 }
 
-/// Whether a volume can have so many bytes more.
+/// Checks that a volume's node has space to expand it by `extra_bytes`.
 ///
 /// # Errors
-/// [`Refusal::NotOffered`] if its node is gone, and [`Refusal::NoRoom`].
+/// [`ProvisionError::NotOffered`] if its node is gone, or [`ProvisionError::NoSpace`].
 pub fn check_expansion(
     volume: &PersistentVolume,
     nodes: &[Arc<Node>],
@@ -174,10 +174,10 @@ pub fn check_expansion(
     check_space(node, volumes.iter().map(|volume| &**volume), extra_bytes)
 }
 
-/// The volume for a claim on a node; `volumes` are all there are.
+/// Builds the volume for a claim on a node; `volumes` are all existing volumes.
 ///
 /// # Errors
-/// What is against it.
+/// If the claim is unsupported, or the node lacks local-path storage or space.
 pub fn provision<'a>(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
@@ -212,11 +212,11 @@ pub fn provision<'a>(
             "claimRef": reference(claim),
         },
     });
-    // All of it is of the types that the fields have.
+    // Cannot fail: every value has its field's type.
     Ok(serde_json::from_value(object).unwrap_or_default())
 }
 
-/// What tells nodes apart for volumes.
+/// The node label that a volume's node affinity matches.
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Which volume is the best for a claim.
+//! Matches volumes to claims.
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 
@@ -7,10 +7,10 @@ use super::claim::{capacity_bytes, class_of, class_of_volume, mode, reference, r
 use crate::node_selector::matches_any;
 use crate::object;
 
-/// Why a volume that a claim names cannot be its.
+/// Why a volume does not satisfy a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Mismatch {
-    /// It has less than the claim asks for.
+    /// It is smaller than the request.
     #[error("requested PV is too small")]
     Size,
     /// It is of another class.
@@ -19,15 +19,15 @@ pub enum Mismatch {
     /// One is a file system and the other a device.
     #[error("incompatible volumeMode")]
     VolumeMode,
-    /// It cannot be mounted as the claim wants it.
+    /// It lacks a requested access mode.
     #[error("incompatible accessMode")]
     AccessMode,
 }
 
-/// Whether a volume can be a claim's, labels and nodes aside.
+/// Checks a volume's size, class, volume mode and access modes against a claim.
 ///
 /// # Errors
-/// What is against it.
+/// The first mismatch.
 pub fn check(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), Mismatch> {
     let (have, want) = (volume.spec.as_ref(), claim.spec.as_ref());
     if capacity_bytes(volume) < requested_bytes(claim) {
@@ -56,14 +56,14 @@ pub fn is_reachable(volume: &PersistentVolume, node: &Node) -> bool {
     required.is_none_or(|selector| matches_any(selector, node))
 }
 
-/// Whether somebody has said that the volume is for this claim.
+/// Whether the volume's `claimRef` refers to this claim.
 #[must_use]
 pub fn is_prebound(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     reference.is_some_and(|reference| refers_to(reference, &claim.metadata))
 }
 
-/// The volume with its promise to a claim.
+/// Returns a copy of the volume with its `claimRef` set to the claim.
 #[must_use]
 pub fn with_claim_ref(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> PersistentVolume {
     let mut taken = volume.clone();
@@ -76,7 +76,7 @@ pub fn with_claim_ref(volume: &PersistentVolume, claim: &PersistentVolumeClaim) 
     taken
 }
 
-/// Whether the claim could be given the volume: it is free, and all that the claim says holds.
+/// Whether the volume is available and satisfies the claim, including its selector.
 #[must_use]
 pub fn is_candidate(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
@@ -89,8 +89,8 @@ pub fn is_candidate(volume: &PersistentVolume, claim: &PersistentVolumeClaim) ->
         && selector.is_none_or(|wants| object::selects(wants, volume.metadata.labels.as_ref()))
 }
 
-/// The volume that is promised to the claim, or else the smallest that will do. `only_promised`
-/// leaves the choice of others to the scheduler.
+/// The volume pre-bound to the claim, or else the smallest candidate. `only_prebound` leaves the choice of
+/// others to the scheduler.
 pub fn best_match<'a>(
     volumes: impl IntoIterator<Item = &'a PersistentVolume>,
     claim: &PersistentVolumeClaim,

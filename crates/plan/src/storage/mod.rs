@@ -1,5 +1,4 @@
-//! What claims and volumes say about each other: read by the controller that binds them, by the
-//! scheduler, which knows where a pod can have its volumes, and by kubelets, which mount them.
+//! Claim and volume logic shared by the binding controller, the scheduler and the kubelet.
 //!
 //! | module | question |
 //! |---|---|
@@ -13,17 +12,17 @@ pub mod matching;
 #[cfg(test)]
 pub(crate) mod testing;
 
-/// On a claim: its volume is settled, for good.
+/// On a claim: its binding is complete.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// On a claim or a volume: the controller has chosen the other one, not the user.
+/// On a claim or a volume: the controller made the binding, not the user.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// On a claim: the node that the scheduler has found for its first pod.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// On a volume: who made it, and so removes it.
+/// On a volume: the provisioner that created it and must delete it.
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// On a claim: who is to make its volume.
+/// On a claim: the provisioner that is to create its volume.
 pub const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-/// The same under its first name, which some provisioners still look for.
+/// The beta key of the same annotation, which some provisioners still read.
 pub const PROVISIONER_BETA: &str = "volume.beta.kubernetes.io/storage-provisioner";
-/// On a StorageClass: claims that say nothing of their class get this one.
+/// Marks the default StorageClass.
 pub const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";

@@ -55,7 +55,7 @@ impl Node {
         self.served.await.unwrap();
     }
 
-    /// Makes a pod; answers its id.
+    /// Creates a pod sandbox and returns its id.
     pub(crate) async fn sandbox(&mut self, name: &str) -> String {
         self.sandbox_with(name, PodSandboxConfig::default()).await
     }
@@ -72,7 +72,7 @@ impl Node {
         self.client.run_pod_sandbox(request).await.unwrap().into_inner().pod_sandbox_id
     }
 
-    /// Runs a container of a sample, or of another image if the name has a slash; answers its id.
+    /// Runs a container and returns its id. `image` is a sample's name unless it contains a slash.
     pub(crate) async fn run(&mut self, pod: &str, image: &str) -> String {
         let (name, image) = match image.contains('/') {
             true => ("main", image.to_owned()),
@@ -104,22 +104,21 @@ pub(crate) fn ms(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// The middle one of some figures.
 pub(crate) fn median(figures: &[f64]) -> f64 {
     let mut figures = figures.to_vec();
     figures.sort_by(f64::total_cmp);
     figures[figures.len() / 2]
 }
 
-/// Memory that this process holds. Pages that many containers map count once: of the kernel's figures
-/// this is Pss, where RSS would count the image of a module's data with every instance.
+/// This process's PSS, which counts shared pages once. RSS would count a module's data image once per
+/// instance.
 pub(crate) fn memory_kib() -> i64 {
     let rollup = std::fs::read_to_string("/proc/self/smaps_rollup").unwrap();
     let line = rollup.lines().find(|line| line.starts_with("Pss:")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-/// Time that this process has computed.
+/// CPU time used by this process.
 pub(crate) fn cpu() -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(now.tv_sec as u64, now.tv_nsec as u32)

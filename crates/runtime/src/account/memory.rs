@@ -1,11 +1,11 @@
-//! Memory that several guests take from together: what a container may have, and what its pod may.
+//! A memory budget shared by several guests: a container's or a pod's.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Stands for "no limit".
 const UNLIMITED: u64 = u64::MAX;
 
-/// A limit and what is held of it, in bytes.
+/// A memory limit and the current usage, in bytes.
 #[derive(Debug)]
 pub(crate) struct MemoryBudget {
     limit: AtomicU64,
@@ -19,7 +19,7 @@ impl Default for MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// Takes effect when more is taken next; what is held already stays.
+    /// Applies to later charges; memory already in use is unaffected.
     pub(crate) fn set_limit(&self, limit: Option<u64>) {
         self.limit.store(limit.unwrap_or(UNLIMITED), Ordering::Relaxed);
     }
@@ -32,7 +32,7 @@ impl MemoryBudget {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Takes memory, if that much is left, and tells how much is held then.
+    /// Charges `bytes` and returns the new usage, or `None` if that would exceed the limit.
     pub(crate) fn charge(&self, bytes: u64) -> Option<u64> {
         let limit = self.limit.load(Ordering::Relaxed);
         let before = self.used.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |used| {

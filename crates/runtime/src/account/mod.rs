@@ -1,5 +1,4 @@
-//! What a container uses: memory against its limit, and the processors. Shared by all instances of the
-//! container.
+//! Resource accounting for a container: memory against its limit, and CPU. Shared by all its instances.
 
 mod memory;
 mod pool;
@@ -16,7 +15,7 @@ use memory::MemoryBudget;
 pub(crate) use pool::PodAccount;
 pub(crate) use requests::RequestStats;
 
-/// A container's usage.
+/// A container's resource usage and limits.
 #[derive(Debug)]
 pub(crate) struct Account {
     memory: MemoryBudget,
@@ -32,8 +31,7 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    /// With a memory limit in bytes; zero means none, as in CRI. What the container uses counts for its
-    /// pod as well.
+    /// `memory_limit` is in bytes; zero means unlimited, as in CRI. Usage is also charged to `pod`.
     pub(crate) fn new(memory_limit: u64, pod: Arc<PodAccount>) -> Self {
         let account = Self {
             memory: MemoryBudget::default(),
@@ -51,7 +49,7 @@ impl Account {
         account
     }
 
-    /// Takes over the limits of a container's configuration.
+    /// Applies the limits from a container's configuration.
     pub(crate) fn set_limits(&self, resources: &LinuxContainerResources) {
         self.set_memory_limit(u64::try_from(resources.memory_limit_in_bytes).unwrap_or(0));
         self.cpu.set_limits(resources);
@@ -61,7 +59,7 @@ impl Account {
         self.memory.set_limit(Some(bytes).filter(|bytes| *bytes != 0));
     }
 
-    /// The limit in bytes, the container's or its pod's, if there is one.
+    /// The lower of the container's and the pod's limit in bytes, if any.
     pub(crate) fn memory_limit(&self) -> Option<u64> {
         self.memory.limit().into_iter().chain(self.pod.memory.limit()).min()
     }
@@ -74,7 +72,7 @@ impl Account {
         self.memory_peak_bytes.load(Ordering::Relaxed)
     }
 
-    /// How many of its programs have ended for want of memory.
+    /// Number of the container's processes that were OOM-killed.
     pub(crate) fn oom_kills(&self) -> u64 {
         self.oom_kills.load(Ordering::Relaxed)
     }
@@ -91,7 +89,7 @@ impl Account {
         &self.requests
     }
 
-    /// How many instances there are now.
+    /// Number of live instances.
     pub(crate) fn instances(&self) -> u64 {
         self.instances.load(Ordering::Relaxed)
     }
@@ -101,12 +99,12 @@ impl Account {
         self.cold_starts.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How many instances were made.
+    /// Number of instances ever created.
     pub(crate) fn cold_starts(&self) -> u64 {
         self.cold_starts.load(Ordering::Relaxed)
     }
 
-    /// How many requests found an instance that waited.
+    /// Number of requests that reused an idle instance.
     pub(crate) fn warm_starts(&self) -> u64 {
         self.warm_starts.load(Ordering::Relaxed)
     }
@@ -119,12 +117,12 @@ impl Account {
         self.instances.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// What its instances send and receive.
+    /// Network traffic counters of the container's instances.
     pub(crate) fn traffic(&self) -> &Arc<Traffic> {
         &self.traffic
     }
 
-    /// Takes memory, if both the container and its pod may have that much more.
+    /// Charges `bytes` to the container and its pod. Returns `false` if either limit would be exceeded.
     pub(crate) fn charge(&self, bytes: u64) -> bool {
         let Some(used) = self.memory.charge(bytes) else { return false };
         if self.pod.memory.charge(bytes).is_none() {

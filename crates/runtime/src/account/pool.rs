@@ -1,6 +1,6 @@
-//! What the containers of a pod use together, where the pod as a whole is limited (KEP-2837). The limits
-//! come as those of the pod's cgroup would: `memory.max` and `cpu.max` among the sandbox's `unified`
-//! resources. What kubelets add up in the other fields is no limit.
+//! Pod-level resource limits (KEP-2837), shared by the pod's containers. They arrive as cgroup settings:
+//! `memory.max` and `cpu.max` in the sandbox's `unified` resources. The sums that kubelets put in the other
+//! fields are not enforced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::spec::SpecError;
 
 const MEMORY: &str = "memory.max";
 const CPU: &str = "cpu.max";
-/// How cgroups write that there is no limit.
+/// The cgroup notation for "unlimited".
 const NO_LIMIT: &str = "max";
 
-/// A pod's limits and what is used of them.
+/// A pod's limits and usage.
 #[derive(Debug, Default)]
 pub(crate) struct PodAccount {
     pub(crate) memory: MemoryBudget,
@@ -24,10 +24,10 @@ pub(crate) struct PodAccount {
 }
 
 impl PodAccount {
-    /// With the limits of a sandbox's configuration.
+    /// Reads the limits from a sandbox's configuration.
     ///
     /// # Errors
-    /// [`SpecError::Limit`] for what is not written as in cgroups.
+    /// [`SpecError::Limit`] if a value is not in cgroup syntax.
     pub(crate) fn new(config: &PodSandboxConfig) -> Result<Self, SpecError> {
         let resources = config.linux.as_ref().and_then(|linux| linux.resources.as_ref());
         let value = |name: &str| resources.and_then(|resources| resources.unified.get(name));
@@ -45,7 +45,7 @@ impl PodAccount {
     }
 }
 
-/// A number, or `max`.
+/// Parses a number, or `max` as `Some(None)`. Returns `None` if invalid.
 fn parse_limit(text: &str) -> Option<Option<u64>> {
     if text == NO_LIMIT { Some(None) } else { text.parse().ok().map(Some) }
 }

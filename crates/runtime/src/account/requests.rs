@@ -1,10 +1,10 @@
-//! How many requests a container has answered, and how fast.
+//! Request counts and latencies of a container.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The classes that answers are counted in: the longest time of each, in milliseconds, and its name as
-/// Prometheus has them. The last takes all.
+/// Latency histogram buckets: the upper bound in milliseconds, and the Prometheus `le` label. The last is
+/// unbounded.
 const BUCKETS: [(u64, &str); 11] = [
     (1, "0.001"),
     (5, "0.005"),
@@ -19,7 +19,7 @@ const BUCKETS: [(u64, &str); 11] = [
     (u64::MAX, "+Inf"),
 ];
 
-/// The requests of one container.
+/// HTTP request statistics of one container.
 #[derive(Debug, Default)]
 pub(crate) struct RequestStats {
     by_bucket: [AtomicU64; BUCKETS.len()],
@@ -27,13 +27,13 @@ pub(crate) struct RequestStats {
 }
 
 impl RequestStats {
-    /// Counts a request whose answer began after `time`.
+    /// Records a request whose response started after `latency`.
     pub(crate) fn record(&self, latency: Duration) {
         let bucket = BUCKETS.iter().position(|(ms, _)| latency.as_millis() <= u128::from(*ms));
         self.by_bucket[bucket.unwrap_or(BUCKETS.len() - 1)].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a request that the runtime had to answer itself, or whose answer broke off.
+    /// Counts a request that the runtime had to answer itself, or whose response was aborted.
     pub(crate) fn count_failure(&self) {
         self.failed.fetch_add(1, Ordering::Relaxed);
     }
@@ -42,7 +42,7 @@ impl RequestStats {
         self.failed.load(Ordering::Relaxed)
     }
 
-    /// For each class its name, and how many took no longer; the last is the number of all.
+    /// Returns each bucket's label and cumulative count; the last count is the total.
     pub(crate) fn buckets(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
         let counts = self.by_bucket.iter().map(|count| count.load(Ordering::Relaxed));
         let sums = counts.scan(0, |sum, count| {

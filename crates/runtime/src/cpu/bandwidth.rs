@@ -1,20 +1,20 @@
-//! How much of the processors a container may use: a quota of time in every period. What it uses beyond
-//! that, since a guest yields only now and then, it lacks in the next ones; so the sum is exact.
+//! CPU bandwidth control: a quota of CPU time per period. Guests yield only at ticks and can overrun the
+//! quota; the excess is deducted from later periods, so the total is exact.
 
 use std::time::Duration;
 
-/// Shortest and longest period, and shortest quota, as Linux has them.
+/// Bounds of the period and the quota, as in Linux.
 const PERIOD_MIN: Duration = Duration::from_millis(1);
 const PERIOD_MAX: Duration = Duration::from_secs(1);
 const QUOTA_MIN: Duration = Duration::from_millis(1);
 
-/// A container's quota and what is left of it. Times are since any fixed moment.
+/// A container's quota and the remaining budget. Times are relative to an arbitrary fixed instant.
 #[derive(Debug, Default)]
 pub(crate) struct Bandwidth {
     limit: Option<Limit>,
-    /// Of this period; below zero when too much was used.
+    /// Budget left in this period; negative after an overrun.
     left_ns: i64,
-    /// The number of the period that `left_ns` is of.
+    /// Index of the period that `left_ns` applies to.
     period: u64,
     throttling: Throttling,
     is_throttled: bool,
@@ -26,19 +26,19 @@ struct Limit {
     period_ns: u64,
 }
 
-/// How a quota has been felt, as Linux counts it.
+/// Throttling statistics, as in Linux's `cpu.stat`.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Throttling {
     /// Periods in which the container ran.
     pub(crate) periods: u64,
-    /// Those in which it had to wait for the next.
+    /// Periods in which it was throttled.
     pub(crate) throttled_periods: u64,
-    /// Time that its guests waited, added up.
+    /// Total time that its guests were throttled.
     pub(crate) throttled_time: Duration,
 }
 
 impl Bandwidth {
-    /// Sets the limit; without a quota there is none.
+    /// Sets the limit; a `quota` of `None` removes it.
     pub(crate) fn set(&mut self, quota: Option<Duration>, period: Duration) {
         let ns = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let limit = quota.map(|quota| Limit {
@@ -66,7 +66,7 @@ impl Bandwidth {
         self.throttling
     }
 
-    /// How long a guest has to wait before it may run; none when it may now.
+    /// Returns how long a guest must wait before running, or `None` if it may run now.
     pub(super) fn throttle_delay(&mut self, now: Duration) -> Option<Duration> {
         let limit = self.limit?;
         let now_ns = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
@@ -86,7 +86,7 @@ impl Bandwidth {
             self.is_throttled = true;
             self.throttling.throttled_periods += 1;
         }
-        // Several periods, where the debt is that large.
+        // A large overrun takes several periods to repay.
         let periods = 1 + self.left_ns.unsigned_abs() / limit.quota_ns.unsigned_abs();
         let until = (self.period + periods).saturating_mul(limit.period_ns);
         Some(Duration::from_nanos(until - now_ns))

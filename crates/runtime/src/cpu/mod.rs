@@ -1,8 +1,7 @@
-//! The processors, among guests: how much each container has used, as its threads' clocks tell, and how
-//! much it may.
+//! CPU scheduling of guests: per-container usage, measured with thread CPU clocks, and limits.
 //!
-//! A guest yields at every tick of the [`ticker`]. Whether it may go on then is decided by its container's
-//! quota ([`bandwidth`]), and where others compute too, by their shares ([`run_queue`]).
+//! A guest yields at every tick of the [`ticker`]. Whether it resumes depends on its container's quota
+//! ([`bandwidth`]) and, under contention, on CPU shares ([`run_queue`]).
 
 mod bandwidth;
 mod quota;
@@ -27,11 +26,11 @@ pub(crate) use quota::Quota;
 use run_queue::RunQueue;
 use ticker::Ticker;
 
-/// The share of a container that names none, and the least there is.
+/// Default and minimum CPU shares of a container.
 const SHARES_DEFAULT: u64 = 1024;
 const SHARES_MIN: u64 = 2;
 
-/// Processor time that was used.
+/// Accumulated CPU time.
 #[derive(Debug, Default)]
 pub(crate) struct CpuTime(AtomicU64);
 
@@ -45,7 +44,7 @@ impl CpuTime {
     }
 }
 
-/// What all guests of a process compute on.
+/// Scheduling state shared by all guests in this process.
 #[derive(Debug)]
 pub(crate) struct CpuScheduler {
     ticker: Ticker,
@@ -54,7 +53,7 @@ pub(crate) struct CpuScheduler {
 }
 
 impl CpuScheduler {
-    /// For guests that run on this many threads.
+    /// Creates a scheduler for guests that run on `threads` threads.
     pub(crate) fn new(engine: &Engine, threads: usize) -> std::io::Result<Self> {
         Ok(Self {
             ticker: Ticker::start(engine)?,
@@ -64,20 +63,20 @@ impl CpuScheduler {
     }
 }
 
-/// A container's use of the processors, and its limits. Shared by all its instances.
+/// A container's CPU usage and limits. Shared by all its instances.
 #[derive(Debug)]
 pub(crate) struct Cpu {
     used: CpuTime,
     shares: AtomicU64,
-    /// Time by share, as far as others waited for it.
+    /// CPU time weighted by shares; advances only under contention.
     vruntime: AtomicU64,
     quota: Quota,
-    /// What the container shares with the others of its pod.
+    /// The pod-level quota, shared with the pod's other containers.
     pod: Arc<Quota>,
 }
 
 impl Cpu {
-    /// Of a container whose pod may spend so much as a whole.
+    /// `pod` is the quota of the container's pod as a whole.
     pub(crate) fn new(pod: Arc<Quota>) -> Self {
         Self {
             used: CpuTime::default(),
@@ -88,7 +87,7 @@ impl Cpu {
         }
     }
 
-    /// Takes effect at once. What is zero means "none", as in CRI.
+    /// Takes effect immediately. Zero means unset, as in CRI.
     pub(crate) fn set_limits(&self, resources: &LinuxContainerResources) {
         let us = |value: i64| u64::try_from(value).ok().filter(|us| *us > 0).map(Duration::from_micros);
         self.quota.set(us(resources.cpu_quota), us(resources.cpu_period));
@@ -105,7 +104,7 @@ impl Cpu {
         self.shares.load(Ordering::Relaxed)
     }
 
-    /// Time that its guests have computed.
+    /// CPU time used by the container's guests.
     pub(crate) fn used(&self) -> Duration {
         self.used.get()
     }
@@ -114,8 +113,8 @@ impl Cpu {
         self.quota.throttling()
     }
 
-    /// Runs a guest's future as far as the container's limits and its neighbours let it. What it takes counts for
-    /// its `process` too.
+    /// Drives a guest's future, subject to the container's quota and shares. CPU time is also charged to
+    /// `process`.
     pub(crate) async fn run<F: Future>(
         &self,
         scheduler: &CpuScheduler,
@@ -126,7 +125,7 @@ impl Cpu {
         let detector = Arc::new(YieldDetector::default());
         let waker = Waker::from(Arc::clone(&detector));
         let mut position = scheduler.run_queue.position();
-        // What the last turn cost, while the guest wants another.
+        // The cost of the last time slice, if the guest is still runnable.
         let mut last_cost = None;
         loop {
             if let Some(cost) = last_cost.take() {
@@ -163,7 +162,7 @@ impl Cpu {
                 SliceOutcome::Yielded(spent) => {
                     let shares = self.shares.load(Ordering::Relaxed);
                     last_cost = Some(spent.saturating_mul(SHARES_DEFAULT) / shares);
-                    // Others on this thread come first, the turn is kept meanwhile.
+                    // Let other tasks on this thread run, without giving up the slot in the run queue.
                     tokio::task::yield_now().await;
                 }
             }
@@ -175,8 +174,7 @@ impl Cpu {
         self.quota.throttle_delay(now).max(self.pod.throttle_delay(now))
     }
 
-    /// Keeps the clock going while a guest is on this thread, and counts the thread's time, in
-    /// nanoseconds.
+    /// Runs `guest` with the ticker active. Charges and returns the thread CPU time used, in nanoseconds.
     fn poll<T>(&self, scheduler: &CpuScheduler, guest: impl FnOnce() -> T) -> (u64, T) {
         let is_limited = self.quota.is_limited() || self.pod.is_limited();
         let running = scheduler.ticker.enter(is_limited);
@@ -191,16 +189,16 @@ impl Cpu {
     }
 }
 
-/// How a guest left its thread.
+/// How a guest's time slice ended.
 enum SliceOutcome<T> {
     Finished(T),
-    /// Its container's quota is used up for so long.
+    /// The quota is exhausted for this long.
     Throttled(Duration),
-    /// It wants to go on at once. With the time that it has taken, in nanoseconds.
+    /// The guest is still runnable. Holds the CPU time used, in nanoseconds.
     Yielded(u64),
 }
 
-/// Tells a guest that yields from one that waits: the first wakes itself before it leaves.
+/// A waker that distinguishes yielding from blocking: a yielding guest wakes itself during the poll.
 #[derive(Debug, Default)]
 struct YieldDetector {
     woken: AtomicBool,

@@ -1,4 +1,4 @@
-//! A quota of processor time that several guests spend together: a container's own, and its pod's.
+//! A CPU quota shared by several guests: a container's or a pod's.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -7,26 +7,26 @@ use parking_lot::Mutex;
 
 use super::bandwidth::{Bandwidth, Throttling};
 
-/// The period of a quota that comes without one, as Linux has it.
+/// The default period, as in Linux.
 const PERIOD_DEFAULT: Duration = Duration::from_millis(100);
 
-/// What may be spent; everything, until it is limited.
+/// A thread-safe CPU quota; unlimited by default.
 #[derive(Debug, Default)]
 pub(crate) struct Quota {
     bandwidth: Mutex<Bandwidth>,
-    /// Whether there is a limit, without the lock.
+    /// Whether there is a limit, readable without taking the lock.
     is_limited: AtomicBool,
 }
 
 impl Quota {
-    /// Sets the time for each period; without any there is no limit.
+    /// Sets the CPU time per period; a `quota` of `None` removes the limit.
     pub(crate) fn set(&self, quota: Option<Duration>, period: Option<Duration>) {
         let mut bandwidth = self.bandwidth.lock();
         bandwidth.set(quota, period.unwrap_or(PERIOD_DEFAULT));
         self.is_limited.store(bandwidth.is_limited(), Ordering::Relaxed);
     }
 
-    /// The time for each period, if it is limited, and the period.
+    /// Returns the quota, if any, and the period.
     pub(super) fn get(&self) -> (Option<Duration>, Duration) {
         self.bandwidth.lock().get().map_or((None, PERIOD_DEFAULT), |(quota, period)| (Some(quota), period))
     }
@@ -39,7 +39,7 @@ impl Quota {
         self.bandwidth.lock().throttling()
     }
 
-    /// How long a guest has to wait before it may run; none when it may now.
+    /// Returns how long a guest must wait before running, or `None` if it may run now.
     pub(super) fn throttle_delay(&self, now: impl FnOnce() -> Duration) -> Option<Duration> {
         if self.is_limited() { self.bandwidth.lock().throttle_delay(now()) } else { None }
     }

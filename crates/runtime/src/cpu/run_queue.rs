@@ -72,7 +72,7 @@ impl QueuePosition<'_> {
                 }
             }
             TaskState::Running => match queue.waiting.first_key_value() {
-                // A turn that nobody waited for costs nothing.
+                // An uncontended time slice is not charged.
                 None => vruntime.store(queue.min_vruntime, Ordering::Relaxed),
                 Some((&(first, _), _)) => {
                     let mine = vruntime.fetch_add(cost, Ordering::Relaxed).saturating_add(cost);
@@ -132,7 +132,7 @@ impl QueueState {
 mod tests {
     use super::*;
 
-    /// Lets guests that always want to compute run for many turns; how many each has had.
+    /// Simulates CPU-bound guests and returns the number of time slices each got.
     fn shares(threads: usize, shares: &[u64]) -> Vec<usize> {
         let run_queue = RunQueue::new(threads);
         let mut positions: Vec<_> = shares.iter().map(|_| run_queue.position()).collect();
@@ -148,7 +148,7 @@ mod tests {
                     ran += 1;
                 }
             }
-            // Some may have passed their turn on to one that was asked before.
+            // A guest may have handed its slice to one that was already polled.
             assert!(ran <= 2 * threads);
         }
         counts

@@ -1,5 +1,5 @@
-//! The clock that makes guests yield: one thread that advances the engine's epoch while
-//! any guest is on a thread, and sleeps when none is.
+//! The epoch ticker that makes guests yield: a thread that increments the engine's epoch while any guest is
+//! running, and parks otherwise.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -8,16 +8,15 @@ use std::time::{Duration, Instant};
 
 use wasmtime::{Engine, EngineWeak};
 
-/// How long a guest keeps a thread before others get their turn, and so the longest that
-/// a kill waits for one that never calls the host.
+/// A guest's time slice. Also bounds the time to kill a guest that never calls the host.
 const TICK: Duration = Duration::from_millis(10);
-/// How long it is while a guest has a quota, which a long tick would overrun.
+/// The tick while a guest with a quota is running, since a long tick would overrun the quota.
 const FINE_TICK: Duration = Duration::from_millis(1);
-/// The clock runs on for this long after the last guest yielded, so that a server with
-/// steady traffic does not wake a thread for every request.
+/// How long ticking continues after the last guest yielded, so that steady traffic does not unpark the thread
+/// for every request.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// Counts the guests on threads. Dropping it ends the clock.
+/// Tracks running guests. Dropping it stops the ticker thread.
 #[derive(Debug)]
 pub(crate) struct Ticker {
     shared: Arc<Shared>,
@@ -27,13 +26,13 @@ pub(crate) struct Ticker {
 #[derive(Debug, Default)]
 struct Shared {
     running: AtomicUsize,
-    /// Those of them that have a quota.
+    /// Running guests that have a quota.
     limited: AtomicUsize,
     parked: AtomicBool,
     stopped: AtomicBool,
 }
 
-/// A guest on a thread.
+/// Guard that marks a guest as running.
 #[derive(Debug)]
 pub(crate) struct RunningGuest<'a> {
     shared: &'a Shared,
@@ -50,7 +49,7 @@ impl Ticker {
         Ok(Self { shared, thread: thread.thread().clone() })
     }
 
-    /// To be called before a guest runs, and held until it yields.
+    /// Call before polling a guest, and hold the guard until it yields.
     pub(crate) fn enter(&self, is_limited: bool) -> RunningGuest<'_> {
         self.shared.running.fetch_add(1, Ordering::SeqCst);
         if is_limited {
@@ -98,7 +97,7 @@ impl Shared {
         }
     }
 
-    /// Says that it sleeps before it looks once more, so that no guest is missed.
+    /// Sets `parked` before rechecking `running`, so that no wake-up is lost.
     fn park(&self) {
         self.parked.store(true, Ordering::SeqCst);
         while self.running.load(Ordering::SeqCst) == 0 && !self.stopped.load(Ordering::SeqCst) {

@@ -1,5 +1,5 @@
-//! A directory as a store of values by key: a file for each, under the key with everything but letters and
-//! digits escaped. A value is replaced as a whole, so that nobody sees half of one.
+//! A key-value store in a directory: one file per key, named by percent-encoding everything but letters and
+//! digits. Values are replaced atomically.
 
 use std::sync::Arc;
 
@@ -14,13 +14,13 @@ use super::permissions::{Credentials, SEARCH, WRITE};
 
 /// Longest value, in bytes.
 const VALUE_BYTES_MAX: u64 = 16 << 20;
-/// What begins the name of a value that is not complete, as no key's does.
+/// Prefix of temporary files. No encoded key starts with it.
 const TEMP_PREFIX: &str = ".";
 
-/// Turns of those who count: by the bucket's number, so that few wait for others'.
+/// Locks that serialise increments, striped by the bucket's inode number to reduce contention.
 static INCREMENT_LOCKS: [Mutex<()>; 16] = [const { Mutex::new(()) }; 16];
 
-/// Clones are the same bucket. With who uses it, unless that is somebody who may do everything.
+/// A handle to a bucket, with the caller's credentials; `None` skips permission checks.
 #[derive(Clone)]
 pub struct Bucket(pub(super) Directory, Option<Arc<Credentials>>);
 
@@ -66,7 +66,7 @@ impl Bucket {
         renamed
     }
 
-    /// That there is none is no error.
+    /// Deleting a missing key succeeds.
     pub(crate) fn delete(&self, key: &str) -> Result<()> {
         self.check_writable()?;
         match self.0.remove_file(&file_name(key)?) {
@@ -75,7 +75,7 @@ impl Bucket {
         }
     }
 
-    /// Adds to a number, which is kept as its digits.
+    /// Adds `delta` to a value stored as decimal text, and returns the sum.
     pub(crate) fn increment(&self, key: &str, delta: u64) -> Result<u64> {
         let (_, number) = self.0.identity()?;
         let _guard = INCREMENT_LOCKS[number as usize % INCREMENT_LOCKS.len()].lock();
@@ -117,8 +117,8 @@ fn file_name(key: &str) -> Result<String> {
 }
 
 impl super::ContainerFs {
-    /// The bucket of this name: the pod's own, which is in memory, where it is empty; else a directory among
-    /// the container's files, by its absolute path, made where it is not there. None is any other.
+    /// Opens a bucket. The empty name is the pod's in-memory bucket; an absolute path is a directory in the
+    /// container, created if missing. Returns `None` for any other name.
     pub(crate) fn bucket(&self, name: &str) -> Option<Result<Bucket>> {
         if name.is_empty() {
             let volume = self.0.volumes.get_or_create(super::KEY_VALUES, None, None);

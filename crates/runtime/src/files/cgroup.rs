@@ -1,6 +1,5 @@
-//! A container's limits and what it uses of them, as the files in which cgroups (version 2) tell them: many programs
-//! read there how many threads and how much memory they may have. They are written anew whenever somebody looks, so
-//! that they show limits that change while the container runs.
+//! Exposes a container's limits and usage as cgroup v2 files, which many programs read to size thread pools
+//! and heaps. The files are generated on each lookup, so they reflect limits changed at run time.
 
 use std::sync::Arc;
 
@@ -8,15 +7,15 @@ use super::generated::GeneratedDirectory;
 use crate::account::Account;
 use crate::process::PROCESSES_MAX;
 
-/// Where programs look.
+/// The standard mount point.
 pub(super) const PATH: &str = "/sys/fs/cgroup";
-/// How a limit is written that does not exist.
+/// The cgroup notation for "unlimited".
 const NO_LIMIT: &str = "max";
-/// The weight of a container with the least and with the most shares, and those.
+/// The range of `cpu.weight`, and the range of shares that maps to it.
 const WEIGHTS: (u64, u64) = (1, 10_000);
 const SHARES: (u64, u64) = (2, 262_144);
 
-/// The files of the container that has this account.
+/// Returns the cgroup directory for a container's account.
 pub(super) fn directory(account: &Arc<Account>) -> GeneratedDirectory {
     let account = Arc::downgrade(account);
     GeneratedDirectory::new(move || {
@@ -54,8 +53,8 @@ fn files(account: &Account) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// The weight of so many shares, by the curve through (2, 1), (1024, 100) and (262144, 10000) that container runtimes
-/// use (KEP-2254).
+/// Converts CPU shares to `cpu.weight` with the curve through (2, 1), (1024, 100) and (262144, 10000) that
+/// container runtimes use (KEP-2254).
 fn weight(shares: u64) -> u64 {
     if shares <= SHARES.0 {
         return WEIGHTS.0;

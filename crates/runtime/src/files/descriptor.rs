@@ -1,4 +1,4 @@
-//! `wasi:filesystem` over a container's files: the handles of a guest, and the calls on them.
+//! Implements `wasi:filesystem` descriptors on a container's file system.
 
 use std::time::{Duration, SystemTime};
 use std::vec;
@@ -24,7 +24,7 @@ use super::path::BaseDirectory;
 use super::stream::{self, Reader, Writer};
 use crate::handles::{retag, retag_owned};
 
-/// What a guest's descriptor is.
+/// The resource table entry behind a guest's descriptor.
 struct DescriptorEntry {
     description: FileDescription,
     _permit: OwnedSemaphorePermit,
@@ -63,7 +63,7 @@ impl Files<'_> {
         WasiCliCtxView { ctx: self.cli, table: self.table }
     }
 
-    /// A standard stream to write to.
+    /// Opens stdout or stderr as an output stream.
     fn output(&mut self, standard: StandardStream) -> FsResult<Resource<DynOutputStream>> {
         let stream = match standard {
             StandardStream::Input => return Err(ErrorCode::BadDescriptor.into()),
@@ -87,7 +87,7 @@ impl Files<'_> {
     }
 }
 
-/// Does what may wait for the disk where that holds up nobody else.
+/// Runs disk I/O on the blocking thread pool.
 async fn blocking<T: Send + 'static>(operation: impl FnOnce() -> Result<T> + Send + 'static) -> FsResult<T> {
     Ok(spawn_blocking(operation).await?)
 }
@@ -115,7 +115,7 @@ impl Host for Files<'_> {
 }
 
 impl HostDescriptor for Files<'_> {
-    /// Advice changes no result, and the host's cache knows better.
+    /// Ignored: advice changes no result, and caching is left to the host.
     async fn advise(
         &mut self,
         fd: Resource<Descriptor>,
@@ -403,9 +403,9 @@ fn times(accessed: NewTimestamp, modified: NewTimestamp) -> Result<NewTimes> {
     Ok((time(accessed)?, time(modified)?))
 }
 
-/// The names in a directory, as far as they were fetched.
+/// A directory stream and its current batch of entries.
 struct Listing {
-    /// Away while more are fetched.
+    /// `None` while a batch is being fetched, and at the end.
     names: Option<DirStream>,
     fetched: vec::IntoIter<(String, DescriptorType)>,
     _permit: OwnedSemaphorePermit,

@@ -1,14 +1,14 @@
-//! Devices that programs expect in `/dev`. Each container has these; what a pod mounts there takes their place.
+//! The standard devices in every container's `/dev`. A pod's mounts override them.
 
 use rand::RngCore as _;
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 
 use super::node::{FileId, Result, stat};
 
-/// The file system that devices are said to be on: trees count from 0, and hosts have small numbers.
+/// The device number reported for these, distinct from those of trees and of host file systems.
 const FILE_SYSTEM: u64 = u64::MAX;
 
-/// Where each is.
+/// The devices by path.
 pub(super) const ALL: [(&str, Device); 7] = [
     ("/dev/null", Device::Null),
     ("/dev/zero", Device::Zero),
@@ -24,7 +24,7 @@ pub(crate) enum Device {
     Null,
     Zero,
     Random,
-    /// A standard stream of whoever opens it. It is read and written as that, and not as a file.
+    /// A standard stream of the opening process. I/O goes through that stream, not through the file.
     Standard(StandardStream),
 }
 
@@ -46,7 +46,7 @@ impl Device {
         Ok(buffer.len())
     }
 
-    /// All but the standard streams take everything, and keep nothing.
+    /// Discards the data. Unsupported for the standard streams.
     pub(super) fn write(self) -> Result<()> {
         if matches!(self, Self::Standard(_)) { Err(ErrorCode::Unsupported) } else { Ok(()) }
     }

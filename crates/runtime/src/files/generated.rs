@@ -1,5 +1,4 @@
-//! Directories whose files are written anew whenever somebody looks, as those of Linux's `/proc` and `/sys` are. They
-//! take no memory in between.
+//! Directories generated on each lookup, like Linux's `/proc` and `/sys`. They use no memory in between.
 
 use std::sync::Arc;
 
@@ -11,7 +10,7 @@ use super::tree::{self, Backing, Tree};
 /// Files by their relative paths, with their contents.
 pub(super) type GeneratedFiles = Vec<(String, String)>;
 
-/// A read-only directory, and what says its files.
+/// A read-only directory whose files come from a callback.
 pub(crate) struct GeneratedDirectory(Box<dyn Fn() -> GeneratedFiles + Send + Sync>);
 
 impl GeneratedDirectory {
@@ -19,7 +18,7 @@ impl GeneratedDirectory {
         Self(Box::new(texts))
     }
 
-    /// The same, mounted `at`, with its `masked` files empty and without the files of its masked directories.
+    /// Applies masked paths, given the `mount_path`: masked files and directories appear empty.
     pub(super) fn masked(self, mount_path: &'static str, masked: Vec<String>) -> Self {
         if masked.is_empty() {
             return self;
@@ -37,7 +36,7 @@ impl GeneratedDirectory {
         })
     }
 
-    /// The directory as it is now.
+    /// Generates the directory's current contents.
     pub(super) fn snapshot(&self) -> Result<Arc<tree::Directory>> {
         let texts = (self.0)();
         let bytes = texts.iter().map(|(_, text)| text.len() as u64).sum();

@@ -1,7 +1,7 @@
-//! Character devices of the host that a container's configuration names (CRI's `devices`).
+//! Host character devices passed to a container (CRI's `devices`).
 //!
-//! A serial line may say nothing for hours, so no thread waits for one: it is opened without blocking and polled.
-//! Only devices that cannot be polled, such as I²C, are read and written on a thread. WASI has no `ioctl`.
+//! A serial line can be silent for hours, so devices are opened non-blocking and polled. Only those that
+//! cannot be polled, such as I²C, use a blocking thread. WASI has no `ioctl`.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -27,7 +27,7 @@ pub(crate) struct HostDevice {
     pub(crate) is_writable: bool,
 }
 
-/// One that is open. Clones are the same one.
+/// An open device. Clones share the file descriptor.
 #[derive(Clone)]
 pub(crate) struct OpenDevice {
     file: Arc<File>,
@@ -35,7 +35,7 @@ pub(crate) struct OpenDevice {
     async_fd: Option<Arc<AsyncFd<Arc<File>>>>,
 }
 
-/// What is told of any of them.
+/// The metadata reported for every device.
 pub(super) fn device_stat() -> DescriptorStat {
     stat(DescriptorType::CharacterDevice, 1, 0, None)
 }
@@ -54,7 +54,7 @@ impl HostDevice {
             (false, true) => OFlags::WRONLY,
             (false, false) => return Err(ErrorCode::Access),
         };
-        // A terminal must not become that of this process.
+        // A terminal must not become this process's controlling terminal.
         let flags = access | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(&self.path, flags, Mode::empty()).map_err(io::Error::from)?);
         if !file.metadata()?.file_type().is_char_device() {
@@ -74,7 +74,7 @@ impl OpenDevice {
         Ok((data.dev(), data.ino()))
     }
 
-    /// Waits for some bytes; none at the end. Dropping the future takes none from a device that is polled.
+    /// Reads up to `size` bytes; empty at EOF. Cancel safe if the device can be polled.
     pub(crate) async fn read(self, size: usize) -> Result<Bytes> {
         let read = move |mut file: &File| {
             let mut bytes = vec![0; size];
@@ -102,7 +102,7 @@ impl OpenDevice {
         Ok(())
     }
 
-    /// Whether reading, or writing, would not wait now.
+    /// Whether a read or write, according to `interest`, would not block.
     pub(crate) fn is_ready(&self, interest: Interest) -> bool {
         let events = if interest.is_readable() { PollFlags::IN } else { PollFlags::OUT };
         poll(&mut [PollFd::new(&self.file, events)], Some(&Timespec::default())) != Ok(0)
@@ -111,10 +111,10 @@ impl OpenDevice {
     /// Waits until [`OpenDevice::is_ready`].
     pub(crate) async fn ready(self, interest: Interest) {
         let Some(async_fd) = &self.async_fd else { return };
-        // What tokio remembers may be older than the last read.
+        // tokio's cached readiness may predate the last read.
         let check =
             |_: &_| if self.is_ready(interest) { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) };
-        // The read or write that follows reports what is wrong.
+        // The following read or write reports any error.
         let _ = async_fd.async_io(interest, check).await;
     }
 }

@@ -1,4 +1,4 @@
-//! A container's files: one tree from `/` down, which all its instances share and nobody else sees.
+//! A container's file system: one private tree from `/` down, shared by all its instances.
 //!
 //! | below | is | written |
 //! |---|---|---|
@@ -6,16 +6,15 @@
 //! | everything else | the container's own, gone with it | up to a quota, unless the root is read-only |
 //! | a mount | a directory or file of the host, an image's files, or a volume in memory | as the pod says |
 //!
-//! wasmtime-wasi gives guests directories of the host, each for itself. With those a writable root would
-//! be a copy of the image for every container, nothing would bound what a guest writes, a single file
-//! could not be mounted, and links would end at the edge of a mount. So `wasi:filesystem` is implemented
-//! here, over three things: [`tree`], names in memory over an image's files; [`host`], mounted
-//! directories; and [`path`], the only place where paths and links are followed, always as text and from
-//! the guest's own root. A container that writes nothing has no file of its own on the host, and one
-//! that rests has none open.
+//! wasmtime-wasi only offers independent preopened host directories. With those, a writable root would need a
+//! copy of the image per container, writes would be unbounded, single files could not be mounted, and
+//! symlinks could not cross mounts. So `wasi:filesystem` is implemented here, in three parts: [`tree`], an
+//! in-memory overlay on the image; [`host`], mounted host directories; and [`path`], the only code that
+//! resolves paths and symlinks, always within the guest's root. A container that writes nothing has no files
+//! on the host, and an idle one has none open.
 //!
-//! What a container wrote is removed when it has ended: nobody can look at it any more. What is left by
-//! a runtime that was killed goes when the next one starts.
+//! A container's writable layer is deleted when it exits, since nothing can read it afterwards. Leftovers of
+//! a killed runtime are deleted at the next start.
 
 mod bucket;
 mod cgroup;
@@ -67,86 +66,87 @@ use proc::MountTable;
 pub(crate) use restrictions::Restrictions;
 use tree::{Backing, Tree};
 
-/// Files and directories that the instances of one container may have open at a time, since each may be
-/// one that the host has open. The next one is refused as if memory were short.
+/// Maximum open files and directories per container, since each may hold a host descriptor. Further opens
+/// fail with `InsufficientMemory`.
 const OPEN_MAX: usize = 1024;
-/// Bytes that a volume in memory may hold when its pod sets no limit.
+/// Size limit of an in-memory volume if the pod sets none.
 const MEMORY_BYTES_DEFAULT: u64 = 256 << 20;
 /// A directory that programs expect, which few images have.
 const TMP_DIR: &str = "tmp";
-/// The volume of a pod's own `wasi:keyvalue` bucket: no volume of Kubernetes can have this name.
+/// Name of the volume behind a pod's `wasi:keyvalue` bucket; not a valid Kubernetes volume name.
 const KEY_VALUES: &str = "wasi:keyvalue";
 
-/// The files of one container. Clones are the same ones.
+/// A shared handle to one container's file system.
 #[derive(Clone)]
 pub(crate) struct ContainerFs(Arc<Inner>);
 
 struct Inner {
-    /// There until it is dropped.
+    /// `None` only during drop.
     top: Option<Arc<tree::Directory>>,
     writable: bool,
-    /// Directories of the host that guests can write to, by their real paths.
+    /// Canonical paths of the host directories that guests can write to.
     writable_host_dirs: Vec<PathBuf>,
     mounts: Arc<MountTable>,
-    /// The masked paths outside of `/proc`, for what is not looked up here: programs, and `/sys/fs/cgroup` at first.
+    /// Masked paths outside `/proc`, for what mounts cannot mask: programs, and the later `/sys/fs/cgroup`
+    /// mount.
     masks: Vec<String>,
     open_permits: Arc<Semaphore>,
     credentials: Arc<Credentials>,
-    /// Of the pod.
+    /// The pod's in-memory volumes.
     volumes: Arc<Volumes>,
-    /// Its files stay while somebody has this.
+    /// Keeps the image's files on disk.
     _image: Option<coracle_images::Root>,
 }
 
-/// What a container's files are made of.
+/// The parameters of a container's file system.
 pub(crate) struct Layout<'a> {
     pub(crate) image: Option<coracle_images::Root>,
-    /// Where on the host its own files go; made for the first.
+    /// Host directory of the writable layer; created with its first file.
     pub(crate) upper_dir: &'a Path,
-    /// Bytes that it may write outside of its volumes.
+    /// Quota of the writable layer in bytes; volumes do not count.
     pub(crate) bytes_max: u64,
     pub(crate) writable: bool,
-    /// Directories that must be there, by absolute paths.
+    /// Absolute paths of directories to create if missing.
     pub(crate) directories: &'a [&'a str],
     pub(crate) mounts: Vec<MountPoint>,
     pub(crate) restrictions: Restrictions<'a>,
     /// The kernel parameters that the pod sets.
     pub(crate) sysctls: HashMap<String, String>,
-    /// The pod's volumes in memory.
+    /// The pod's in-memory volumes.
     pub(crate) volumes: Arc<Volumes>,
-    /// Who the container's programs are.
+    /// The user and groups that the container runs as.
     pub(crate) credentials: Credentials,
-    /// The user and the group to whom the image's files belong.
+    /// The UID and GID that own the image's files.
     pub(crate) image_owner: (u32, u32),
 }
 
-/// Something that is mounted into a container.
+/// A mount to create in a container.
 pub(crate) struct MountPoint {
-    /// Where, as an absolute path.
+    /// The absolute path in the container.
     pub(crate) target: String,
     pub(crate) source: MountSource,
     pub(crate) writable: bool,
-    /// The group to which it belongs (`fsGroup`), if it is one of the pod's volumes.
+    /// The owning group (`fsGroup`), for pod volumes.
     pub(crate) group: Option<u32>,
 }
 
 pub(crate) enum MountSource {
-    /// The real path of a directory of the host.
+    /// The canonical path of a host directory.
     Directory(PathBuf),
-    /// That of a file.
+    /// The canonical path of a host file.
     File(PathBuf),
-    /// A file that is nowhere else, with this content.
+    /// An in-memory file with this content.
     Text(String),
     Device(Device),
     HostDevice(HostDevice),
     Generated(GeneratedDirectory),
     /// A directory of an image.
     Image(coracle_images::Root, String),
-    /// A directory of a volume in memory.
+    /// A directory of an in-memory volume.
     Memory(Volume, String),
 }
 
-/// A mount cannot be made: where, and why.
+/// A mount could not be created.
 #[derive(Debug)]
 pub(crate) struct MountFailed {
     pub(crate) target: String,
@@ -154,10 +154,10 @@ pub(crate) struct MountFailed {
 }
 
 impl ContainerFs {
-    /// Lays mounts over an image's files.
+    /// Builds the file system from an image and mounts.
     ///
     /// # Errors
-    /// When there is no place for one of them, or nothing to mount.
+    /// If a mount point cannot be created or a source is missing.
     pub(crate) fn new(layout: Layout<'_>) -> Result<Self, MountFailed> {
         let Layout { image, upper_dir, bytes_max, writable, directories, mut mounts, volumes, .. } = layout;
         let backing = Backing::Disk(upper_dir.to_path_buf());
@@ -166,7 +166,7 @@ impl ContainerFs {
         let path = image.as_ref().map(coracle_images::Root::path);
         let top = Tree::create_root(backing, bytes_max, path, permissions);
         let root = Directory::Tree(Arc::clone(&top), true);
-        // Those that others are mounted in come first.
+        // Mount parents before their children.
         mounts.sort_by_cached_key(|mount| mount.target.matches('/').count());
         for (target, device) in device::ALL {
             let failed = |code| MountFailed { target: target.to_owned(), code };
@@ -212,7 +212,7 @@ impl ContainerFs {
         })))
     }
 
-    /// The directory `/`, as a guest has it.
+    /// The directory `/`, with the guest's credentials.
     pub(crate) fn base(&self) -> BaseDirectory {
         match &self.0.top {
             Some(top) => {
@@ -224,20 +224,20 @@ impl ContainerFs {
         }
     }
 
-    /// The right to have one more file open; none where a guest has too many.
+    /// Acquires a permit for one open file, or returns `None` at the container's limit.
     pub(crate) fn open_file_permit(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.0.open_permits).try_acquire_owned().ok()
     }
 
-    /// Who the container's programs are.
+    /// The user and groups that the container runs as.
     pub(crate) fn credentials(&self) -> &Arc<Credentials> {
         &self.0.credentials
     }
 
-    /// Shows the container's limits below `/sys/fs/cgroup`, unless something else is there.
+    /// Mounts the container's cgroup files at `/sys/fs/cgroup`, unless that path exists.
     ///
     /// # Errors
-    /// When there is no place for them.
+    /// If the mount point cannot be created.
     pub(crate) fn mount_cgroup_files(&self, account: &Arc<Account>) -> FileResult<()> {
         let Some(top) = &self.0.top else { return Ok(()) };
         let root = Directory::Tree(Arc::clone(top), true);
@@ -262,10 +262,10 @@ impl ContainerFs {
         self.0.top.as_ref().map_or(0, |top| top.used_bytes())
     }
 
-    /// A file as a guest would read it, by its absolute path. Waits for the disk.
+    /// Reads a file by absolute path, with the guest's permissions. Blocking.
     ///
     /// # Errors
-    /// When there is none, or it has more than `bytes_max` bytes.
+    /// If the file cannot be read or is larger than `bytes_max`.
     pub(crate) fn read(&self, path: &str, bytes_max: u64) -> io::Result<Vec<u8>> {
         let read = || -> node::Result<Vec<u8>> {
             let found = resolve(&self.base(), path.trim_start_matches('/'), true)?;
@@ -275,16 +275,16 @@ impl ContainerFs {
         read().map_err(|code| io::Error::other(format!("{path}: {code}")))
     }
 
-    /// Whether its guests can put something into this directory of the host.
+    /// Whether the container's guests can write to this host directory.
     pub(crate) fn can_write(&self, directory: &Path) -> bool {
         self.0.writable_host_dirs.iter().any(|writable_host_dirs| directory.starts_with(writable_host_dirs))
     }
 }
 
-/// A file of an image, by its absolute path. Waits for the disk.
+/// Reads a file of an image by absolute path. Blocking.
 ///
 /// # Errors
-/// When there is none, or it has more than `bytes_max` bytes.
+/// If the file cannot be read or is larger than `bytes_max`.
 pub(crate) fn read_image_file(
     image: &coracle_images::Root,
     path: &str,
@@ -298,7 +298,7 @@ pub(crate) fn read_image_file(
     }
 }
 
-/// Everything in a file, unless that is more than `bytes_max`.
+/// Reads a whole file; fails if it is larger than `bytes_max`.
 fn read_all(file: &node::File, bytes_max: u64) -> node::Result<Vec<u8>> {
     let file = file.open(false, false)?;
     let size = file.stat()?.size;
@@ -348,17 +348,17 @@ fn mount(
     };
     let (parent, name) = target.rsplit_once('/').ok_or(types::ErrorCode::Invalid)?;
     let parent = create_dir_all(root, parent)?;
-    // A mount in the place of a link goes where the link leads.
+    // If the mount point is a symlink, mount on its target.
     let base = BaseDirectory::root(root.clone());
     let found = resolve(&base, target.trim_start_matches('/'), true)?;
     let (parent, name) = found.entry.unwrap_or((parent, name.to_owned()));
     parent.mount(&name, Mount::new(source, writable, group))
 }
 
-/// Makes the directory that everybody may write to.
+/// Creates a world-writable `/tmp`.
 fn create_tmp(root: &Directory) -> node::Result<()> {
     let base = BaseDirectory::root(root.clone());
-    // One that the image has keeps its mode, and a volume its own.
+    // A `/tmp` from the image or a volume keeps its mode.
     if resolve(&base, TMP_DIR, true)?.node.is_none()
         && let Directory::Tree(directory, _) = create_dir_all(root, TMP_DIR)?
     {
@@ -367,7 +367,7 @@ fn create_tmp(root: &Directory) -> node::Result<()> {
     Ok(())
 }
 
-/// A directory of a tree, made where it is not there if `make`.
+/// Resolves a directory in a tree, creating it if it is missing and `create` is set.
 fn subdirectory(top: Arc<tree::Directory>, path: &str, create: bool) -> node::Result<Arc<tree::Directory>> {
     let path = path.trim_matches('/');
     if path.is_empty() {
@@ -387,7 +387,7 @@ fn subdirectory(top: Arc<tree::Directory>, path: &str, create: bool) -> node::Re
 impl Drop for Inner {
     fn drop(&mut self) {
         let Some(top) = self.top.take() else { return };
-        // Many files may have to be removed, for which no guest should wait.
+        // Deleting many files is slow and must not block a guest thread.
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) if top.used_bytes() > 0 => drop(runtime.spawn_blocking(move || drop(top))),
             _ => drop(top),
@@ -401,10 +401,10 @@ impl fmt::Debug for ContainerFs {
     }
 }
 
-/// Gives a file of the host a second name, unless that is there. No link on the way is followed.
+/// Hard-links a host file, unless `to` exists. Follows no symlinks in `from`.
 ///
 /// # Errors
-/// When the disk refuses, as between file systems.
+/// If the link cannot be created, for example across file systems.
 pub(crate) fn hard_link(from: &Path, to: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (from.parent(), from.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
@@ -416,18 +416,17 @@ pub(crate) fn hard_link(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// A directory in memory, which the containers of a pod share.
+/// An in-memory volume, shared by the containers of a pod.
 #[derive(Clone)]
 pub(crate) struct Volume(Arc<tree::Directory>);
 
-/// The volumes in memory of one pod, by name. They end with it, or with the runtime.
+/// A pod's in-memory volumes by name. They last until the pod or the runtime ends.
 #[derive(Default)]
 pub(crate) struct Volumes(Mutex<HashMap<String, Volume>>);
 
 impl Volumes {
-    /// The volume of this name, made for the first container. It holds `bytes_max` bytes; none is the
-    /// default.
-    /// Its files belong to `group`, if one is given.
+    /// Returns the named volume, creating it on first use. `bytes_max` is its size limit (`None` for the
+    /// default), and `group` owns its files.
     pub(crate) fn get_or_create(&self, name: &str, bytes_max: Option<u64>, group: Option<u32>) -> Volume {
         let mut volumes = self.0.lock();
         let mode = if group.is_some() { 0o2777 } else { 0o777 };
@@ -444,10 +443,10 @@ impl fmt::Debug for Volumes {
     }
 }
 
-/// A guest's files: what the bindings are implemented for. Without a root it has none.
+/// Host state for the `wasi:filesystem` bindings. Without `root` the guest has no files.
 pub(crate) struct Files<'a> {
     pub(crate) root: Option<&'a ContainerFs>,
-    /// Its standard streams, which have names in `/dev`.
+    /// The guest's standard streams, for `/dev/stdin` and its siblings.
     pub(crate) cli: &'a mut WasiCliCtx,
     pub(crate) table: &'a mut ResourceTable,
 }
@@ -458,7 +457,7 @@ impl HasData for HasFiles {
     type Data<'a> = Files<'a>;
 }
 
-/// Defines the interfaces; those of the same names must already be there or allowed to be shadowed.
+/// Adds `wasi:filesystem` to the linker. If it is already defined, shadowing must be allowed.
 pub(crate) fn add_to_linker<T: Send + 'static>(
     linker: &mut Linker<T>,
     files: fn(&mut T) -> Files<'_>,

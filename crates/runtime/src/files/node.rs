@@ -1,5 +1,5 @@
-//! What the names in a container lead to, wherever it is kept: in a tree of the runtime's own or in a
-//! directory of the host. Operations here do not ask whether they are allowed; `descriptor` does.
+//! File system nodes, backed by an in-memory tree or by a host directory. Operations here do not check
+//! permissions; their callers do.
 
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -18,7 +18,7 @@ use super::tree::{self, Entry};
 
 pub(crate) type Result<T> = std::result::Result<T, ErrorCode>;
 
-/// What a name leads to.
+/// A directory, file or symlink.
 #[derive(Clone)]
 pub(super) enum FileNode {
     Directory(Directory),
@@ -30,18 +30,18 @@ pub(super) enum FileNode {
 pub(super) struct Link {
     pub(super) target: String,
     pub(super) identity: FileId,
-    /// What is known of the link itself.
+    /// Metadata of the link itself.
     pub(super) stat: Mutex<DescriptorStat>,
 }
 
 impl Link {
-    /// One that has just been made.
+    /// Creates a link with the current time as its timestamps.
     pub(super) fn new(target: String, identity: FileId) -> Arc<Self> {
         let data = stat(DescriptorType::SymbolicLink, 1, target.len() as u64, Some(SystemTime::now()));
         Arc::new(Self { target, identity, stat: Mutex::new(data) })
     }
 
-    /// Changes its times, where it is in a tree of the runtime's own.
+    /// Sets the timestamps of a link in an in-memory tree.
     pub(super) fn set_times(&self, (accessed, modified): NewTimes) {
         let mut stat = self.stat.lock();
         if let Some(accessed) = accessed {
@@ -56,24 +56,24 @@ impl Link {
 
 #[derive(Clone)]
 pub(super) enum Directory {
-    /// With whether a guest may change what is in it.
+    /// The flag says whether guests may modify the directory.
     Tree(Arc<tree::Directory>, bool),
     Host(host::Directory),
 }
 
 #[derive(Clone)]
 pub(super) enum File {
-    /// With whether a guest may write it.
+    /// The flag says whether guests may write the file.
     Tree(Arc<tree::File>, bool),
     Host(Box<host::File>),
     Device(Device),
     HostDevice(Arc<HostDevice>),
 }
 
-/// What is one thing under several names has one identity: a file system and a number in it.
+/// Device and inode number; the same for all hard links to a file.
 pub(crate) type FileId = (u64, u64);
 
-/// When a file was last read and written, as far as a guest changes it.
+/// New access and modification times; `None` leaves one unchanged.
 pub(crate) type NewTimes = (Option<SystemTime>, Option<SystemTime>);
 
 impl FileNode {
@@ -99,7 +99,7 @@ impl FileNode {
         }
     }
 
-    /// As `who` sees them.
+    /// The mode and owner, as seen by a caller with `credentials`.
     pub(super) fn permissions(&self, credentials: &Credentials) -> Result<Permissions> {
         match self {
             Self::Directory(directory) => directory.permissions(credentials),
@@ -129,10 +129,10 @@ impl FileNode {
     pub(super) fn set_times(&self, times: NewTimes) -> Result<()> {
         match self {
             Self::Directory(directory) => directory.set_times(times),
-            // Opening one may have effects.
+            // Opening a device may have side effects.
             Self::File(File::HostDevice(_)) => Ok(()),
             Self::File(file) => file.open(true, false)?.set_times(times),
-            // Its parent does that.
+            // Handled by the parent directory's `set_link_times`.
             Self::Link(_) => Err(ErrorCode::Unsupported),
         }
     }
@@ -167,7 +167,7 @@ impl Directory {
         }
     }
 
-    /// Makes a file where nothing is. Without a `maker` it belongs to root.
+    /// Creates a file that must not exist yet. Without a `creator` it belongs to root.
     pub(super) fn create_file(&self, name: &str, creator: Option<&Credentials>) -> Result<File> {
         match self {
             Self::Tree(directory, writable) => {
@@ -191,7 +191,7 @@ impl Directory {
         }
     }
 
-    /// Changes the times of the link of this name, not of what it leads to.
+    /// Sets the timestamps of the symlink `name` itself, not of its target.
     pub(super) fn set_link_times(&self, name: &str, times: NewTimes) -> Result<()> {
         match self {
             Self::Tree(directory, _) => match directory.look_up(name)? {
@@ -205,7 +205,7 @@ impl Directory {
         }
     }
 
-    /// Another name for a file that `from` has under `old_name`. Both are in one tree or one mount.
+    /// Creates `name` as a hard link to `old_name` in `from`, which must be in the same tree or mount.
     pub(super) fn link(&self, name: &str, from: &Self, old_name: &str) -> Result<()> {
         match (self, from) {
             (Self::Tree(to, _), Self::Tree(from, _)) if to.is_in_same_tree(from) => {
@@ -230,7 +230,7 @@ impl Directory {
         }
     }
 
-    /// Gives what is here under `name` a new name, in place of what has that.
+    /// Renames `name` to `new_name` in `to`, replacing any existing entry.
     pub(super) fn rename(&self, name: &str, to: &Self, new_name: &str) -> Result<()> {
         match (self, to) {
             (Self::Tree(from, _), Self::Tree(to, _)) if from.is_in_same_tree(to) => {
@@ -274,7 +274,7 @@ impl Directory {
 
     pub(super) fn sync(&self) -> Result<()> {
         match self {
-            // It ends with the container: there is nothing to keep.
+            // The tree does not outlive the container, so there is nothing to persist.
             Self::Tree(..) => Ok(()),
             Self::Host(directory) => directory.sync(),
         }
@@ -309,13 +309,13 @@ impl File {
     }
 }
 
-/// A file that somebody reads or writes. Clones are the same one.
+/// A shared handle to an open file.
 #[derive(Clone)]
 pub(crate) enum OpenFile {
     Tree(Arc<tree::OpenFile>),
     Host(Arc<fs::File>),
     Device(Device),
-    /// Read and written only by its own methods, which wait without a thread.
+    /// Read and written only through the device's own async methods.
     HostDevice(OpenDevice),
 }
 
@@ -327,17 +327,17 @@ impl OpenFile {
         }
     }
 
-    /// The standard stream that it stands for, if any.
+    /// The standard stream that this file refers to, if any.
     pub(crate) fn standard_stream(&self) -> Option<StandardStream> {
         if let Self::Device(Device::Standard(stream)) = self { Some(*stream) } else { None }
     }
 
-    /// The device of the host that it is, if any.
+    /// The host device that this file refers to, if any.
     pub(crate) fn host_device(&self) -> Option<OpenDevice> {
         if let Self::HostDevice(device) = self { Some(device.clone()) } else { None }
     }
 
-    /// As many bytes as there are at once; none at the end.
+    /// Reads at `offset` and returns the byte count: possibly short, 0 at EOF.
     pub(crate) fn read(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         match self {
             Self::Tree(file) => file.read(buffer, offset),
@@ -347,7 +347,7 @@ impl OpenFile {
         }
     }
 
-    /// The same, where nobody has to wait for it.
+    /// Like `read`, but returns `None` if it might block.
     pub(crate) fn try_read(&self, buffer: &mut [u8], offset: u64) -> Option<usize> {
         match self {
             Self::Tree(file) => file.try_read(buffer, offset),
@@ -357,7 +357,7 @@ impl OpenFile {
         }
     }
 
-    /// Writes a little, where it is not likely that anybody has to wait for it.
+    /// Performs a small write inline if it is unlikely to block; otherwise returns `None`.
     pub(crate) fn try_write(&self, bytes: &[u8], offset: Option<u64>) -> Option<Result<()>> {
         match self {
             Self::Tree(file) => file.try_write(bytes, offset),
@@ -366,7 +366,7 @@ impl OpenFile {
         }
     }
 
-    /// Writes everything, at the end of the file where no place is given.
+    /// Writes all of `bytes` at `offset`, or appends if that is `None`.
     pub(crate) fn write(&self, bytes: &[u8], offset: Option<u64>) -> Result<()> {
         match (self, offset) {
             (Self::Tree(file), offset) => file.write(bytes, offset),
@@ -433,7 +433,7 @@ pub(super) fn file_times((accessed, modified): NewTimes) -> fs::FileTimes {
     times
 }
 
-/// What is known of something that has one time.
+/// Builds metadata with all three timestamps set to `modified`.
 pub(super) fn stat(
     kind: DescriptorType,
     links: u64,
@@ -451,7 +451,7 @@ pub(super) fn stat(
     }
 }
 
-/// What the host knows of a file.
+/// Converts host metadata to WASI's.
 pub(super) fn stat_of(data: &fs::Metadata) -> DescriptorStat {
     let changed = Duration::new(u64::try_from(data.ctime()).unwrap_or(0), data.ctime_nsec() as u32);
     DescriptorStat {
@@ -469,7 +469,7 @@ pub(super) fn stat_of(data: &fs::Metadata) -> DescriptorStat {
     }
 }
 
-/// None before 1970, which WASI cannot say.
+/// Returns `None` before 1970, which WASI cannot represent.
 fn datetime(time: SystemTime) -> Option<Datetime> {
     let since = time.duration_since(SystemTime::UNIX_EPOCH).ok()?;
     Some(Datetime { seconds: since.as_secs(), nanoseconds: since.subsec_nanos() })

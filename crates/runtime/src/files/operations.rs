@@ -1,7 +1,7 @@
-//! What a guest may do by path below a directory that it has opened, and what it gets: the one implementation
-//! behind `wasi:filesystem` and behind the functions of WASI 0.1.
+//! Path operations relative to an open directory: the shared implementation behind `wasi:filesystem` and WASI
+//! 0.1.
 //!
-//! Everything here may wait for the disk.
+//! Everything here may block on disk I/O.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock};
@@ -14,20 +14,20 @@ use super::node::{Directory, File, FileId, FileNode, NewTimes, OpenFile, Result}
 use super::path::{BaseDirectory, check_path, resolve};
 use super::permissions::{Credentials, Permissions, READ, WRITE};
 
-/// Names of a directory that are fetched at a time.
+/// Directory entries fetched per batch.
 const BATCH_ENTRIES: usize = 256;
-/// Times that a file is looked for which somebody else makes and removes meanwhile.
+/// Attempts to open a file that is concurrently being created and deleted.
 const ATTEMPTS_MAX: usize = 8;
 
-/// Makes identities of files numbers that tell nothing of the host.
+/// Hashes file ids so that they reveal nothing about the host.
 static FILE_ID_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
-/// The identity of a file as guests see it: two numbers, of which either will do as an inode number.
+/// A file's id as guests see it: two hashes, either of which can serve as an inode number.
 pub(crate) fn hash(identity: FileId) -> (u64, u64) {
     (FILE_ID_HASHER.hash_one(identity), FILE_ID_HASHER.hash_one((identity, 0)))
 }
 
-/// What a guest has opened.
+/// An open file or directory.
 #[derive(Clone)]
 pub(crate) enum FileDescription {
     Directory(BaseDirectory),
@@ -84,7 +84,7 @@ impl BaseDirectory {
         parent.create_directory(&name, credentials.as_deref())
     }
 
-    /// What is known of a file, and which one it is. A link is followed if `follow`.
+    /// Returns a file's metadata and id. Follows a final symlink if `follow`.
     pub(crate) fn stat_at(&self, path: &str, follow: bool) -> Result<(DescriptorStat, FileId)> {
         let node = resolve(self, path, follow)?.node()?;
         Ok((node.stat()?, node.identity()?))
@@ -111,7 +111,7 @@ impl BaseDirectory {
         node.set_times(times)
     }
 
-    /// Who may do what with a file. A link is followed if `follow`.
+    /// Returns a file's mode and owner. Follows a final symlink if `follow`.
     pub(crate) fn permissions(
         &self,
         path: &str,
@@ -121,7 +121,7 @@ impl BaseDirectory {
         resolve(self, path, follow)?.node()?.permissions(credentials)
     }
 
-    /// Changes the mode of what a path leads to.
+    /// Changes a file's mode, following symlinks (`chmod`).
     pub(crate) fn set_mode(&self, path: &str, mode: u32, credentials: &Credentials) -> Result<()> {
         let node = resolve(self, path, true)?.node()?;
         if !node.is_writable() {
@@ -131,7 +131,7 @@ impl BaseDirectory {
         node.set_mode(mode)
     }
 
-    /// Gives a file, or a link itself, another name below `to`.
+    /// Creates a hard link at `new_path` relative to `to`. A symlink is linked itself, not followed.
     pub(crate) fn link(&self, old_path: &str, to: &Self, new_path: &str) -> Result<()> {
         let old = resolve(self, old_path, false)?;
         if matches!(old.node, Some(FileNode::Directory(_))) {
@@ -182,7 +182,7 @@ impl BaseDirectory {
 
     pub(crate) fn remove_file(&self, path: &str) -> Result<()> {
         let found = resolve(self, path, false)?;
-        // A directory, by a path that ends with a slash.
+        // A path with a trailing slash names a directory.
         if found.entry.is_none() && path.ends_with('/') {
             return Err(ErrorCode::IsDirectory);
         }
@@ -217,9 +217,9 @@ impl BaseDirectory {
                 None if create => {
                     let (parent, name) = found.into_writable_entry()?;
                     match parent.create_file(&name, credentials.as_deref()) {
-                        // Somebody else made it meanwhile.
+                        // Created concurrently; retry.
                         Err(ErrorCode::Exist) if !exclusive => continue,
-                        // Whoever makes a file may write it, whatever its mode says.
+                        // The creator may write the file regardless of its mode.
                         created => return open_file(&created?, flags, truncate),
                     }
                 }
@@ -250,7 +250,7 @@ impl BaseDirectory {
         Err(ErrorCode::Busy)
     }
 
-    /// Its names, from the first.
+    /// Opens a stream of the directory's entries.
     pub(crate) fn list(&self) -> Result<DirStream> {
         if let Some(credentials) = &self.credentials {
             credentials.check(self.directory.permissions(credentials)?, READ)?;
@@ -258,13 +258,13 @@ impl BaseDirectory {
         DirStream::new(self.directory.clone())
     }
 
-    /// Which file has this name in it.
+    /// Returns the file id of the entry `name`.
     pub(crate) fn identity_of(&self, name: &str) -> Result<FileId> {
         self.directory.look_up(name)?.ok_or(ErrorCode::NoEntry)?.identity()
     }
 }
 
-/// Whether a file is opened to be read: it is, unless only writing is asked for.
+/// Whether `flags` grant read access: always, unless they are write-only.
 fn is_readable(flags: DescriptorFlags) -> bool {
     flags.contains(DescriptorFlags::READ) || !flags.contains(DescriptorFlags::WRITE)
 }
@@ -281,9 +281,9 @@ fn open_file(file: &File, flags: DescriptorFlags, truncate: bool) -> Result<File
     })
 }
 
-/// The names in a directory, a part of them at a time.
+/// Reads a directory's entries in batches.
 pub(crate) enum DirStream {
-    /// With the last name that was told.
+    /// Holds the last name returned.
     Tree(Arc<super::tree::Directory>, Option<Arc<str>>),
     Host(super::host::ReadDir),
 }
@@ -296,7 +296,7 @@ impl DirStream {
         })
     }
 
-    /// The next ones; none at the end.
+    /// Returns the next batch; empty at the end.
     pub(crate) fn next_batch(&mut self) -> Result<Vec<(String, DescriptorType)>> {
         let mut fetched = Vec::new();
         match self {

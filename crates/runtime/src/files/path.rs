@@ -1,5 +1,4 @@
-//! From a path to what it leads to, step by step. Links are followed here and nowhere else: as text,
-//! within the container.
+//! Path resolution, one component at a time. Symlinks are followed only here, and only within the container.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -13,16 +12,16 @@ use super::permissions::{Credentials, SEARCH, WRITE};
 pub(crate) const PATH_BYTES_MAX: usize = 4096;
 /// Longest name in a directory, in bytes.
 const NAME_BYTES_MAX: usize = 255;
-/// Links that one path may lead through.
+/// Maximum symlinks followed while resolving one path.
 const LINKS_MAX: usize = 40;
 
-/// A directory that a guest has, where its paths begin. They do not lead above it, unless it is the
-/// container's root, above which there is nothing.
+/// An open directory that paths are resolved against. Escaping it is an error, except that `..` in the
+/// container's root is the root itself.
 #[derive(Clone)]
 pub(crate) struct BaseDirectory {
     pub(super) directory: Directory,
     pub(super) is_root: bool,
-    /// Who asks; none may do everything.
+    /// The caller's credentials; `None` skips permission checks.
     pub(super) credentials: Option<Arc<Credentials>>,
 }
 
@@ -33,9 +32,9 @@ impl BaseDirectory {
     }
 }
 
-/// Where a path leads.
+/// The result of resolving a path.
 pub(super) struct ResolvedPath {
-    /// The directory and the name that it ends with. None where it ends with a dot, or two.
+    /// The parent directory and final component. `None` if the path ends in `.`, `..` or a slash.
     pub(super) entry: Option<(Directory, String)>,
     pub(super) node: Option<FileNode>,
     pub(super) credentials: Option<Arc<Credentials>>,
@@ -46,7 +45,7 @@ impl ResolvedPath {
         self.node.ok_or(ErrorCode::NoEntry)
     }
 
-    /// The place to change, which a guest must be allowed to.
+    /// Returns the parent and name, after checking that the caller may modify the parent.
     pub(super) fn into_writable_entry(self) -> Result<(Directory, String)> {
         let (directory, name) = self.entry.ok_or(ErrorCode::Busy)?;
         if !directory.is_writable() {
@@ -58,7 +57,7 @@ impl ResolvedPath {
         Ok((directory, name))
     }
 
-    /// The same, to take away what is there.
+    /// Like `into_writable_entry`, but also checks the sticky bit, for removing or replacing the entry.
     pub(super) fn into_removable_entry(self) -> Result<(Directory, String)> {
         if let (Some(credentials), Some((directory, _)), Some(node)) =
             (&self.credentials, &self.entry, &self.node)
@@ -69,8 +68,8 @@ impl ResolvedPath {
     }
 }
 
-/// Follows `path`; also through a link at its end if `follow`. A last name that leads to nothing is no
-/// error: something may be made there.
+/// Resolves `path`, following a final symlink if `follow`. A missing final component is not an error, since
+/// the caller may create it.
 pub(super) fn resolve(base: &BaseDirectory, path: &str, follow: bool) -> Result<ResolvedPath> {
     if path.is_empty() {
         return Err(ErrorCode::NoEntry);
@@ -79,7 +78,7 @@ pub(super) fn resolve(base: &BaseDirectory, path: &str, follow: bool) -> Result<
         return Err(ErrorCode::NotPermitted);
     }
     check_path(path)?;
-    // The directories from the base to where the walk is, and the names that are left, the next last.
+    // The directories from the base to the current one, and the remaining components in reverse order.
     let mut stack = vec![base.directory.clone()];
     let mut rest: Vec<Cow<'_, str>> = path.rsplit('/').map(Cow::Borrowed).collect();
     let mut links = 0;
@@ -132,7 +131,7 @@ pub(super) fn resolve(base: &BaseDirectory, path: &str, follow: bool) -> Result<
     })
 }
 
-/// The directory at an absolute path, made where it is not there.
+/// Returns the directory at an absolute path, creating it and its parents if missing.
 pub(super) fn create_dir_all(root: &Directory, path: &str) -> Result<Directory> {
     let base = BaseDirectory::root(root.clone());
     let path = path.trim_matches('/');
@@ -157,7 +156,7 @@ pub(super) fn is_within(path: &str, directory: &str) -> bool {
     path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Checks what a link may say, too.
+/// Validates a path or symlink target.
 pub(super) fn check_path(path: &str) -> Result<()> {
     match path {
         path if path.len() > PATH_BYTES_MAX => Err(ErrorCode::NameTooLong),

@@ -1,32 +1,32 @@
-//! Modes, owners and who a container's programs are, as POSIX has them. WASI shows none of this; it is enforced all
-//! the same, and `coracle:permissions` tells it.
+//! POSIX modes, ownership and credentials. WASI does not expose them, but they are enforced, and guests can
+//! query them through `coracle:permissions`.
 
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
 use super::node::Result;
 
-/// The user that may do everything.
+/// The superuser's UID.
 const ROOT: u32 = 0;
 /// Bits of a mode, for each of owner, group and others.
 pub(super) const READ: u32 = 4;
 pub(super) const WRITE: u32 = 2;
-/// To look up names in a directory.
+/// Search (execute) permission on a directory.
 pub(super) const SEARCH: u32 = 1;
-/// Only its owner removes a file from a directory with this bit.
+/// The sticky bit: only the owner of a file or of its directory may remove the file.
 const STICKY: u32 = 0o1000;
-/// What is made in a directory with this bit belongs to the directory's group.
+/// The setgid bit: new entries inherit the directory's group.
 const SETGID: u32 = 0o2000;
 
-/// Who the programs of a container are.
+/// The user and groups that a container runs as.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Credentials {
     pub(crate) user: u32,
     pub(crate) group: u32,
-    /// Further groups.
+    /// Supplementary groups.
     pub(crate) groups: Vec<u32>,
 }
 
-/// Who may do what with a file.
+/// A file's mode and ownership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Permissions {
     /// The lower twelve bits of `st_mode`.
@@ -40,7 +40,7 @@ impl Credentials {
         self.user == ROOT
     }
 
-    /// Checks that these bits are set for whoever this is.
+    /// Checks that `file` grants all of `bits` to these credentials.
     ///
     /// # Errors
     /// [`ErrorCode::Access`].
@@ -54,7 +54,7 @@ impl Credentials {
         if self.is_root() || (file.mode >> shift) & bits == bits { Ok(()) } else { Err(ErrorCode::Access) }
     }
 
-    /// Checks that a file may be removed from its directory, as far as that is sticky.
+    /// Checks that the directory's sticky bit does not forbid removing `file`.
     pub(super) fn check_sticky(&self, directory: Permissions, file: Permissions) -> Result<()> {
         let is_owner = [directory.user, file.user].contains(&self.user);
         if self.is_root() || is_owner || directory.mode & STICKY == 0 {
@@ -71,13 +71,13 @@ impl Credentials {
 }
 
 impl Permissions {
-    /// What is made by the runtime, or by root.
+    /// Owned by root, as files that the runtime creates are.
     pub(super) const fn root_owned(mode: u32) -> Self {
         Self { mode, user: ROOT, group: ROOT }
     }
 
-    /// Those of something that is made in a directory with these ones, by `maker`; none is root. The mode is what
-    /// programs get with a umask of 022.
+    /// The permissions of an entry that `creator` (`None` for root) creates in this directory, with a umask
+    /// of 022.
     pub(super) fn for_new_entry(self, creator: Option<&Credentials>, is_directory: bool) -> Self {
         let (user, group) = creator.map_or((ROOT, ROOT), |creator| (creator.user, creator.group));
         let mode = if is_directory { 0o755 } else { 0o644 };

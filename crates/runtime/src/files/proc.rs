@@ -1,5 +1,5 @@
-//! What programs look for in `/proc` and holds for a sandbox too: the table of mounts, as proc_pid_mounts(5) has it, and
-//! the pod's kernel parameters below `sys`. There are no directories of processes; `coracle:process` lists those.
+//! The parts of `/proc` that apply to a sandbox: the mount table (proc_pid_mounts(5)) and the pod's sysctls
+//! under `sys`. There are no per-process directories; `coracle:process` lists processes.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -10,25 +10,25 @@ use parking_lot::Mutex;
 use super::MountSource;
 use super::generated::GeneratedDirectory;
 
-/// Where the directory is.
+/// The mount point.
 pub(super) const PATH: &str = "/proc";
 
-/// The kernel parameters that a pod may set, with their values where it does not. None changes anything for guests: each
-/// may listen at any port of its pod, and there is neither shared memory nor a flood of half-open connections.
+/// The sysctls that a pod may set, with their defaults. None affects guests: they may listen on any port of
+/// their pod, and there is neither shared memory nor SYN flooding.
 pub(crate) const SYSCTLS: [(&str, &str); 3] = [
     ("kernel.shm_rmid_forced", "0"),
     ("net.ipv4.ip_unprivileged_port_start", "0"),
     ("net.ipv4.tcp_syncookies", "1"),
 ];
 
-/// What is mounted in a container. It becomes text only when a guest reads it.
+/// A container's mount table, rendered only when a guest reads it.
 pub(super) struct MountTable(Mutex<Vec<Row>>);
 
-/// Where, the type of the file system, and whether it is writable.
+/// Mount point, file system type, and whether it is writable.
 type Row = (String, &'static str, bool);
 
 impl MountTable {
-    /// With the root alone.
+    /// Creates a table with only the root mount.
     pub(super) fn new(is_root_writable: bool) -> Arc<Self> {
         Arc::new(Self(Mutex::new(vec![("/".to_owned(), "overlay", is_root_writable)])))
     }
@@ -37,7 +37,7 @@ impl MountTable {
         self.0.lock().push((target, file_system, writable));
     }
 
-    /// One line for each mount, those that others are mounted in first.
+    /// Renders one line per mount, parents first.
     fn render(&self) -> String {
         let mut rows = self.0.lock();
         rows.sort_unstable();
@@ -64,7 +64,7 @@ pub(super) fn directory(mounts: Arc<MountTable>, sysctls: HashMap<String, String
     })
 }
 
-/// The type of Linux's file systems that behaves most like it.
+/// The Linux file system type that most resembles `source`.
 pub(super) fn fs_type(source: &MountSource) -> &'static str {
     match source {
         MountSource::Directory(_) | MountSource::File(_) => "hostfs",
@@ -75,7 +75,7 @@ pub(super) fn fs_type(source: &MountSource) -> &'static str {
     }
 }
 
-/// What separates fields and lines is written in octal, as getmntent(3) reads it.
+/// Octal-escapes field and line separators, as getmntent(3) expects.
 fn escape(path: &str) -> String {
     path.replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011").replace('\n', "\\012")
 }

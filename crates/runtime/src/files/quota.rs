@@ -1,4 +1,4 @@
-//! How much a guest may keep in a tree.
+//! Size and entry quotas of a file tree.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -6,16 +6,16 @@ use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
 use super::node::Result;
 
-/// Names that a guest may make in a tree beyond those of its image. They are in the runtime's memory,
-/// some hundred bytes each; the next one is refused as if the disk were full.
+/// Maximum directory entries beyond the image's. Each takes on the order of 100 bytes of the runtime's
+/// memory. Further ones fail with `InsufficientSpace`.
 const ENTRIES_MAX: i64 = 65_536;
 
-/// What a tree holds, against its limits.
+/// A tree's usage and limits.
 #[derive(Debug)]
 pub(super) struct Quota {
     bytes_max: u64,
     bytes: AtomicU64,
-    /// Made less removed: below zero where a guest removes files of its image.
+    /// Entries created minus entries removed; negative if a guest deletes files of its image.
     entries: AtomicI64,
 }
 
@@ -28,7 +28,7 @@ impl Quota {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Room for more content. Holes in files count as if they were written.
+    /// Charges additional content. Holes in sparse files count in full.
     pub(super) fn charge(&self, bytes: u64) -> Result<()> {
         let sum = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= self.bytes_max);
         let charged = self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum);

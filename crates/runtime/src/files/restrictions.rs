@@ -39,14 +39,14 @@ impl Restrictions<'_> {
         Ok(())
     }
 
-    /// The masked paths that are wanted.
+    /// Returns the masked paths that match `predicate`.
     pub(super) fn masks(self, predicate: impl Fn(&str) -> bool) -> Vec<String> {
         let masks = self.masked.iter().map(|mask| mask.trim_end_matches('/'));
         masks.filter(|mask| !mask.is_empty() && predicate(mask)).map(str::to_owned).collect()
     }
 }
 
-/// Makes what takes the place of a file or directory; none leaves it as it is.
+/// Builds the mount that covers a node; `None` leaves the node as it is.
 type Cover = fn(FileNode) -> Option<Arc<Mount>>;
 
 fn mount_over(root: &Directory, path: &str, cover: Cover) -> Result<()> {

@@ -1,5 +1,5 @@
-//! Files as streams of bytes, read and written on threads that may wait for the disk; at once where that
-//! takes no waiting, since most reads and writes are small and changing threads takes longer.
+//! WASI streams over files. I/O runs on the blocking pool, or inline if it would not block: most reads and
+//! writes are small and cheaper than a thread switch.
 
 use bytes::{Bytes, BytesMut};
 use wasmtime_wasi::async_trait;
@@ -11,10 +11,10 @@ use wasmtime_wasi::runtime::{AbortOnDropJoinHandle, spawn, spawn_blocking};
 
 use super::node::{OpenFile, Result};
 
-/// Bytes that are read or written at a time, which the runtime holds for a stream.
+/// Maximum bytes per read or write, and so the most that a stream buffers.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
-/// Reads at most `size` bytes; none at the end.
+/// Reads at most `size` bytes; empty at EOF.
 pub(super) fn read(file: &OpenFile, offset: u64, size: usize) -> Result<Bytes> {
     let mut chunk = BytesMut::zeroed(size.min(CHUNK_BYTES));
     let count = file.read(&mut chunk, offset)?;
@@ -22,7 +22,7 @@ pub(super) fn read(file: &OpenFile, offset: u64, size: usize) -> Result<Bytes> {
     Ok(chunk.freeze())
 }
 
-/// The same where the bytes are at hand.
+/// Like `read`, but returns `None` if it might block.
 pub(super) fn try_read(file: &OpenFile, offset: u64, size: usize) -> Option<Bytes> {
     let mut chunk = BytesMut::zeroed(size.min(CHUNK_BYTES));
     let count = file.try_read(&mut chunk, offset)?;
@@ -31,12 +31,12 @@ pub(super) fn try_read(file: &OpenFile, offset: u64, size: usize) -> Option<Byte
 }
 
 impl OpenFile {
-    /// What is in the file from this byte on.
+    /// Returns a stream that reads from `offset`.
     pub(crate) fn reader(self, offset: u64) -> DynInputStream {
         Box::new(Reader::new(self, offset))
     }
 
-    /// Writes to the end of the file, wherever that is.
+    /// Returns a stream that appends to the file.
     pub(crate) fn appender(self) -> DynOutputStream {
         Box::new(Writer::new(self, None))
     }
@@ -111,7 +111,7 @@ impl InputStream for Reader {
     }
 
     async fn blocking_read(&mut self, size: usize) -> StreamResult<Bytes> {
-        // What is asked for is read at once, instead of a whole chunk before.
+        // Read only the requested size; `ready` would read a whole chunk.
         if matches!(self.state, ReadState::Idle) && size > 0 {
             self.start(size);
         }
@@ -121,7 +121,7 @@ impl InputStream for Reader {
 
     async fn cancel(&mut self) {
         if let ReadState::Waiting(reading) = std::mem::replace(&mut self.state, ReadState::Closed)
-            // A device may never answer.
+            // A device read may never complete.
             && self.file.host_device().is_none()
         {
             let _ = reading.await;
@@ -131,7 +131,7 @@ impl InputStream for Reader {
 
 pub(super) struct Writer {
     file: OpenFile,
-    /// None at the end of the file, wherever that is.
+    /// `None` in append mode.
     offset: Option<u64>,
     state: WriteState,
 }
@@ -148,7 +148,7 @@ impl Writer {
         Self { file, offset, state: WriteState::Idle }
     }
 
-    /// Tells an error once.
+    /// Reports a failed write once; the stream is closed afterwards.
     fn check(&mut self) -> StreamResult<()> {
         match self.state {
             WriteState::Idle | WriteState::Waiting(_) => Ok(()),
@@ -205,7 +205,7 @@ impl OutputStream for Writer {
     }
 
     async fn cancel(&mut self) {
-        // What was written is in the file, although nobody waited for it.
+        // Finish the pending write, even though the guest did not wait for it.
         if let WriteState::Waiting(writing) = std::mem::replace(&mut self.state, WriteState::Closed) {
             let _ = writing.await;
         }

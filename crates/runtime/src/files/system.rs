@@ -1,4 +1,4 @@
-//! The calls on the host's files that Linux and macOS do not have in common.
+//! File system calls that differ between Linux and macOS.
 
 pub(super) use self::calls::{STEP, append_once, open_without_links, read_now, set_mode};
 
@@ -13,27 +13,27 @@ mod calls {
     use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
     use rustix::io::{ReadWriteFlags, Result};
 
-    /// Opens a name to look at it or further from it, not to read it. Of a link, the link itself.
+    /// Flags to open an entry for `stat` or further lookups, not for reading. Symlinks are not followed.
     pub const STEP: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-    /// Opens a path as [`STEP`] does, if it has no link anywhere. `NOSYS` before Linux 5.6.
+    /// Opens a path as with [`STEP`], failing if any component is a symlink. `NOSYS` before Linux 5.6.
     pub fn open_without_links(path: &Path, more: OFlags) -> Result<OwnedFd> {
         // With NOFOLLOW, a link at the end would be opened itself.
         let flags = OFlags::PATH | OFlags::CLOEXEC | more;
         rustix::fs::openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)
     }
 
-    /// Changes the mode of what [`STEP`] has opened.
+    /// Changes the mode of a file opened with [`STEP`].
     pub fn set_mode(file: &File, mode: u32) -> io::Result<()> {
         fs::set_permissions(format!("/proc/self/fd/{}", file.as_raw_fd()), Permissions::from_mode(mode))
     }
 
-    /// Reads what the system has in memory. None where it would have to wait, or cannot tell.
+    /// Reads from the page cache. Returns `None` if the read would block or `RWF_NOWAIT` is unsupported.
     pub fn read_now(file: &File, buffer: &mut [u8], at: u64) -> Option<usize> {
         rustix::io::preadv2(file, &mut [IoSliceMut::new(buffer)], at, ReadWriteFlags::NOWAIT).ok()
     }
 
-    /// One write at the end of a file, wherever that is then.
+    /// Appends with a single, possibly short, write.
     pub fn append_once(file: &File, bytes: &[u8]) -> Result<usize> {
         rustix::io::pwritev2(file, &[IoSlice::new(bytes)], 0, ReadWriteFlags::APPEND)
     }
@@ -50,7 +50,7 @@ mod calls {
     use rustix::fs::{Mode, OFlags};
     use rustix::io::{Errno, Result};
 
-    /// There is no `O_PATH`: what the runtime's user may not read cannot be looked at either.
+    /// macOS has no `O_PATH`, so even a lookup needs read permission.
     const LOOK: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY).union(OFlags::CLOEXEC);
     pub const STEP: OFlags = LOOK.union(OFlags::SYMLINK);
 
@@ -62,12 +62,12 @@ mod calls {
         file.set_permissions(Permissions::from_mode(mode))
     }
 
-    /// It cannot tell.
+    /// macOS has no equivalent of `RWF_NOWAIT`.
     pub fn read_now(_: &File, _: &mut [u8], _: u64) -> Option<usize> {
         None
     }
 
-    /// Only a descriptor can be one that appends, not a write.
+    /// On macOS, append mode is per descriptor, not per write.
     pub fn append_once(_: &File, _: &[u8]) -> Result<usize> {
         Err(Errno::NOSYS)
     }

@@ -1,4 +1,4 @@
-//! A container's files as a guest would try them, without a guest.
+//! Tests the file system through the operations that guests use, without running a guest.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::node::{File, OpenFile};
 use super::*;
 
-/// A folder of the host, and containers whose files are in it.
+/// A temporary host directory that holds containers' files.
 struct Host(TempDir);
 
 impl Host {
@@ -47,7 +47,7 @@ fn mounted(at: &str, source: MountSource, writable: bool) -> MountPoint {
     MountPoint { target: at.to_owned(), source, writable, group: None }
 }
 
-/// What a guest does, from the directory that it has.
+/// Performs a guest's operations relative to a base directory.
 struct Guest(BaseDirectory, Option<ContainerFs>);
 
 impl Guest {
@@ -249,7 +249,7 @@ fn there_is_no_end_to_names_but_theirs() {
     let host = Host::new();
     let guest = host.container(0, true, Vec::new());
     let mut here = guest.0.directory;
-    // Deeper than any stack would allow if the end were not told one by one.
+    // Deep enough to overflow the stack if directories were dropped recursively.
     let made = (0..).take_while(|_| {
         if here.create_directory("d", None).is_err() {
             return false;
@@ -292,14 +292,14 @@ fn mounts_keep_to_themselves() {
     for path in ["tmp/x", "config/x", "config/key", "again/x", "etc/text"] {
         assert_eq!(guest.write(path, ""), Err(ErrorCode::ReadOnly), "{path}");
     }
-    // Not even by the detour of a writable mount.
+    // Not through a writable mount either.
     assert_eq!(guest.hard_link("config/key", "data/key"), Err(ErrorCode::ReadOnly));
     assert_eq!(guest.rename("data/deep/key", "data/x"), Err(ErrorCode::Busy));
     assert_eq!(guest.remove("data/deep/key"), Err(ErrorCode::Busy));
     guest.write("data/new", "new").unwrap();
     assert_eq!(fs::read_to_string(data.join("new")).unwrap(), "new");
     assert_eq!(guest.read("again/new"), Ok("new".to_owned()));
-    // A directory that somebody replaces by a link while a guest is in it.
+    // A directory is replaced by a symlink while a guest has it open.
     let held = guest.at("data/deep");
     fs::rename(data.join("deep"), data.join("moved")).unwrap();
     symlink(host.0.path(), data.join("deep")).unwrap();

@@ -1,14 +1,12 @@
-//! Files of the runtime's own: what a guest writes outside of its volumes, over the files of its image;
-//! and volumes in memory.
+//! File trees managed by the runtime: a container's writable overlay on its image, and in-memory volumes.
 //!
-//! Names are in memory. A directory of an image is read when somebody first looks into it; from then on
-//! its names are the tree's own, so that removing, replacing and moving need no marks as they do where
-//! directories of the host are laid on each other. What is in an image's file is read from there until
-//! the first write, which takes a copy; so all containers of an image share its files, and none can
-//! change them.
+//! Directory entries live in memory. An image directory is loaded on first lookup, after which the tree owns
+//! its entries, so deletes and renames need no overlayfs-style whiteouts. File content is read from the image
+//! until the first write copies it up. All containers of an image thus share its files, and none can modify
+//! them.
 //!
-//! Who changes two directories at a time holds `shape` for writing and is alone; everybody else holds it
-//! for reading and locks one directory.
+//! Locking: an operation on two directories holds `rename_lock` exclusively; any other holds it shared and
+//! locks one directory.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -28,42 +26,42 @@ use super::node::{FileId, Link, NewTimes, Result, file_times, stat, stat_of};
 use super::permissions::{Credentials, Permissions};
 use super::quota::Quota;
 
-/// The next tree's number, so that files of different ones are told apart; beyond those of devices.
+/// The next tree's device number. Starts above those of real devices, to keep file ids unique.
 static NEXT_DEVICE: AtomicU64 = AtomicU64::new(1 << 63);
 
-/// What of `st_mode` is the mode of a file, and not its type.
+/// The permission bits of `st_mode`, without the file type.
 pub(super) const MODE_BITS: u32 = 0o7777;
-/// Bytes of the longest write that is made without changing threads.
+/// Largest write performed inline, without switching threads.
 const INLINE_BYTES_MAX: usize = 16 << 10;
-/// One that takes longer has waited for the disk.
+/// An inline write that takes longer than this has blocked on the disk.
 const INLINE_TIME_MAX: Duration = Duration::from_millis(1);
-/// After that so many are made where waiting holds up nobody.
+/// Number of writes sent to the blocking pool after a slow inline write.
 const OFFLOADED_WRITES: u32 = 1000;
 
-/// What all files of one tree share.
+/// State shared by all files of one tree.
 pub(super) struct Tree {
     device: u64,
-    /// The number of the next file.
+    /// The next inode number.
     next_inode: AtomicU64,
     rename_lock: RwLock<()>,
     backing: Backing,
     quota: Quota,
-    /// Small writes that are left to threads which may wait, since one took long.
+    /// Writes still to be sent to the blocking pool after a slow inline write.
     offloads_left: AtomicU32,
-    /// The user and the group of an image's files.
+    /// The UID and GID that own the image's files.
     owner: (u32, u32),
 }
 
-/// Where a tree keeps what its files hold.
+/// Where a tree stores file contents.
 pub(super) enum Backing {
-    /// In numbered files of this folder, which is made for the first.
+    /// In numbered files in this directory, which is created on first use.
     Disk(PathBuf),
     Memory,
 }
 
 impl Tree {
-    /// An empty tree, or one of an image's files; its top. Of an image's files only the modes are known: they belong
-    /// to `owner`, as the top does.
+    /// Creates a tree, empty or overlaying `image`, and returns its root. Only the modes of image files are
+    /// known; they get the root's owner.
     pub(super) fn create_root(
         backing: Backing,
         bytes_max: u64,
@@ -86,7 +84,7 @@ impl Tree {
         self.next_inode.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Where a new file's content goes.
+    /// Allocates storage for a new file.
     fn new_content(&self) -> Result<Content> {
         let Backing::Disk(dir) = &self.backing else {
             return Ok(Content::Memory { bytes: Vec::new(), modified: SystemTime::now() });
@@ -104,12 +102,12 @@ impl Tree {
     }
 }
 
-/// What the mode of an image's file says, which belongs to `owner`.
+/// The permissions of an image file: its mode on disk, with the given owner.
 fn image_permissions(path: &Path, (user, group): (u32, u32)) -> Result<Permissions> {
     Ok(Permissions { mode: fs::metadata(path)?.mode() & MODE_BITS, user, group })
 }
 
-/// What a name in a tree leads to.
+/// A directory entry.
 #[derive(Clone)]
 pub(super) enum Entry {
     Directory(Arc<Directory>),
@@ -145,12 +143,12 @@ pub(crate) struct Directory {
 }
 
 struct DirectoryState {
-    /// The image's directory, until it has been read.
+    /// The image directory, until its entries are loaded.
     unloaded: Option<Arc<Path>>,
     nodes: BTreeMap<Arc<str>, Entry>,
     modified: SystemTime,
     permissions: Permissions,
-    /// Nothing can be put into a directory that is gone.
+    /// Set once the directory is removed; no entries can be added afterwards.
     removed: bool,
 }
 
@@ -164,7 +162,7 @@ impl DirectoryState {
         let mut nodes = BTreeMap::new();
         for entry in fs::read_dir(path)? {
             let entry = entry?;
-            // WASI's names are text: others cannot be said.
+            // WASI names are UTF-8; skip any others.
             let Ok(name) = entry.file_name().into_string() else { continue };
             let kind = entry.file_type()?;
             let path = entry.path();
@@ -193,7 +191,6 @@ impl Directory {
         Arc::new(Self { tree: Arc::clone(tree), inode: tree.allocate_inode(), state: Mutex::new(state) })
     }
 
-    /// Whether both are of one tree.
     pub(super) fn is_in_same_tree(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.tree, &other.tree)
     }
@@ -223,7 +220,7 @@ impl Directory {
         Ok(range.take(count).map(|(name, node)| (Arc::clone(name), node.kind())).collect())
     }
 
-    /// Puts something where nothing is.
+    /// Adds an entry that must not exist yet.
     pub(super) fn add(&self, name: &str, node: Entry) -> Result<()> {
         let _guard = self.tree.rename_lock.read();
         let mut state = self.lock_loaded()?;
@@ -239,7 +236,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Puts a mount there, whatever else is.
+    /// Mounts at `name`, replacing any existing entry.
     pub(super) fn mount(&self, name: &str, mount: Arc<Mount>) -> Result<()> {
         self.lock_loaded()?.nodes.insert(name.into(), Entry::Mount(mount));
         Ok(())
@@ -341,14 +338,15 @@ impl Directory {
         Ok(())
     }
 
-    /// Checks that `node` can take the place of what has `name`; false where it has it already.
+    /// Checks that `node` may replace the entry `name`, marking an empty directory there as removed. Returns
+    /// `false` if the entry is `node` already.
     fn prepare_replace(&self, name: &str, node: &Entry) -> Result<bool> {
         let state = self.lock_loaded()?;
         if state.removed {
             return Err(ErrorCode::NoEntry);
         }
         let existing = state.nodes.get(name).cloned();
-        // What is there may be the directory that `node` comes from.
+        // The existing entry may be the directory that `node` is moved from.
         drop(state);
         match (node, existing) {
             (Entry::Mount(_), _) | (_, Some(Entry::Mount(_))) => Err(ErrorCode::Busy),
@@ -361,7 +359,7 @@ impl Directory {
         }
     }
 
-    /// Ends an empty directory.
+    /// Marks the directory as removed; fails unless it is empty.
     fn mark_removed(&self) -> Result<()> {
         let mut state = self.lock_loaded()?;
         if !state.nodes.is_empty() {
@@ -386,7 +384,7 @@ impl Directory {
         false
     }
 
-    /// Counts a name that no longer leads to `node`.
+    /// Updates the quota and link count for a removed entry.
     fn release_entry(&self, node: Option<Entry>) {
         if node.is_some() {
             self.tree.quota.remove_entry();
@@ -415,7 +413,7 @@ impl Directory {
 }
 
 impl Drop for Directory {
-    /// One after another, since a guest may have nested directories deeper than a stack reaches.
+    /// Drops iteratively, since a guest can nest directories deeply enough to overflow the stack.
     fn drop(&mut self) {
         let mut left: Vec<Entry> = std::mem::take(&mut self.state.get_mut().nodes).into_values().collect();
         while let Some(node) = left.pop() {
@@ -436,17 +434,17 @@ pub(super) struct File {
 
 struct Inner {
     content: Content,
-    /// None while they are those of the image's file.
+    /// `None` while the image file's permissions apply.
     permissions: Option<Permissions>,
     links: u64,
-    /// How many have it open: its content is a file of the host, which need not be open without.
+    /// Number of open handles. The backing host file is closed when it drops to zero.
     open_count: usize,
 }
 
 enum Content {
     Stored {
         path: PathBuf,
-        /// The image's otherwise, and never written.
+        /// `false` for an image file, which is never written.
         is_owned: bool,
         open: Option<Arc<fs::File>>,
     },
@@ -532,7 +530,7 @@ impl Inner {
         }
     }
 
-    /// The host's file behind it, opened where nobody has; none where there is none.
+    /// Returns the backing host file, opening it if needed; `None` for in-memory content.
     fn file(&mut self) -> Result<Option<Arc<fs::File>>> {
         let Content::Stored { path, is_owned, open } = &mut self.content else { return Ok(None) };
         if open.is_none() {
@@ -549,7 +547,7 @@ impl Inner {
         })
     }
 
-    /// Takes a copy of an image's file before it is written.
+    /// Copies an image file up before its first write, with its data if `keep_content`.
     fn copy_up(&mut self, tree: &Tree, keep_content: bool) -> Result<()> {
         if !matches!(self.content, Content::Stored { is_owned: false, .. }) {
             return Ok(());
@@ -594,7 +592,7 @@ impl Inner {
         self.file()?.map_or(Ok(()), |file| Ok(file.write_all_at(data, offset)?))
     }
 
-    /// Makes the file longer or shorter.
+    /// Truncates or extends the file.
     fn resize(&mut self, tree: &Tree, size: u64) -> Result<()> {
         let before = self.bytes()?;
         tree.quota.charge(size.saturating_sub(before))?;
@@ -630,7 +628,7 @@ fn resize_memory(bytes: &mut Vec<u8>, size: u64) -> Result<()> {
     Ok(())
 }
 
-/// A file in use, whether it still has a name or not.
+/// An open file, which stays usable after being unlinked.
 pub(crate) struct OpenFile(Arc<File>);
 
 impl OpenFile {

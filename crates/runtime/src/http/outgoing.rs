@@ -1,6 +1,5 @@
-//! `wasi:http/outgoing-handler` through the pod's network: names are those that the pod
-//! resolves, addresses those that it may reach. HTTPS servers are verified, by whom the
-//! container believes: see `trust`.
+//! `wasi:http/outgoing-handler` over the pod's network, with its name resolution and reachability. HTTPS
+//! servers are verified against the container's CAs: see `trust`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -26,12 +25,12 @@ type Body = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, Error>;
 type Driver = Box<dyn Future<Output = Result<(), Error>> + Send>;
 type Exchange = Box<dyn Future<Output = Result<(Response<Body>, Driver), Error>> + Send>;
 
-/// How long a connection may take where the guest does not say.
+/// Connect timeout if the guest sets none.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the head of a response may take where the guest does not say.
+/// Timeout for the response headers if the guest sets none.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The guest's way out.
+/// Sends a guest's outgoing HTTP requests.
 pub(crate) struct OutgoingHttp {
     net: PodNet,
     trust: Arc<TrustStore>,
@@ -86,7 +85,7 @@ async fn exchange(
     let connected = tokio::time::timeout(connect_timeout, connecting).await;
     let (mut sender, connection) = connected.map_err(|_| Error::ConnectionTimeout)??;
 
-    // To a server, and not a proxy, go path and query alone.
+    // An origin server, unlike a proxy, gets only the path and query.
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
     *request.uri_mut() = path.parse::<Uri>().map_err(|_| Error::HttpRequestUriInvalid)?;
     let first_byte_timeout = options.and_then(|options| options.first_byte_timeout);

@@ -1,7 +1,6 @@
-//! Whom a guest's HTTPS requests believe: as programs in any container do, the authorities in the file that
-//! its environment names as `SSL_CERT_FILE`, else those of its image or a mount in the usual place, else
-//! those of the node. Unless a file is named, the authority of the cluster is one of them, which pods get with their
-//! token: without it, nobody would reach the API server.
+//! The CAs that a guest's HTTPS requests trust. As in any container: the file named by `SSL_CERT_FILE`, else
+//! the bundle at the usual path in the image or a mount, else the node's. Unless `SSL_CERT_FILE` is set, the
+//! cluster CA from the service account volume is added, so that pods can reach the API server.
 
 use std::io;
 use std::sync::Arc;
@@ -12,24 +11,24 @@ use wasmtime_wasi::runtime::spawn_blocking;
 
 use crate::files::ContainerFs;
 
-/// Where images have their authorities.
+/// The usual path of an image's CA bundle.
 const BUNDLE_PATH: &str = "/etc/ssl/certs/ca-certificates.crt";
-/// Where pods have the authority of their cluster.
+/// The path of the cluster CA in a pod.
 const CLUSTER_CA_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
-/// Bytes of the largest file of authorities; the usual ones have a quarter of it.
+/// Maximum size of a CA bundle; typical ones are a quarter of this.
 const BUNDLE_BYTES_MAX: u64 = 1 << 20;
-/// The variable that names another file.
+/// The environment variable that overrides the bundle.
 const CERT_FILE_VAR: &str = "SSL_CERT_FILE";
-/// Clusters whose authorities are kept beside the node's own: hardly ever more than one.
+/// Maximum entries in `NODE_CONFIGS`; there is rarely more than one cluster.
 const CLUSTERS_MAX: usize = 4;
 
-/// The node's own authorities and a cluster's, by what its file has; read when they are first needed.
+/// Lazily built TLS configurations with the node's CAs plus a cluster CA, keyed by that CA's PEM.
 static NODE_CONFIGS: Mutex<Vec<(String, Arc<ClientConfig>)>> = Mutex::const_new(Vec::new());
 
-/// A container's trust, found out by its first request.
+/// A container's trusted CAs, loaded on its first HTTPS request.
 pub(crate) struct TrustStore {
     files: Option<ContainerFs>,
-    /// The file that its environment names.
+    /// The value of `SSL_CERT_FILE`.
     cert_file: Option<String>,
     config: OnceCell<Arc<ClientConfig>>,
 }
@@ -39,7 +38,7 @@ impl TrustStore {
         Arc::new(Self { files, cert_file: cert_file_from(env), config: OnceCell::new() })
     }
 
-    /// The trust of a program with another environment in the same container.
+    /// Returns the trust store for a process in the same container with a different environment.
     pub(crate) fn for_env(self: &Arc<Self>, env: &[(String, String)]) -> Arc<Self> {
         if cert_file_from(env) == self.cert_file {
             Arc::clone(self)
@@ -48,10 +47,10 @@ impl TrustStore {
         }
     }
 
-    /// How its connections are made.
+    /// Returns the TLS client configuration.
     ///
     /// # Errors
-    /// When the file that the environment names cannot be used, or there are no authorities at all.
+    /// If `SSL_CERT_FILE` is unusable, or there are no CAs at all.
     pub(super) async fn client_config(&self) -> Result<Arc<ClientConfig>, io::Error> {
         self.config.get_or_try_init(|| self.load()).await.cloned()
     }

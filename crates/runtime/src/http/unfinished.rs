@@ -1,10 +1,10 @@
-//! Bodies that their guest has begun to send and never finished. Whoever reads one must not take a part for the
-//! whole: over HTTP/1.1 the connection ends without a last chunk, over HTTP/2 the stream is reset.
+//! Aborts bodies that a guest started but never finished, so that readers do not take them for complete.
+//! HTTP/1.1 closes the connection without the last chunk; HTTP/2 resets the stream.
 
 use wasmtime::component::ResourceTable;
 use wasmtime_wasi_http::p2::body::{HostOutgoingBody, StreamContext};
 
-/// Breaks off all bodies among a guest's handles. wasmtime takes a body for whole whose guest is gone.
+/// Aborts all outgoing bodies in a guest's table. wasmtime would treat them as complete once dropped.
 pub(crate) fn abort_bodies(handles: &mut ResourceTable) {
     for handle in handles.iter_mut() {
         if let Some(body) = handle.downcast_mut::<HostOutgoingBody>() {

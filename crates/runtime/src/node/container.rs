@@ -25,7 +25,7 @@ pub(crate) struct Container {
     pub(crate) config: cri::ContainerConfig,
     pub(crate) image_id: String,
     pub(crate) image_ref: String,
-    /// A name that leads to this very image.
+    /// A reference to the image by digest.
     pinned_image: String,
     pub(crate) created_at: i64,
     /// On the host; none when the sandbox has no log directory.
@@ -33,19 +33,19 @@ pub(crate) struct Container {
     pub(crate) account: Arc<Account>,
     pub(crate) resources: Mutex<cri::LinuxContainerResources>,
     pub(super) signals: Signals,
-    /// What its creation has made for its start, which takes it: no more than it holds when it runs. None
-    /// after a restart of the runtime.
+    /// Built by CreateContainer and consumed by StartContainer; no larger than what a running container
+    /// holds. `None` after a runtime restart.
     pub(super) prepared: Mutex<Option<PreparedContainer>>,
-    /// While it runs.
+    /// Set while the container runs.
     pub(super) workload: Mutex<Option<Arc<Workload>>>,
     pub(super) phase: watch::Sender<Phase>,
 }
 
-/// Where a container is in its life.
+/// A container's lifecycle phase.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Phase {
     Created,
-    /// Between the request to start it and the guest's first step.
+    /// StartContainer is in progress; the guest is not running yet.
     Starting,
     Running {
         started_at: i64,
@@ -55,7 +55,7 @@ pub(crate) enum Phase {
         finished_at: i64,
         exit: Exit,
     },
-    /// Never started and never to be: it is being removed.
+    /// Being removed without ever having started; it can no longer start.
     Removing,
 }
 
@@ -68,7 +68,7 @@ impl Phase {
         }
     }
 
-    /// When it started and finished, as far as it has, and how it ended.
+    /// Returns the start and finish times (0 if not reached) and the exit status.
     fn times(self) -> (i64, i64, Option<Exit>) {
         match self {
             Self::Created | Self::Starting | Self::Removing => (0, 0, None),
@@ -137,7 +137,7 @@ impl Container {
         self.phase.borrow().clone()
     }
 
-    /// What its instances are made from, while it runs.
+    /// The container's workload, while it runs.
     pub(crate) fn workload(&self) -> Option<Arc<Workload>> {
         self.workload.lock().clone()
     }
@@ -150,7 +150,7 @@ impl Container {
         matches!(*self.phase.borrow(), Phase::Running { .. })
     }
 
-    /// Takes the only start that there is; false if it is taken, or the container retired.
+    /// Moves from `Created` to `Starting`. Returns `false` in any other phase.
     pub(super) fn claim_start(&self) -> bool {
         self.phase.send_if_modified(|phase| {
             let created = *phase == Phase::Created;
@@ -161,7 +161,7 @@ impl Container {
         })
     }
 
-    /// Makes sure that no guest runs and none will; false while one does or is about to.
+    /// Prevents any future start. Returns `false` if the container is starting or running.
     pub(super) fn mark_removing(&self) -> bool {
         let mut is_removable = false;
         self.phase.send_if_modified(|phase| {
@@ -179,7 +179,7 @@ impl Container {
         self.phase.borrow().state()
     }
 
-    /// The image as the user named it, where the kubelet says.
+    /// The image as the user specified it, if the kubelet passed that on.
     fn image(&self) -> cri::ImageSpec {
         let spec = self.config.image.clone().unwrap_or_default();
         cri::ImageSpec {
@@ -192,7 +192,7 @@ impl Container {
         }
     }
 
-    /// As a list shows it.
+    /// The container as reported by ListContainers.
     pub(crate) fn summary(&self) -> cri::Container {
         cri::Container {
             id: self.id.clone(),
@@ -209,7 +209,7 @@ impl Container {
     }
 
     pub(crate) fn status(&self) -> cri::ContainerStatus {
-        // Looked at once: it may end meanwhile, and then would have ended without an exit code.
+        // Read the phase once, or a concurrent exit could be reported without its exit code.
         let phase = self.phase();
         let state = phase.state().into();
         let (started_at, finished_at, exit) = phase.times();
@@ -243,7 +243,7 @@ impl Container {
     }
 }
 
-/// The repository and the digest of an image; its digest alone where it has no name.
+/// Returns `repository@digest`, or only the digest for an unnamed image.
 fn digest_reference(image_ref: &str, image_id: &str) -> String {
     let named = image_ref.parse::<Reference>().ok().zip(image_id.parse().ok());
     named.map_or_else(|| image_id.to_owned(), |(name, id)| name.with_digest(id).to_string())
@@ -260,7 +260,7 @@ mod tests {
         assert!(!container.claim_start() && !container.mark_removing(), "about to run: to be stopped first");
         container.phase.send_replace(Phase::Running { started_at: 1 });
         assert!(!container.mark_removing());
-        // The start has failed, or was given up.
+        // The start failed or was cancelled.
         container.phase.send_replace(Phase::Created);
         assert!(container.mark_removing() && container.mark_removing());
         assert!(!container.claim_start(), "no guest may begin that nobody could find");

@@ -1,4 +1,4 @@
-//! What CRI does to containers.
+//! The CRI operations on containers.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,12 +17,11 @@ use crate::spec::SpecError;
 use crate::stdio::Console;
 use crate::workload::{InstanceTemplate, Sockets, Workload};
 
-/// How long a killed guest may take to be gone: a tick, and one bulk-memory instruction.
+/// How long a killed guest may take to exit: a tick, plus one bulk-memory instruction.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Node {
-    /// Makes a container whose image runs here and whose configuration can be satisfied:
-    /// whatever is wrong with either is said now.
+    /// Creates a container. Problems with its image or configuration are reported now, not at start.
     pub(crate) async fn create_container(
         self: &Arc<Self>,
         sandbox_id: &str,
@@ -96,7 +95,7 @@ impl Node {
         let prepared = container.prepared.lock().take();
         let PreparedContainer { image, program, spec, files } = match prepared {
             Some(prepared) => prepared,
-            // Made by another runtime, or a start has failed.
+            // Created before a runtime restart, or an earlier start failed.
             None => {
                 let image = self.image_of(container)?;
                 let Container { id, image_ref, config, .. } = container;
@@ -136,7 +135,7 @@ impl Node {
             return Err(error.into());
         }
         self.emit_container_event(container, ContainerEventType::ContainerStartedEvent);
-        // Tells even when the task panics or is dropped.
+        // Records the exit even if the task panics or is dropped.
         let guard =
             ExitGuard { node: Arc::clone(self), container: Arc::clone(container), started_at, exit: None };
         self.host.guest_runtime().spawn(async move {
@@ -146,8 +145,8 @@ impl Node {
         Ok(())
     }
 
-    /// Ends a container: asks it to, and kills it after `grace`. That it has ended or is
-    /// gone already is success.
+    /// Asks a container to terminate, and kills it after `grace`. Succeeds if it has already exited or does
+    /// not exist.
     pub(crate) async fn stop_container(&self, id: &str, grace: Duration) -> Result<(), NodeError> {
         match self.container(id) {
             Ok(container) => self.stop(&container, grace).await,
@@ -161,7 +160,7 @@ impl Node {
         if *phase.borrow_and_update() == Phase::Starting {
             container.signals.kill.cancel();
             let settled = phase.wait_for(|phase| *phase != Phase::Starting);
-            // One that does not settle in time is met again below, or by the next call.
+            // A start that outlasts the timeout is handled below, or by the next call.
             let _ = tokio::time::timeout(KILL_TIMEOUT, settled).await;
         }
         if !container.is_running() {
@@ -184,7 +183,7 @@ impl Node {
         Err(NodeError::WrongState(format!("container {} does not end", container.id)))
     }
 
-    /// Ends a container and forgets it.
+    /// Kills and removes a container.
     pub(crate) async fn remove_container(&self, id: &str) -> Result<(), NodeError> {
         let container = match self.container(id) {
             Ok(container) => container,
@@ -205,7 +204,7 @@ impl Node {
         Ok(())
     }
 
-    /// Changes limits of a container that has not ended.
+    /// Updates the resource limits of a container that has not exited.
     pub(crate) fn update_resources(
         &self,
         id: &str,
@@ -223,7 +222,7 @@ impl Node {
         Ok(self.records.put_container(&container.to_record())?)
     }
 
-    /// Goes on in a new log file.
+    /// Reopens a container's log file after rotation.
     pub(crate) fn reopen_log(&self, id: &str) -> Result<(), NodeError> {
         let container = self.container(id)?;
         if !container.is_running() {
@@ -233,8 +232,8 @@ impl Node {
         workload.map_or(Ok(()), |workload| workload.console().log().reopen()).map_err(NodeError::Log)
     }
 
-    /// Ends every guest and waits for that, without recording it: after a restart they are
-    /// reported as lost, which is what a kubelet restarts by its rules.
+    /// Kills all guests and waits for them, without recording their exits. After a restart they are reported
+    /// as lost, and the kubelet applies their restart policy.
     pub(crate) async fn shut_down(&self, timeout: Duration) {
         let running: Vec<_> = self.containers().into_iter().filter(|c| c.is_running()).collect();
         self.containers.write().clear();
@@ -254,8 +253,7 @@ impl Node {
     }
 }
 
-/// A start under way. Where it fails, is given up or dropped half way, the container is a created
-/// one again.
+/// Guard for a start in progress. Reverts the container to `Created` if the start fails or is cancelled.
 struct StartGuard<'a>(&'a Container);
 
 impl Drop for StartGuard<'_> {
@@ -270,7 +268,7 @@ impl Drop for StartGuard<'_> {
     }
 }
 
-/// Makes a running container an exited one when dropped.
+/// Marks a running container as exited when dropped.
 struct ExitGuard {
     node: Arc<Node>,
     container: Arc<Container>,
@@ -284,7 +282,7 @@ impl Drop for ExitGuard {
         tracing::debug!(container = %self.container.id, code = exit.code, reason = %exit.reason, "exited");
         self.container.workload.lock().take();
         let exited = Phase::Exited { started_at: self.started_at, finished_at: now_ns(), exit };
-        // On disk before anybody is told, unless the container is no longer ours to record.
+        // Persist before notifying anyone, unless the node no longer tracks the container.
         let is_tracked = self.node.containers.read().contains_key(&self.container.id);
         if is_tracked {
             let mut record = self.container.to_record();
@@ -305,7 +303,7 @@ impl Drop for ExitGuard {
     }
 }
 
-/// What is zero or empty in a request means "as it is".
+/// Merges `update` into `current`; zero or empty fields leave a value unchanged.
 fn merge_resources(current: &mut LinuxContainerResources, update: &LinuxContainerResources) {
     let set = |current: &mut i64, update: i64| {
         if update != 0 {

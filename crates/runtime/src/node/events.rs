@@ -1,5 +1,5 @@
-//! The stream of what happens to containers, from which kubelets learn at once what they
-//! would otherwise find by listing.
+//! The container event stream (CRI `GetContainerEvents`), which tells kubelets about changes without
+//! relisting.
 
 use std::sync::Arc;
 
@@ -8,14 +8,13 @@ use tokio::sync::broadcast;
 
 use super::{Container, Node, Sandbox, now_ns};
 
-/// Events that a slow reader may be behind; then its stream ends with an error, and it
-/// must list again.
+/// Maximum events that a subscriber may lag. Beyond that its stream fails and it must relist.
 const BACKLOG_MAX: usize = 4096;
 
 #[derive(Debug)]
 pub(crate) struct Events {
     sender: broadcast::Sender<Arc<ContainerEventResponse>>,
-    /// Held by everybody for whom events of ends do not suffice.
+    /// Held by each subscriber that needs more than stop and delete events.
     all_events: Arc<()>,
 }
 
@@ -28,7 +27,7 @@ impl Events {
         self.sender.subscribe()
     }
 
-    /// As long as somebody has this, there are events of beginnings too.
+    /// Returns a guard; while it is held, create and start events are sent too.
     pub(crate) fn request_all(&self) -> Arc<()> {
         Arc::clone(&self.all_events)
     }
@@ -48,7 +47,7 @@ impl Node {
         self.emit_event(&container.id, event, sandbox.as_deref());
     }
 
-    /// Sandboxes have events too, under their own ids.
+    /// Publishes an event. Sandboxes have events too, under their own ids.
     pub(super) fn emit_event(&self, id: &str, event: ContainerEventType, sandbox: Option<&Sandbox>) {
         if !self.events.has_subscriber(event) {
             return;

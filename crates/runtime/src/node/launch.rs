@@ -1,4 +1,4 @@
-//! From an image and a container's configuration to the program and what it is started with.
+//! Prepares a container's program, settings and file system from its image and configuration.
 
 use std::fmt;
 use std::path::Path;
@@ -17,11 +17,11 @@ use crate::mounts::{MountResolver, ephemeral_bytes};
 use crate::program::{Program, ProgramError, ProgramSource};
 use crate::spec::{GuestSpec, SpecError, refuse_host_access};
 
-/// How long a program may be compiled before who creates a container of it is told to ask again. Small ones take no
-/// longer; kubelets create only so many containers at a time.
+/// How long CreateContainer waits for compilation before telling the caller to retry. Small programs finish
+/// within it, and kubelets limit concurrent creations.
 const COMPILE_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// What a container runs, and how.
+/// Everything needed to start a container.
 pub(super) struct PreparedContainer {
     pub(super) image: Image,
     pub(super) program: Arc<Program>,
@@ -36,8 +36,8 @@ impl fmt::Debug for PreparedContainer {
 }
 
 impl Node {
-    /// What a container of `image` runs, which is called `name`, and its configuration, completed from the
-    /// image. What it needs on the host is put beside the folder of the container `id`.
+    /// Prepares container `id` from `image`, requested as `name`. Also returns the configuration with the
+    /// image's defaults applied. Host files that it needs go next to the container's directory.
     pub(super) async fn prepare_container(
         &self,
         id: &str,
@@ -58,8 +58,8 @@ impl Node {
         Ok((PreparedContainer { image: found, program, spec, files }, config))
     }
 
-    /// The program in a module for a container of a sandbox. While it is compiled for long, the caller is told so,
-    /// and has to ask again; the sandbox sees to it that this goes on meanwhile.
+    /// Loads a container's program. If compilation is slow, returns `NodeError::Compiling` so that the caller
+    /// retries; the sandbox keeps the compilation alive meanwhile.
     async fn load_program(
         &self,
         image: &str,
@@ -75,7 +75,7 @@ impl Node {
         result.map_err(|error| program_error(image, error))
     }
 
-    /// The image of a container that was made before, if nobody has removed it since.
+    /// Looks up an existing container's image; fails if it has been removed since.
     pub(super) fn image_of(&self, container: &Container) -> Result<ImageInfo, NodeError> {
         let found = self.images.resolve(&container.image_id);
         found.ok_or_else(|| NodeError::NoImage(container.image_ref.clone()))
@@ -124,7 +124,7 @@ impl Node {
             .map_err(|failed| SpecError::Mount { what: failed.target, problem: failed.code.to_string() })
     }
 
-    /// Whether a guest that runs can write to a directory of the host.
+    /// Whether any running guest can write to a host directory.
     fn is_guest_writable(&self, directory: &Path) -> bool {
         let containers = self.containers.read();
         let mut running = containers.values().filter_map(|container| container.workload());

@@ -1,5 +1,5 @@
-//! The node's sandboxes and containers: who they are, what state they are in, and the
-//! operations that CRI has on them. Their state is on disk before an operation returns.
+//! The node's sandboxes and containers, their state, and the CRI operations on them. State is written to disk
+//! before an operation returns.
 
 mod container;
 mod containers;
@@ -31,15 +31,14 @@ use crate::record::{Records, StateError};
 use crate::spec::SpecError;
 use crate::streaming::StreamingError;
 
-/// Sandboxes, and containers, that a node may have at a time, exited ones included. The
-/// next one is refused.
+/// Maximum sandboxes, and maximum containers, per node, including exited ones.
 const OBJECTS_MAX: usize = 50_000;
 
-/// Everything on a node.
+/// The runtime's state for one node.
 pub(crate) struct Node {
     pub(crate) host: Arc<Host>,
     pub(crate) images: Store,
-    /// Brings images into the store.
+    /// Pulls images into the store.
     pub(crate) puller: Puller,
     pub(crate) fabric: Fabric,
     pub(crate) records: Records,
@@ -48,7 +47,7 @@ pub(crate) struct Node {
     allows_privileged: bool,
     has_pod_cidr: AtomicBool,
     sandboxes: RwLock<BTreeMap<String, Arc<Sandbox>>>,
-    /// The id of the sandbox that has, or is about to have, a name.
+    /// Sandbox ids by name, including names reserved by a creation in progress.
     names: Mutex<HashMap<String, String>>,
     containers: RwLock<BTreeMap<String, Arc<Container>>>,
 }
@@ -119,10 +118,10 @@ impl Node {
         self.containers.read().values().cloned().collect()
     }
 
-    /// Gives the fabric the range that pods' addresses come from.
+    /// Sets and persists the node's pod CIDR.
     ///
     /// # Errors
-    /// When it cannot be kept for the next start.
+    /// If it cannot be persisted.
     pub(crate) fn set_pod_cidr(&self, cidr: IpNet) -> Result<(), StateError> {
         self.records.put_pod_cidr(&cidr.to_string())?;
         self.fabric.set_pod_cidr(cidr);
@@ -144,7 +143,7 @@ impl Node {
     }
 }
 
-/// By id, or by the beginning of one if only one begins so.
+/// Looks up an object by id or unique id prefix.
 fn find_by_prefix<T>(
     kind: &'static str,
     all: &BTreeMap<String, Arc<T>>,
@@ -162,7 +161,7 @@ fn find_by_prefix<T>(
     Ok(Arc::clone(first))
 }
 
-/// What makes a sandbox the only one of its kind.
+/// The unique name of a sandbox.
 fn sandbox_name(metadata: &PodSandboxMetadata) -> String {
     let PodSandboxMetadata { name, uid, namespace, attempt } = metadata;
     format!("{namespace}/{name}/{uid}/{attempt}")

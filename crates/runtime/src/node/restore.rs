@@ -1,6 +1,5 @@
-//! After a restart: what the last process left, as CRI is to report it. Sandboxes keep
-//! their addresses; containers that ran are exited, since their guests went with the
-//! process.
+//! Restores state after a runtime restart. Sandboxes keep their addresses; containers that were running are
+//! marked exited, since their guests died with the process.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,7 +60,7 @@ impl Node {
                 .inspect_err(|error| tracing::warn!(sandbox = %record.id, %error, "sandbox lost its address"))
                 .ok()
         });
-        // It was read when the sandbox was made.
+        // The limits were validated when the sandbox was created.
         Sandbox::from_record(record, net, PodAccount::new(&config).unwrap_or_default())
     }
 

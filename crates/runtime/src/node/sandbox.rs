@@ -1,4 +1,4 @@
-//! One pod's sandbox: its configuration and its place in the network.
+//! One pod's sandbox: its configuration and network attachment.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -22,16 +22,16 @@ pub(crate) struct Sandbox {
     pub(crate) config: cri::PodSandboxConfig,
     pub(crate) runtime_handler: String,
     pub(crate) created_at: i64,
-    /// As text; kept after the pod has left the network.
+    /// The pod IP; kept after the pod is detached from the network.
     pub(crate) ip: String,
-    /// While the sandbox is ready.
+    /// Set while the sandbox is ready.
     pub(super) net: Mutex<Option<PodNet>>,
     pub(crate) volumes: Arc<Volumes>,
-    /// What its containers share.
+    /// Pod-level limits and usage, shared by its containers.
     pub(super) account: Arc<PodAccount>,
     /// Its containers, oldest first.
     pub(super) containers: Mutex<Vec<Arc<Container>>>,
-    /// Programs that it waits for, and since when.
+    /// Compilations that the sandbox keeps alive, and when each was first requested.
     compilations: Mutex<HashMap<ProgramSource, (Instant, SharedCompilation)>>,
 }
 
@@ -57,8 +57,8 @@ impl Sandbox {
         }
     }
 
-    /// Has a program made for as long as the sandbox is ready. Answers since when, and what to wait for: the
-    /// first attempt, so that one which has failed while nobody waited is reported and not begun again.
+    /// Keeps a compilation alive while the sandbox is ready. Returns the first attempt and its start time, so
+    /// that a failure between calls is reported rather than silently retried.
     pub(crate) fn retain_compilation(
         &self,
         source: &ProgramSource,
@@ -72,12 +72,12 @@ impl Sandbox {
         first
     }
 
-    /// Waits for a program no longer.
+    /// Stops keeping a compilation alive.
     pub(super) fn release_compilation(&self, source: &ProgramSource) {
         self.compilations.lock().remove(source);
     }
 
-    /// Takes the sandbox off the network; none if that was done before.
+    /// Marks the sandbox not ready and returns its network to detach; `None` if already done.
     pub(super) fn mark_not_ready(&self) -> Option<PodNet> {
         let net = self.net.lock().take();
         self.compilations.lock().clear();
@@ -115,7 +115,7 @@ impl Sandbox {
         }
     }
 
-    /// As a list shows it.
+    /// The sandbox as reported by ListPodSandbox.
     pub(crate) fn summary(&self) -> cri::PodSandbox {
         cri::PodSandbox {
             id: self.id.clone(),

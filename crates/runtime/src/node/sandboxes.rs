@@ -1,4 +1,4 @@
-//! What CRI does to sandboxes.
+//! The CRI operations on pod sandboxes.
 
 use std::collections::hash_map::Entry;
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ use crate::record::SandboxRecord;
 use crate::spec::SpecError;
 
 impl Node {
-    /// Gives a pod its place in the network.
+    /// Creates a sandbox and attaches it to the network (CRI `RunPodSandbox`).
     pub(crate) fn run_sandbox(
         &self,
         config: PodSandboxConfig,
@@ -99,14 +99,14 @@ impl Node {
         })
     }
 
-    /// The sandbox of this configuration, if there is one.
+    /// Finds the sandbox with this configuration's metadata.
     pub(crate) fn sandbox_of(&self, config: &PodSandboxConfig) -> Option<Arc<Sandbox>> {
         let id = self.names.lock().get(&sandbox_name(config.metadata.as_ref()?)).cloned()?;
         self.sandboxes.read().get(&id).cloned()
     }
 
-    /// Ends what runs in a sandbox and takes it off the network. That it is stopped or
-    /// gone already is success.
+    /// Kills a sandbox's containers and detaches it from the network. Succeeds if it is already stopped or
+    /// does not exist.
     pub(crate) async fn stop_sandbox(&self, id: &str) -> Result<(), NodeError> {
         let sandbox = match self.sandbox(id) {
             Ok(sandbox) => sandbox,
@@ -123,7 +123,7 @@ impl Node {
         Ok(())
     }
 
-    /// Stops a sandbox and forgets it with its containers.
+    /// Stops and removes a sandbox and its containers.
     pub(crate) async fn remove_sandbox(&self, id: &str) -> Result<(), NodeError> {
         self.stop_sandbox(id).await?;
         let sandbox = match self.sandbox(id) {
@@ -143,12 +143,12 @@ impl Node {
     }
 }
 
-/// Empty where the sandbox has none.
+/// Returns an annotation's value, or the empty string.
 fn annotation<'a>(config: &'a PodSandboxConfig, name: &str) -> &'a str {
     config.annotations.get(name).map_or("", String::as_str)
 }
 
-/// The names that the sandbox's annotation adds, as lines of a hosts file: an address, then names.
+/// Parses the host aliases annotation, which is in hosts file format: an address, then names.
 fn aliases(config: &PodSandboxConfig) -> Vec<(String, IpAddr)> {
     let lines = annotation(config, HOST_ALIASES).lines();
     let mut aliases = Vec::new();
@@ -160,7 +160,7 @@ fn aliases(config: &PodSandboxConfig) -> Vec<(String, IpAddr)> {
     aliases
 }
 
-/// The ports of the host that lead to the pod. SCTP is not carried.
+/// The pod's host port mappings. SCTP is not supported.
 fn host_ports(config: &PodSandboxConfig) -> Vec<HostPort> {
     let supported = config.port_mappings.iter().filter(|mapping| mapping.protocol() != Protocol::Sctp);
     let port = |number: i32| u16::try_from(number).ok().filter(|port| *port != 0);
@@ -176,7 +176,8 @@ fn host_ports(config: &PodSandboxConfig) -> Vec<HostPort> {
         .collect()
 }
 
-/// A guest has no kernel to share with the host. Its network it may have, if the node lets it.
+/// Rejects host PID, host IPC and unknown sysctls: a guest shares no kernel with the host. Host networking is
+/// allowed if the node permits it.
 fn refuse_host_access(config: &PodSandboxConfig) -> Result<(), SpecError> {
     let mut sysctls = config.linux.iter().flat_map(|linux| linux.sysctls.keys());
     if sysctls.any(|name| SYSCTLS.iter().all(|(known, _)| known != name)) {

@@ -1,11 +1,10 @@
-//! Numbers and layouts of WASI 0.1, as its definition has them (`typenames.witx` of the WASI repository): guests
-//! are compiled against these.
+//! Constants and struct layouts of the WASI 0.1 ABI (`typenames.witx` in the WASI repository).
 
 use coracle_network::Error;
 use wasmtime_wasi::p2::bindings::clocks::wall_clock::Datetime;
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
 
-/// Why a call failed, as the guest is told.
+/// The error codes returned to guests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u16)]
 pub(crate) enum Errno {
@@ -117,7 +116,7 @@ impl From<ErrorCode> for Errno {
     }
 }
 
-/// What a descriptor may be used for. Guests ask with them whether a file is to be read or written.
+/// Descriptor rights. Guests use them to request read or write access when opening a file.
 pub(super) mod rights {
     pub(in super::super) const FD_DATASYNC: u64 = 1 << 0;
     pub(in super::super) const FD_READ: u64 = 1 << 1;
@@ -149,7 +148,7 @@ pub(super) mod rights {
     pub(in super::super) const POLL_FD_READWRITE: u64 = 1 << 27;
     pub(in super::super) const SOCK_SHUTDOWN: u64 = 1 << 28;
     pub(in super::super) const SOCK_ACCEPT: u64 = 1 << 29;
-    /// All of them.
+    /// All rights.
     pub(in super::super) const ALL: u64 = (1 << 30) - 1;
 }
 
@@ -189,7 +188,7 @@ impl From<DescriptorType> for Filetype {
 }
 
 impl Filetype {
-    /// That of a standard stream.
+    /// The file type of a standard stream.
     pub(super) fn of_stream(is_terminal: bool) -> Self {
         if is_terminal { Self::CharacterDevice } else { Self::Unknown }
     }
@@ -200,7 +199,7 @@ pub(super) struct Fdstat {
     pub(super) filetype: Filetype,
     pub(super) flags: u16,
     pub(super) rights: u64,
-    /// Those of what is opened from it.
+    /// Rights of descriptors opened through this one.
     pub(super) inheriting: u64,
 }
 
@@ -218,7 +217,7 @@ impl Fdstat {
 /// Bytes of a directory entry before its name.
 pub(super) const DIRENT_BYTES: usize = 24;
 
-/// `dirent`: the cookie of the entry after it, the file's number, the length of its name, and its type.
+/// Encodes a `dirent`: the next entry's cookie, inode number, name length and file type.
 pub(super) fn dirent(next: u64, inode: u64, name_bytes: u32, filetype: Filetype) -> [u8; DIRENT_BYTES] {
     let mut bytes = [0; DIRENT_BYTES];
     bytes[..8].copy_from_slice(&next.to_le_bytes());
@@ -228,7 +227,8 @@ pub(super) fn dirent(next: u64, inode: u64, name_bytes: u32, filetype: Filetype)
     bytes
 }
 
-/// Which of the two versions of 0.1 a module was compiled for. Their functions differ in two layouts and one order.
+/// The ABI revision that a module was compiled for. They differ in two struct layouts and the order of
+/// `whence`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Version {
     /// `wasi_unstable`.
@@ -237,10 +237,10 @@ pub(super) enum Version {
     Preview1,
 }
 
-/// The number of a file system, in `filestat`. Guests see one.
+/// The device number in `filestat`. Guests see a single device.
 const DEVICE: u64 = 1;
 
-/// `filestat`: 64 bytes, or 56 where links are counted in 32 bits.
+/// Encodes a `filestat`: 64 bytes, or 56 in preview 0, whose link count has 32 bits.
 pub(super) fn filestat(
     version: Version,
     stat: Option<&DescriptorStat>,
@@ -277,7 +277,7 @@ pub(super) fn filestat(
     bytes
 }
 
-/// Since 1970; the greatest number for times after 2554, which cannot be said.
+/// Nanoseconds since the Unix epoch, saturating in the year 2554.
 pub(super) fn nanoseconds(time: Datetime) -> u64 {
     time.seconds.saturating_mul(1_000_000_000).saturating_add(time.nanoseconds.into())
 }

@@ -20,10 +20,10 @@ use super::{Call, Result};
 /// Longest name of a domain, in bytes (RFC 1035).
 const NAME_BYTES_MAX: usize = 253;
 
-/// A connection that is being made; given up when it is dropped.
+/// A connection attempt in progress; aborted on drop.
 pub(super) type Connecting = AbortOnDropHandle<std::result::Result<Stream, Error>>;
 
-/// Connects to the first address of a name that answers.
+/// Resolves `name` and connects to the first address that accepts.
 async fn dial(net: PodNet, name: String, port: u16) -> std::result::Result<Stream, Error> {
     let mut last_error = Error::NameNotFound(name.clone());
     for address in net.lookup(&name).await? {

@@ -1,4 +1,4 @@
-//! The numbers by which a module names what it has open.
+//! A core module's file descriptor table.
 
 use std::collections::BTreeMap;
 
@@ -19,19 +19,19 @@ use crate::files::{BaseDirectory, FileDescription, OpenFile, StandardStream};
 use crate::spawn::Child;
 use crate::stdio::{Sink, Stdin};
 
-/// Descriptors that a module may have at a time. The next one is refused.
+/// Maximum open descriptors per instance.
 const DESCRIPTORS_MAX: usize = 16_384;
 
-/// What a number stands for.
+/// What a file descriptor refers to.
 pub(super) enum Descriptor {
-    /// Standard input, or the end of a pipe.
+    /// Standard input, or the read end of a pipe.
     Input {
         stream: DynInputStream,
         is_terminal: bool,
-        /// What other programs get of it; standard input is known elsewhere.
+        /// What a child process inherits; `None` for standard input, which the spawner has.
         origin: Option<Stdin>,
     },
-    /// Standard output or error, or the end of a pipe.
+    /// Standard output or error, or the write end of a pipe.
     Output {
         stream: DynOutputStream,
         is_terminal: bool,
@@ -42,11 +42,11 @@ pub(super) enum Descriptor {
     Listening(ListeningSocket),
     Connecting(Connecting),
     Connection(Connection),
-    /// A program that this one has started.
+    /// A child process.
     Process(Child),
 }
 
-/// What something that is written to is for other programs.
+/// What a child process inherits for an output descriptor.
 pub(super) enum Origin {
     Stdout,
     Stderr,
@@ -54,12 +54,12 @@ pub(super) enum Origin {
 }
 
 impl Descriptor {
-    /// The end of a pipe to read from.
+    /// The read end of a pipe.
     pub(super) fn reader(stdin: Stdin) -> Self {
         Self::Input { stream: stdin.clone().stream(false), is_terminal: false, origin: Some(stdin) }
     }
 
-    /// The end of a pipe to write to.
+    /// The write end of a pipe.
     pub(super) fn writer(sink: Sink) -> Self {
         Self::Output { stream: sink.clone().stream(false), is_terminal: false, origin: Origin::Pipe(sink) }
     }
@@ -82,29 +82,29 @@ impl Descriptor {
     }
 }
 
-/// A directory that is open.
+/// An open directory.
 pub(super) struct Directory {
     pub(super) base: BaseDirectory,
-    /// The path that it has for the guest, where it was open from the start.
+    /// The guest path, if this is a preopen.
     pub(super) preopened_as: Option<&'static str>,
-    /// Its names, as far as they were read.
+    /// The state of `fd_readdir`.
     pub(super) listing: Option<Listing>,
     _permit: OwnedSemaphorePermit,
 }
 
-/// A file that is open.
+/// An open file.
 pub(super) struct File {
     pub(super) open: OpenFile,
     pub(super) read: bool,
     pub(super) write: bool,
-    /// Where the next byte is read or written.
+    /// The file offset.
     pub(super) position: u64,
-    /// `fdflags`: of these, appending has an effect. Only devices of the host make a guest wait, unless it says not to.
+    /// `fdflags`. Only `APPEND` has an effect, and `NONBLOCK` for host devices.
     pub(super) flags: u16,
     _permit: OwnedSemaphorePermit,
 }
 
-/// Everything that a module has open.
+/// A module's open descriptors.
 #[derive(Default)]
 pub(super) struct Descriptors(BTreeMap<u32, Descriptor>);
 
@@ -134,7 +134,6 @@ impl Descriptors {
         self.0.get_mut(&fd).ok_or_else(|| Errno::Badf.into())
     }
 
-    /// All of them, with their numbers.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (u32, &mut Descriptor)> {
         self.0.iter_mut().map(|(fd, descriptor)| (*fd, descriptor))
     }
@@ -143,12 +142,12 @@ impl Descriptors {
         self.0.remove(&fd).ok_or_else(|| Errno::Badf.into())
     }
 
-    /// Puts something under a number, in place of what was there.
+    /// Stores `descriptor` at `fd`, closing any previous one.
     pub(super) fn replace(&mut self, fd: u32, descriptor: Descriptor) {
         self.0.insert(fd, descriptor);
     }
 
-    /// Gives something the lowest number that is free, as POSIX has it.
+    /// Allocates the lowest free descriptor number, as POSIX requires.
     pub(super) fn add(&mut self, descriptor: Descriptor) -> Result<u32> {
         if self.0.len() >= DESCRIPTORS_MAX {
             return Err(Errno::Nomem.into());
@@ -175,7 +174,7 @@ impl Descriptors {
         })
     }
 
-    /// A directory, to look for paths from.
+    /// Returns `fd` as a directory to resolve paths against.
     pub(super) fn directory(&self, fd: u32) -> Result<&Directory> {
         match self.get(fd)? {
             Descriptor::Directory(directory) => Ok(directory),
@@ -191,7 +190,7 @@ impl Descriptors {
         }
     }
 
-    /// A file, in which there are positions.
+    /// Returns `fd` as a seekable file; `ESPIPE` for streams and sockets.
     pub(super) fn seekable(&mut self, fd: u32) -> Result<&mut File> {
         match self.get_mut(fd)? {
             Descriptor::File(file) => Ok(file),
@@ -200,7 +199,7 @@ impl Descriptors {
         }
     }
 
-    /// A file or a directory, as something on a disk.
+    /// Returns the open file or directory behind `fd`.
     pub(super) fn description(&self, fd: u32) -> Result<FileDescription> {
         match self.get(fd)? {
             Descriptor::Directory(directory) => Ok(FileDescription::Directory(directory.base.clone())),

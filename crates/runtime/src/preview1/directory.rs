@@ -1,4 +1,4 @@
-//! Directories: which were open from the start, and what is in one.
+//! Preopens and `fd_readdir`.
 
 use std::collections::VecDeque;
 
@@ -12,11 +12,11 @@ use crate::files::{BaseDirectory, DirStream, hash};
 
 /// `preopentype` of a directory.
 const PREOPENED_DIRECTORY: u32 = 0;
-/// What a socket is told to be there. The definition has no number for it; libraries pass over what is no directory.
+/// `preopentype` reported for a socket. The spec defines none; libraries skip what is not a directory.
 const PREOPENED_SOCKET: u32 = 1;
 
-/// Tells whether `fd` was open from the start. What comes first and is no directory must not be told by BADF, which
-/// ends the search of guests for the others.
+/// Describes a preopen. Listening sockets come before the root and must not return `EBADF`, which ends a
+/// guest's scan for preopens.
 pub(super) fn fd_prestat_get(call: &mut Call<'_>, fd: u32, stat: u32) -> Result<()> {
     let (kind, length) = match call.descriptors().get(fd)? {
         Descriptor::Directory(directory) => {
@@ -40,10 +40,10 @@ pub(super) fn fd_prestat_dir_name(call: &mut Call<'_>, fd: u32, path: u32, lengt
     call.memory.write(path, name.as_bytes())
 }
 
-/// The names of a directory while a guest reads them. It holds a part of them: one that goes back begins anew.
+/// The state of `fd_readdir`. Holds one batch of entries; seeking back before it restarts the listing.
 pub(super) struct Listing {
     names: DirStream,
-    /// What was fetched, the first of which has the number `first`.
+    /// The current batch, which starts at index `first`.
     fetched: VecDeque<Entry>,
     first: u64,
     is_exhausted: bool,
@@ -63,15 +63,15 @@ impl Listing {
         Ok(Self { names: base.list()?, fetched, first: 0, is_exhausted: false })
     }
 
-    /// Makes sure that the entry of this number is there, unless there are fewer.
+    /// Fetches batches until the entry at `cookie` is buffered or the directory ends.
     fn advance_to(&mut self, base: &BaseDirectory, cookie: u64) -> crate::files::FileResult<()> {
         while !self.is_exhausted && cookie >= self.first + self.fetched.len() as u64 {
-            // What is before it has been read.
+            // Earlier entries have been consumed.
             self.first += self.fetched.len() as u64;
             self.fetched.clear();
             let names = self.names.next_batch()?;
             self.is_exhausted = names.is_empty();
-            // Some may be gone by now.
+            // An entry may have been deleted meanwhile.
             let entry = |(name, kind): (String, DescriptorType)| {
                 let inode = base.identity_of(&name).map_or(0, |identity| hash(identity).0);
                 Entry { name, kind: kind.into(), inode }
@@ -81,8 +81,8 @@ impl Listing {
         Ok(())
     }
 
-    /// Entries from this number on, as the guest reads them: some more than `bytes_min` bytes, where there are so
-    /// many. With the number of the entry that follows.
+    /// Encodes entries from `cookie` on, until there are at least `bytes_min` bytes or none are left. Also
+    /// returns the next cookie.
     fn read(
         &mut self,
         base: &BaseDirectory,
@@ -105,8 +105,8 @@ impl Listing {
 /// Bytes of a directory that are read at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Fills a buffer with entries from the number `cookie` on. The last one may be cut: a buffer that is not full tells
-/// the guest that there are no more.
+/// Fills a buffer with entries from `cookie` on. The last may be truncated, since a buffer that is not full
+/// signals the end of the directory.
 pub(super) async fn fd_readdir(
     call: &mut Call<'_>,
     fd: u32,
@@ -119,7 +119,7 @@ pub(super) async fn fd_readdir(
     let Descriptor::Directory(directory) = call.guest.state().descriptors.get_mut(fd)? else {
         return Err(Errno::Badf.into());
     };
-    // A guest that begins again, or goes back, sees what is there now.
+    // Rewinding rereads the directory.
     let mut listing = directory.listing.take().filter(|listing| cookie > 0 && listing.first <= cookie);
     let (mut filled, mut number) = (0, cookie);
     while filled < out.len() {

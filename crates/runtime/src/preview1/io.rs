@@ -1,4 +1,4 @@
-//! Reading, writing and what else is done with a descriptor, whatever it stands for.
+//! The `fd_*` functions: I/O and metadata on any kind of descriptor.
 
 use std::io;
 
@@ -13,10 +13,10 @@ use super::paths::new_times;
 use super::{Call, Failure, Result};
 use crate::files::{self, FileDescription, OpenDevice, hash};
 
-/// Bytes that are read or written at a time, which the runtime holds for a call. Guests go on where it ends.
+/// Maximum bytes per read or write, which bounds buffering. Guests continue after a short count.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Does what may wait for the disk where that holds up nobody else.
+/// Runs disk I/O on the blocking thread pool.
 pub(super) async fn blocking<T: Send + 'static>(
     operation: impl FnOnce() -> files::FileResult<T> + Send + 'static,
 ) -> Result<T> {
@@ -37,7 +37,7 @@ impl From<StreamError> for Failure {
     }
 }
 
-/// Waits for some bytes of a stream; none at its end.
+/// Waits for data and returns the byte count; 0 at EOF.
 pub(super) async fn read_stream(stream: &mut dyn InputStream, out: &mut [u8]) -> Result<usize> {
     loop {
         match stream.blocking_read(out.len().min(CHUNK_BYTES)).await {
@@ -52,7 +52,7 @@ pub(super) async fn read_stream(stream: &mut dyn InputStream, out: &mut [u8]) ->
     }
 }
 
-/// Writes everything to a stream, as fast as it takes it.
+/// Writes all of `bytes`, respecting backpressure.
 pub(super) async fn write_stream(stream: &mut dyn OutputStream, bytes: Vec<u8>) -> Result<usize> {
     let count = bytes.len();
     let mut rest = Bytes::from(bytes);
@@ -68,7 +68,7 @@ async fn read_file(file: &File, out: &mut [u8], offset: u64) -> Result<usize> {
     if !file.read {
         return Err(Errno::Badf.into());
     }
-    // Of a device there may be as much as the guest has memory, and others wait for the thread.
+    // Cap the read: a device could fill the guest's whole memory while others wait for the thread.
     let size = out.len().min(CHUNK_BYTES);
     let out = &mut out[..size];
     if let Some(count) = file.open.try_read(out, offset) {
@@ -89,7 +89,7 @@ async fn read_file(file: &File, out: &mut [u8], offset: u64) -> Result<usize> {
     Ok(bytes.len())
 }
 
-/// Writes everything, at the end of the file where no place is given.
+/// Writes all of `bytes` at `offset`, or appends if that is `None`.
 async fn write_file(file: &File, bytes: Vec<u8>, offset: Option<u64>) -> Result<usize> {
     if !file.write {
         return Err(Errno::Badf.into());
@@ -108,7 +108,7 @@ async fn write_file(file: &File, bytes: Vec<u8>, offset: Option<u64>) -> Result<
     Ok(count)
 }
 
-/// The device of the host that a file is; `EAGAIN` where the guest would wait for it and does not want to.
+/// The host device behind `file`, if any. `EAGAIN` if it is non-blocking and not ready.
 fn host_device(file: &File, interest: Interest) -> Result<Option<OpenDevice>> {
     match file.open.host_device() {
         Some(device) if file.flags & fdflags::NONBLOCK != 0 && !device.is_ready(interest) => {
@@ -178,7 +178,7 @@ pub(super) async fn fd_write(
     call.memory.write_u32(written, count as u32)
 }
 
-/// As Linux, writes to the end of a file that was opened to append, whatever the offset is.
+/// As on Linux, ignores `offset` and appends if the file is in append mode.
 pub(super) async fn fd_pwrite(
     call: &mut Call<'_>,
     fd: u32,
@@ -194,7 +194,7 @@ pub(super) async fn fd_pwrite(
     call.memory.write_u32(written, count as u32)
 }
 
-/// Where a file is read and written next. The version before 0.1 had another order of these.
+/// Moves the file offset. Preview 0 numbers `whence` differently.
 pub(super) async fn fd_seek(
     call: &mut Call<'_>,
     fd: u32,
@@ -227,7 +227,7 @@ pub(super) fn fd_close(call: &mut Call<'_>, fd: u32) -> Result<()> {
     call.descriptors().remove(fd).map(drop)
 }
 
-/// Gives what `from` stands for the number `to`, and closes what had that.
+/// Moves descriptor `from` to `to`, closing the old `to`.
 pub(super) fn fd_renumber(call: &mut Call<'_>, from: u32, to: u32) -> Result<()> {
     let descriptors = call.descriptors();
     descriptors.get(from)?;
@@ -239,7 +239,7 @@ pub(super) fn fd_renumber(call: &mut Call<'_>, from: u32, to: u32) -> Result<()>
     Ok(())
 }
 
-/// Advice changes no result, and the host's cache knows better.
+/// Ignored: advice changes no result, and caching is left to the host.
 pub(super) fn fd_advise(call: &mut Call<'_>, fd: u32, _: u64, _: u64, advice: u32) -> Result<()> {
     call.descriptors().file_mut(fd)?;
     if advice > 5 { Err(Errno::Inval.into()) } else { Ok(()) }
@@ -291,7 +291,7 @@ pub(super) fn fd_fdstat_get(call: &mut Call<'_>, fd: u32, stat: u32) -> Result<(
     call.memory.write(stat, &Fdstat { filetype, flags, rights, inheriting }.to_bytes())
 }
 
-/// What libraries expect of a directory that was open from the start.
+/// The rights that libraries expect of a preopened directory.
 const PREOPEN_RIGHTS: u64 = rights::PATH_CREATE_DIRECTORY
     | rights::PATH_CREATE_FILE
     | rights::PATH_LINK_SOURCE
@@ -309,7 +309,7 @@ const PREOPEN_RIGHTS: u64 = rights::PATH_CREATE_DIRECTORY
     | rights::FD_FILESTAT_GET
     | rights::FD_FILESTAT_SET_TIMES;
 
-/// And of the files in it.
+/// The rights that they expect files in it to inherit.
 const FILE_RIGHTS: u64 = rights::FD_DATASYNC
     | rights::FD_READ
     | rights::FD_SEEK
@@ -324,14 +324,14 @@ const FILE_RIGHTS: u64 = rights::FD_DATASYNC
     | rights::FD_FILESTAT_SET_TIMES
     | rights::POLL_FD_READWRITE;
 
-/// What may be done with any other directory.
+/// The rights of a directory that is not a preopen.
 fn directory_rights(is_writable: bool) -> u64 {
     let never = rights::FD_SEEK | rights::FD_FILESTAT_SET_SIZE | rights::PATH_FILESTAT_SET_SIZE;
     let unwritten = if is_writable { 0 } else { rights::FD_WRITE };
     rights::ALL & !never & !unwritten
 }
 
-/// Changes whether a file is appended to, and whether a socket makes its guest wait.
+/// Sets append mode on files, and non-blocking mode on files and sockets.
 pub(super) fn fd_fdstat_set_flags(call: &mut Call<'_>, fd: u32, flags: u32) -> Result<()> {
     let flags = u16::try_from(flags).ok().filter(|flags| flags & !fdflags::ALL == 0).ok_or(Errno::Inval)?;
     if flags & (fdflags::SYNC | fdflags::DSYNC | fdflags::RSYNC) != 0 {

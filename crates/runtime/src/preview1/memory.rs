@@ -1,6 +1,6 @@
 //! A guest's linear memory during one call, with every access checked.
 //!
-//! An address outside of it ends the guest, as the definition of WASI 0.1 says: whoever passes one has lost its way.
+//! An out-of-bounds pointer traps, as the WASI 0.1 specification requires.
 
 use super::abi::Errno;
 use super::{Failure, Result};
@@ -11,7 +11,7 @@ const BUFFERS_MAX: u32 = 1024;
 /// The bytes of a memory.
 pub(super) struct Memory<'a>(pub(super) &'a mut [u8]);
 
-/// A buffer of the guest: its address and its length, in bytes.
+/// An `iovec`: the address and length of a guest buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Buffer {
     pub(super) ptr: u32,
@@ -53,7 +53,7 @@ impl Memory<'_> {
         self.write(ptr, &value.to_le_bytes())
     }
 
-    /// A path or the like, of at most `bytes_max` bytes.
+    /// Reads a UTF-8 string of at most `bytes_max` bytes.
     pub(super) fn read_string(&self, ptr: u32, length: u32, bytes_max: usize) -> Result<String> {
         let bytes = self.get(ptr, length)?;
         if bytes.len() > bytes_max {
@@ -62,7 +62,7 @@ impl Memory<'_> {
         std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| Errno::Ilseq.into())
     }
 
-    /// The buffers of a list that are not empty.
+    /// Reads an `iovec` array, skipping empty buffers.
     pub(super) fn buffers(&self, ptr: u32, count: u32) -> Result<Vec<Buffer>> {
         if count > BUFFERS_MAX {
             return Err(Errno::Inval.into());
@@ -73,12 +73,12 @@ impl Memory<'_> {
         Ok(all.filter(|buffer| buffer.length > 0).collect())
     }
 
-    /// The first buffer of a list that is not empty, which is enough to read into; an empty one where there is none.
+    /// Returns the first non-empty buffer of an `iovec` array, which suffices for a read; else an empty one.
     pub(super) fn first_buffer(&self, ptr: u32, count: u32) -> Result<Buffer> {
         Ok(self.buffers(ptr, count)?.first().copied().unwrap_or(Buffer { ptr: 0, length: 0 }))
     }
 
-    /// What is in these buffers, at most `bytes_max` bytes of it.
+    /// Concatenates the contents of `buffers`, up to `bytes_max` bytes.
     pub(super) fn gather(&self, buffers: &[Buffer], bytes_max: usize) -> Result<Vec<u8>> {
         let mut bytes = Vec::new();
         for buffer in buffers {

@@ -1,12 +1,12 @@
-//! WASI 0.1: what core modules import as `wasi_snapshot_preview1`, or `wasi_unstable` as the version before it was
-//! called. Go, AssemblyScript and most C toolchains know no other.
+//! WASI 0.1, which core modules import as `wasi_snapshot_preview1`, or as its predecessor `wasi_unstable`.
+//! Go, AssemblyScript and most C toolchains support nothing newer.
 //!
-//! These are host functions over the same files, streams, clocks and sockets that components have; nothing is kept
-//! in the guest's memory. Lifting modules to components was tried before, and is wrong: the adapter's state lies in
-//! memory that allocators of the guest take for theirs.
+//! These host functions use the same files, streams, clocks and sockets as components, and keep no state in
+//! guest memory. Adapting modules to components was tried and does not work: the adapter keeps its state in
+//! memory that guest allocators assume is theirs.
 //!
-//! Semantics and error numbers are those of wasmtime's command line. The functions are listed in [`add_to_linker`],
-//! in the order of the definition; each is in the module of its kind.
+//! Semantics and error codes follow the wasmtime CLI. [`add_to_linker`] lists the functions in specification
+//! order; their implementations are grouped by topic in submodules.
 
 mod abi;
 mod connect;
@@ -37,7 +37,7 @@ use memory::Memory;
 
 /// The module that the functions are imported from.
 pub(crate) const MODULE: &str = "wasi_snapshot_preview1";
-/// Its name in the version before.
+/// The import module's name in preview 0.
 pub(crate) const MODULE_PREVIEW0: &str = "wasi_unstable";
 /// The module of Coracle's own functions for sockets.
 pub(crate) const MODULE_SOCKETS: &str = "coracle_sockets";
@@ -45,13 +45,13 @@ pub(crate) const MODULE_SOCKETS: &str = "coracle_sockets";
 pub(crate) const MODULE_PROCESS: &str = "coracle_process";
 /// The module of Coracle's own functions for modes, owners and users.
 pub(crate) const MODULE_PERMISSIONS: &str = "coracle_permissions";
-/// What a module imports that can serve at sockets which were opened for it.
+/// The import that marks a module as able to serve on preopened sockets.
 pub(crate) const ACCEPT: &str = "sock_accept";
 
 /// What the functions need of a store's data.
 pub(crate) trait View: Send {
     fn state(&mut self) -> &mut State;
-    /// The handles among which wasmtime keeps the standard streams.
+    /// The resource table, in which wasmtime returns the standard streams.
     fn table(&mut self) -> &mut ResourceTable;
     fn cli(&mut self) -> WasiCliCtxView<'_>;
     fn clocks(&mut self) -> WasiClocksCtxView<'_>;
@@ -62,31 +62,31 @@ pub(crate) trait View: Send {
     fn spawner(&self) -> Option<&Spawner>;
 }
 
-/// A module's side of the host: what its numbers for open files and sockets mean.
+/// A core module's host state: its file descriptors.
 #[derive(Default)]
 pub(crate) struct State {
     descriptors: Descriptors,
-    /// Sockets that were opened for it; they come before its directories.
+    /// Number of preopened listening sockets; their descriptors precede the directories.
     listen_fds: u32,
 }
 
 impl State {
-    /// That of a module that has not started. `sockets` are its first descriptors after the standard streams.
+    /// Creates a module's initial state. `sockets` get the first descriptors after the standard streams.
     ///
     /// # Errors
-    /// When a standard stream cannot be had.
+    /// If a standard stream cannot be opened.
     pub(crate) fn new(guest: &mut dyn View, sockets: Vec<BoundSocket>) -> wasmtime::Result<Self> {
         let listen_fds = u32::try_from(sockets.len()).unwrap_or(u32::MAX);
         Ok(Self { descriptors: Descriptors::new(guest, sockets)?, listen_fds })
     }
 }
 
-/// Why a call does not succeed.
+/// Why a call failed.
 #[derive(Debug)]
 enum Failure {
-    /// The guest is told.
+    /// Returned to the guest.
     Errno(Errno),
-    /// The guest ends.
+    /// Terminates the guest.
     Trap(wasmtime::Error),
 }
 
@@ -104,7 +104,7 @@ impl From<ErrorCode> for Failure {
 
 type Result<T> = std::result::Result<T, Failure>;
 
-/// A call of a guest that waits for its answer.
+/// The context of a host call in progress.
 struct Call<'a> {
     memory: Memory<'a>,
     guest: &'a mut dyn View,
@@ -127,7 +127,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// The number that a function returns.
+/// Converts a result to the errno that the function returns, or to a trap.
 fn to_errno(outcome: Result<()>) -> wasmtime::Result<i32> {
     match outcome {
         Ok(()) => Ok(0),
@@ -136,7 +136,7 @@ fn to_errno(outcome: Result<()>) -> wasmtime::Result<i32> {
     }
 }
 
-/// Defines functions that answer at once (`now`) and such that may wait (`later`).
+/// Defines synchronous (`now`) and asynchronous (`later`) host functions.
 macro_rules! define {
     ($linker:ident, $module:expr, $version:expr; $($how:ident $name:ident: $function:path, ($($argument:ident: $kind:ty),*);)*) => {
         $(define!(@$how $linker, $module, $version, $name, $function, ($($argument: $kind),*));)*

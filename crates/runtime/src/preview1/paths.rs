@@ -1,4 +1,4 @@
-//! What is done by path, below a directory that is open.
+//! The `path_*` functions, which operate relative to an open directory.
 #![expect(clippy::too_many_arguments, reason = "the definition of WASI 0.1 has them")]
 
 use std::time::{Duration, SystemTime};
@@ -25,7 +25,7 @@ fn base(call: &mut Call<'_>, fd: u32) -> Result<BaseDirectory> {
     }
 }
 
-/// A directory, and a path below it.
+/// Returns the directory `fd` and the path read from guest memory.
 fn base_and_path(call: &mut Call<'_>, fd: u32, ptr: u32, length: u32) -> Result<(BaseDirectory, String)> {
     Ok((base(call, fd)?, call.memory.read_string(ptr, length, PATH_BYTES_MAX)?))
 }
@@ -34,7 +34,7 @@ pub(super) fn follows(flags: u32) -> Result<bool> {
     if flags > SYMLINK_FOLLOW { Err(Errno::Inval.into()) } else { Ok(flags == SYMLINK_FOLLOW) }
 }
 
-/// Times that a guest sets, of which each may stay as it is or be the present one (`fstflags`).
+/// Decodes timestamps by `fstflags`: each is set to the given value, set to now, or left unchanged.
 pub(super) fn new_times(accessed: u64, modified: u64, flags: u32) -> Result<NewTimes> {
     let time = |nanos: u64, set: bool, now: bool| -> Result<Option<SystemTime>> {
         match (set, now) {

@@ -1,4 +1,4 @@
-//! Waiting for the first of several things: a time, or a descriptor that can be read or written.
+//! `poll_oneoff`: waits for the first of several timeouts or descriptors to become ready.
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -16,13 +16,13 @@ use super::io::blocking;
 use super::process::{MONOTONIC, REALTIME, now};
 use super::{Call, Result};
 
-/// Things that one call waits for at most. More are refused as invalid.
+/// Maximum subscriptions per call; more fail with `EINVAL`.
 const SUBSCRIPTIONS_MAX: u32 = 32_768;
 /// Bytes of an event.
 const EVENT_BYTES: u32 = 32;
-/// `subclockflags`: the time is one of the clock, not from now.
+/// `subclockflags`: the timeout is an absolute time.
 const ABSTIME: u16 = 1;
-/// `eventrwflags`: nothing more will come.
+/// `eventrwflags`: no more data will arrive.
 const HANGUP: u16 = 1;
 
 /// `eventtype`.
@@ -30,7 +30,7 @@ const CLOCK: u8 = 0;
 const FD_READ: u8 = 1;
 const FD_WRITE: u8 = 2;
 
-/// One thing that a guest waits for.
+/// A decoded `subscription`.
 struct Subscription {
     userdata: u64,
     event: Event,
@@ -55,7 +55,7 @@ pub(super) async fn poll_oneoff(
     if count == 0 || count > SUBSCRIPTIONS_MAX {
         return Err(Errno::Inval.into());
     }
-    // Both must be there before anybody waits.
+    // Check the bounds of both arrays before waiting.
     call.memory.get(events, count * EVENT_BYTES)?;
     let subscriptions = read_subscriptions(call, subscriptions, count)?;
     let subscribed: BTreeSet<Event> = subscriptions.iter().map(|one| one.event).collect();
@@ -79,7 +79,7 @@ pub(super) async fn poll_oneoff(
 }
 
 fn read_subscriptions(call: &mut Call<'_>, offset: u32, count: u32) -> Result<Vec<Subscription>> {
-    // Before 0.1 clocks had a number of the guest's own besides.
+    // In preview 0, clock subscriptions have an extra identifier field.
     let (size, clock_offset) = match call.version {
         Version::Preview0 => (56, 24),
         Version::Preview1 => (48, 16),
@@ -102,7 +102,7 @@ fn read_subscriptions(call: &mut Call<'_>, offset: u32, count: u32) -> Result<Ve
                     (MONOTONIC, true) => time.saturating_sub(mono),
                     _ => return Err(Errno::Inval.into()),
                 };
-                // Times that no clock reaches are as good as never.
+                // Clamp unreachably distant deadlines.
                 let far = started_at + Duration::from_secs(u32::MAX.into());
                 Event::Deadline(
                     started_at.checked_add(Duration::from_nanos(from_now)).unwrap_or(far).min(far),
@@ -117,7 +117,7 @@ fn read_subscriptions(call: &mut Call<'_>, offset: u32, count: u32) -> Result<Ve
     bytes.chunks_exact(size as usize).map(subscription).collect()
 }
 
-/// Waits for the first, and gives all that have happened by then.
+/// Waits until at least one event is ready, and returns all that are.
 async fn wait(descriptors: &mut Descriptors, subscribed: &BTreeSet<Event>) -> Result<BTreeSet<Event>> {
     let mut ready = BTreeSet::new();
     let mut waiting: Vec<Waiting<'_>> = Vec::new();
@@ -175,7 +175,7 @@ async fn wait(descriptors: &mut Descriptors, subscribed: &BTreeSet<Event>) -> Re
     Ok(ready)
 }
 
-/// Whether a file has nothing more to read.
+/// Whether `fd` is a file positioned at EOF.
 async fn is_at_eof(call: &mut Call<'_>, fd: u32) -> Result<bool> {
     let Descriptor::File(file) = call.descriptors().get(fd)? else { return Ok(false) };
     let (open, position) = (file.open.clone(), file.position);

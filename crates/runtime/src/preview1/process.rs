@@ -1,4 +1,4 @@
-//! What a module knows of itself and of the time: arguments, environment, clocks, randomness, and its end.
+//! Arguments, environment, clocks, randomness and exit.
 
 use rand::RngCore as _;
 use wasmtime_wasi::I32Exit;
@@ -8,21 +8,21 @@ use wasmtime_wasi::p2::bindings::clocks::{monotonic_clock, wall_clock};
 use super::abi::{Errno, nanoseconds};
 use super::{Call, Failure, Result};
 
-/// `clockid`: time as people have it, which may be set back.
+/// `clockid`: wall-clock time, which can jump backwards.
 pub(super) const REALTIME: u32 = 0;
-/// `clockid`: time that only goes on.
+/// `clockid`: monotonic time.
 pub(super) const MONOTONIC: u32 = 1;
 
-/// Random bytes that are made before other guests may go on, in about a millisecond.
+/// Random bytes generated between yields; takes about a millisecond.
 const RANDOM_CHUNK_BYTES: usize = 1 << 20;
-/// Tells a module how many sockets were opened for it, as systemd tells services.
+/// Holds the number of preopened sockets, as in systemd socket activation.
 const LISTEN_FDS: &str = "LISTEN_FDS";
 
 fn arguments(call: &mut Call<'_>) -> Result<Vec<String>> {
     call.guest.cli().get_arguments().map_err(Failure::Trap)
 }
 
-/// `NAME=value`, each.
+/// The environment as `NAME=value` strings.
 fn environment(call: &mut Call<'_>) -> Result<Vec<String>> {
     let all = call.guest.cli().get_environment().map_err(Failure::Trap)?;
     let listen_fds = call.guest.state().listen_fds;
@@ -30,7 +30,7 @@ fn environment(call: &mut Call<'_>) -> Result<Vec<String>> {
     Ok(all.into_iter().map(|(name, value)| format!("{name}={value}")).chain(sockets).collect())
 }
 
-/// Writes texts that end with a zero to `text`, and where each begins to `list`.
+/// Writes NUL-terminated strings to `text`, and pointers to them to `list`.
 fn write_strings(call: &mut Call<'_>, strings: &[String], mut list: u32, mut text: u32) -> Result<()> {
     for string in strings {
         call.memory.write_u32(list, text)?;
@@ -73,7 +73,7 @@ pub(super) fn clock_res_get(call: &mut Call<'_>, clock: u32, resolution: u32) ->
     let nanos = match clock {
         REALTIME => nanoseconds(wall_clock::Host::resolution(&mut clocks).map_err(Failure::Trap)?),
         MONOTONIC => monotonic_clock::Host::resolution(&mut clocks).map_err(Failure::Trap)?,
-        // Those of processor time are not offered.
+        // CPU-time clocks are not supported.
         2 | 3 => return Err(Errno::Badf.into()),
         _ => return Err(Errno::Inval.into()),
     };
@@ -99,7 +99,7 @@ pub(super) fn now(call: &mut Call<'_>, clock: u32) -> Result<u64> {
 pub(super) async fn random_get(call: &mut Call<'_>, buffer: u32, length: u32) -> Result<()> {
     for part in call.memory.get_mut(buffer, length)?.chunks_mut(RANDOM_CHUNK_BYTES) {
         rand::rng().fill_bytes(part);
-        // Others of the same thread go on while somebody fills a whole memory.
+        // Yield, so that filling a large buffer does not starve other guests.
         if part.len() == RANDOM_CHUNK_BYTES {
             tokio::task::yield_now().await;
         }
@@ -107,7 +107,7 @@ pub(super) async fn random_get(call: &mut Call<'_>, buffer: u32, length: u32) ->
     Ok(())
 }
 
-/// Ends the module. Its container sees the low eight bits, as `waitpid` reports them.
+/// Exits the module. Only the low eight bits of the code are kept, as with `waitpid`.
 pub(super) fn proc_exit(code: u32) -> wasmtime::Result<()> {
     Err(wasmtime::Error::from(I32Exit((code & 0xff) as i32)))
 }

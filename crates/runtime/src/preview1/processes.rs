@@ -1,4 +1,4 @@
-//! Programs that core modules start: what `coracle:process` is to components.
+//! Child processes for core modules: the equivalent of `coracle:process`.
 //!
 //! | imported from `coracle_process` | does |
 //! |---|---|
@@ -7,8 +7,8 @@
 //! | `wait(process, code) -> errno` | waits until the process has ended, and puts its exit code there; `poll_oneoff` tells by `fd_read` whether it has |
 //! | `kill(process, signal) -> errno` | tells it to end: by 2 as Ctrl-C does, by 15 as a container is told to stop, by 9 at once |
 //!
-//! A process goes on when its descriptor is closed. A pipe is over once all descriptors of its other end are closed,
-//! here and in the processes that have it.
+//! A process keeps running when its descriptor is closed. A pipe closes once all descriptors of its other end
+//! are closed, in every process.
 
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
 
@@ -19,7 +19,7 @@ use crate::files::PATH_BYTES_MAX;
 use crate::spawn::{Environment, SpawnError, Spawner};
 use crate::stdio::{Sink, Stdin, Stdio, pipe_pair};
 
-/// Bytes of arguments, and of variables, that a program is given: as `execve` takes them.
+/// Maximum total size of the arguments, and of the environment, as for `execve`.
 const STRINGS_BYTES_MAX: usize = 2 << 20;
 
 impl From<SpawnError> for Errno {
@@ -42,7 +42,7 @@ pub(super) fn pipe(call: &mut Call<'_>, reader: u32, writer: u32) -> Result<()> 
     call.memory.write_u32(writer, write)
 }
 
-/// Texts that end with a zero byte each.
+/// Reads a sequence of NUL-terminated strings.
 fn read_strings(call: &Call<'_>, ptr: u32, length: u32) -> Result<Vec<String>> {
     let all = call.memory.read_string(ptr, length, STRINGS_BYTES_MAX)?;
     Ok(all.split_terminator('\0').map(str::to_owned).collect())

@@ -1,8 +1,8 @@
-//! Sockets: those that listen, opened before the module started, and connections.
+//! The `sock_*` functions: preopened listeners and connections.
 //!
-//! WASI 0.1 has no call that opens a socket. A container's declared TCP ports are given to its module as descriptors
-//! that listen, from number 3 on; who connects is refused until the module first accepts or waits for a connection,
-//! so that probes do not pass for one that never serves.
+//! WASI 0.1 cannot open sockets, so a container's declared TCP ports are preopened as listeners, from
+//! descriptor 3 on. Connections are refused until the module first accepts or polls, so that probes fail for
+//! a module that never serves.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
@@ -18,23 +18,23 @@ use crate::sockets::{Reader, Writer, split};
 
 /// Connections that wait to be accepted; more are refused (Linux's `SOMAXCONN`).
 const BACKLOG: usize = 4096;
-/// Bytes that one call sends at most. Guests go on where it ends.
+/// Maximum bytes per send. Guests continue after a short count.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// `riflags`: what is read stays to be read again.
+/// `riflags`: read without consuming.
 const RECV_PEEK: u32 = 1;
-/// `riflags`: the buffers are to be filled.
+/// `riflags`: wait until the buffer is full.
 const RECV_WAITALL: u32 = 2;
 
-/// A socket that was opened to listen. At first nobody waits in `accept`: Go takes a descriptor that makes it wait for
-/// one that cannot be polled, and would answer one connection after the other.
+/// A preopened listener. It starts non-blocking: Go assumes that a blocking descriptor cannot be polled, and
+/// would serve one connection at a time.
 pub(super) struct ListeningSocket {
     state: State,
     is_blocking: bool,
 }
 
 enum State {
-    /// Nobody has waited for a connection yet.
+    /// The guest has not accepted or polled yet.
     Bound(BoundSocket),
     Listening {
         listener: Listener,
@@ -77,7 +77,7 @@ impl ListeningSocket {
         Poll::Ready(Ok(()))
     }
 
-    /// Waits until there is a connection, or an error to tell.
+    /// Waits for a connection or an error.
     pub(super) async fn ready(&mut self) {
         let _ = poll_fn(|cx| self.poll(cx)).await;
     }
@@ -95,7 +95,7 @@ impl ListeningSocket {
     }
 }
 
-/// A connection. It ends when it is dropped, after what was written has left.
+/// A TCP connection. Dropping it closes it after pending writes are flushed.
 pub(super) struct Connection {
     reader: Reader,
     writer: Writer,
@@ -116,7 +116,7 @@ impl Connection {
         self.is_blocking = is_blocking;
     }
 
-    /// Its two directions, to wait for either.
+    /// The read and write halves, for polling.
     pub(super) fn halves(&mut self) -> (&mut Reader, &mut Writer) {
         (&mut self.reader, &mut self.writer)
     }
@@ -202,7 +202,7 @@ pub(super) async fn sock_recv(
         }
     }
     call.memory.write_u32(read, filled as u32)?;
-    // Nothing of a stream is ever left out.
+    // No `roflags`: stream data is never truncated.
     call.memory.write(out_flags, &[0; 2])
 }
 

@@ -1,6 +1,6 @@
-//! The programs that run in a container: its own, those that somebody executes in it, and those that they start.
+//! The processes of a container: the main process, exec processes, and their children.
 //!
-//! A [`Process`] is what is known of one of them; it is in its container's [`Processes`] while it runs.
+//! Each [`Process`] is listed in its container's [`ProcessTable`] while it runs.
 
 mod share;
 mod signals;
@@ -18,31 +18,31 @@ use crate::cpu::CpuTime;
 pub(crate) use share::MemoryLimiter;
 pub(crate) use signals::Signals;
 
-/// Programs beside a container's own at a time; the next is refused.
+/// Maximum concurrent processes per container, besides the main one.
 pub(crate) const PROCESSES_MAX: usize = 64;
-/// The id of a container's own program.
+/// The PID of a container's main process.
 pub(crate) const MAIN_PID: u32 = 1;
 
-/// A program that runs.
+/// A running process.
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) id: u32,
-    /// Who has started it; 0 where no guest has.
+    /// The parent's PID; 0 if not started by a guest.
     pub(crate) parent: u32,
     pub(crate) args: Vec<String>,
     pub(crate) started_at: SystemTime,
     pub(crate) signals: Signals,
-    /// Its container's.
+    /// The container's account.
     pub(crate) account: Arc<Account>,
     /// Processor time that it has used.
     pub(crate) cpu: CpuTime,
-    /// Whether a program that it has started ran out of memory, and it has started none since.
+    /// Whether a child was OOM-killed since this process last spawned one.
     pub(crate) child_oom_killed: AtomicBool,
     memory_bytes: AtomicU64,
 }
 
 impl Process {
-    /// One that is in no table.
+    /// Creates a process without adding it to a table.
     pub(crate) fn new(
         id: u32,
         parent: u32,
@@ -70,7 +70,7 @@ impl Process {
     }
 }
 
-/// The processes of one container, its own program first. Clones are the same ones.
+/// A shared handle to one container's process table.
 #[derive(Debug, Clone)]
 pub(crate) struct ProcessTable(Arc<Mutex<Inner>>);
 
@@ -81,12 +81,12 @@ struct Inner {
 }
 
 impl ProcessTable {
-    /// With the container's own program.
+    /// Creates a table with only the main process.
     pub(crate) fn new(main: Arc<Process>) -> Self {
         Self(Arc::new(Mutex::new(Inner { next_id: main.id + 1, by_id: BTreeMap::from([(main.id, main)]) })))
     }
 
-    /// Counts one more, until what is given is dropped. None where there are too many.
+    /// Adds a process until the returned guard is dropped. Returns `None` at the process limit.
     pub(crate) fn register(
         &self,
         parent: u32,
@@ -102,7 +102,7 @@ impl ProcessTable {
             parent.child_oom_killed.store(false, Ordering::Relaxed);
         }
         let process = Process::new(table.next_id, parent, args, signals, account);
-        // A container does not start four thousand million programs; if it does, numbers begin again.
+        // PIDs wrap around, in the unlikely case of four billion spawns.
         table.next_id = table.next_id.checked_add(1).unwrap_or(MAIN_PID + 1);
         table.by_id.insert(process.id, Arc::clone(&process));
         Some(ProcessGuard { process, processes: self.clone() })
@@ -112,13 +112,13 @@ impl ProcessTable {
         self.0.lock().by_id.get(&id).cloned()
     }
 
-    /// All of them, by id.
+    /// All processes, ordered by PID.
     pub(crate) fn list(&self) -> Vec<Arc<Process>> {
         self.0.lock().by_id.values().cloned().collect()
     }
 }
 
-/// A process in its container's table.
+/// Removes a process from its table when dropped.
 #[derive(Debug)]
 pub(crate) struct ProcessGuard {
     pub(crate) process: Arc<Process>,

@@ -1,4 +1,4 @@
-//! What an instance may take of its container's memory.
+//! Enforces a container's memory limit on one instance.
 
 use std::sync::Arc;
 
@@ -7,12 +7,12 @@ use wasmtime::ResourceLimiter;
 use super::Process;
 use crate::engine::TABLE_ELEMENTS_MAX;
 
-/// Instances, memories and tables of one component, shims included. More is refused.
+/// Maximum core instances, memories and tables per component, including shims.
 const RESOURCES_MAX: usize = 64;
 /// Bytes that an element of a table takes.
 const TABLE_ELEMENT_BYTES: u64 = 8;
 
-/// One instance's share of its container's account; gives it back when dropped.
+/// Charges an instance's memory to its container's account, and releases it on drop.
 #[derive(Debug)]
 pub(crate) struct MemoryLimiter {
     process: Arc<Process>,

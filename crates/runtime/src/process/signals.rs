@@ -1,4 +1,4 @@
-//! How programs are told to end.
+//! Termination signals for guest processes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,48 +8,47 @@ use tokio_util::sync::CancellationToken;
 
 use crate::exit::{Exit, INTERRUPTED, KILLED, TERMINATED};
 
-/// How a process is told to end. Clones are the same process's.
+/// A shared handle to one process's signals.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Signals {
-    /// To end when it is convenient. A guest that serves requests finishes those it has, one
-    /// that listens does as it likes; any other ends at once, as a process without a handler
-    /// does.
+    /// Like SIGTERM. An HTTP component finishes its in-flight requests, and a guest with a handler decides
+    /// for itself; any other exits immediately.
     pub(crate) terminate: CancellationToken,
-    /// Whether a guest listens to that.
+    /// Whether the guest handles `terminate` itself.
     has_handler: Arc<AtomicBool>,
-    /// To end now, by the user at its terminal.
+    /// Like SIGINT: Ctrl-C at the terminal ends the process immediately.
     pub(crate) interrupt: CancellationToken,
-    /// To end now.
+    /// Like SIGKILL: ends the process immediately.
     pub(crate) kill: CancellationToken,
-    /// The signals of those that it has started and waits for.
+    /// The signals of the children that this process is waiting for.
     foreground: Arc<Mutex<Vec<Self>>>,
 }
 
 impl Signals {
-    /// For a guest that listens: it ends by itself from now on.
+    /// Registers a handler: from now on `terminate` only notifies the guest.
     pub(crate) fn handle_termination(&self) -> CancellationToken {
         self.has_handler.store(true, Ordering::Release);
         self.terminate.clone()
     }
 
-    /// Those of a program that this one starts: it is killed with it.
+    /// Creates the signals of a child process, which is killed along with this one.
     pub(crate) fn for_child(&self) -> Self {
         Self { kill: self.kill.child_token(), ..Self::default() }
     }
 
-    /// Counts a program as the one that this one waits for, until what is given is dropped.
+    /// Makes `child` a foreground process until the returned guard is dropped.
     pub(crate) fn push_foreground(&self, child: &Self) -> ForegroundGuard {
         self.foreground.lock().push(child.clone());
         ForegroundGuard { parent: self.clone(), child: child.clone() }
     }
 
-    /// The user at the terminal wants an end: of the programs that this one waits for, else of itself.
+    /// Delivers Ctrl-C to the foreground children, or to this process if there are none.
     pub(crate) fn interrupt_foreground(&self) {
         let children = self.foreground.lock().clone();
         children.iter().for_each(Self::interrupt_foreground);
         if children.is_empty() {
             self.interrupt.cancel();
-            // A server of requests hears only this one.
+            // An HTTP component does not watch `interrupt`.
             self.terminate.cancel();
         }
     }
@@ -61,7 +60,7 @@ impl Signals {
         }
     }
 
-    /// The exit of a guest that does not end by itself, once there is a signal.
+    /// Waits for a fatal signal and returns the resulting exit status.
     pub(crate) async fn received(&self) -> Exit {
         let code = tokio::select! {
             biased;
@@ -73,7 +72,7 @@ impl Signals {
     }
 }
 
-/// A program that another waits for.
+/// Keeps a child in its parent's foreground until dropped.
 pub(crate) struct ForegroundGuard {
     parent: Signals,
     child: Signals,

@@ -37,7 +37,7 @@ pub(super) fn sandbox_stats(filter: Option<&cri::PodSandboxStatsFilter>, sandbox
     })
 }
 
-/// By the beginning of the id, as command line tools give it.
+/// Matches by id prefix, as command-line tools expect.
 fn matches_id(requested: &str, id: &str) -> bool {
     id.starts_with(requested)
 }

@@ -102,7 +102,7 @@ impl ImageService for Cri {
     ) -> Result<Response<cri::ImageFsInfoResponse>, Status> {
         let store = &self.node.images;
         let usage = store.usage();
-        // A store in memory is on no file system; the runtime's own then stands for it.
+        // An in-memory store has no file system; report the state directory's instead.
         let mountpoint = store.dir().unwrap_or(&self.state_dir).display().to_string();
         let filesystem = cri::FilesystemUsage {
             timestamp: now_ns(),
@@ -118,26 +118,26 @@ impl ImageService for Cri {
 }
 
 impl Cri {
-    /// Compiles the image's program ahead of its first container, as far as it is known which that is: for the
-    /// sandbox that it was pulled for, or in any case.
+    /// Starts compiling the image's default program, if it can be determined. The compilation is tied to the
+    /// sandbox that the pull was for, if any.
     fn precompile(&self, image: &ImageInfo, sandbox: Option<&cri::PodSandboxConfig>) {
         let Ok(image) = self.node.images.image(image) else { return };
         let command = image.run.entrypoint.first().or(image.run.cmd.first()).cloned().unwrap_or_default();
         let program = image.program(&command, coracle_images::PATH_DEFAULT, &image.run.working_dir);
         let Ok(source) = program.map(|module| ProgramSource::new(module.digest, &command)) else { return };
-        // Kubelets ask for the same image for one pod after another.
+        // Kubelets pull the same image for pod after pod.
         if self.node.host.has_program(&source) {
             return;
         }
         let program = self.node.host.program(&self.node.images, source.clone());
         match sandbox.and_then(|config| self.node.sandbox_of(config)) {
             Some(sandbox) => drop(sandbox.retain_compilation(&source, program)),
-            // What is wrong with it is said when a container is created.
+            // Errors are reported when a container is created.
             None => drop(tokio::spawn(program)),
         }
     }
 
-    /// An image as kubelets know it. Where its `USER` is a name, only the image's own files say who that is.
+    /// Converts an image to its CRI message. A `USER` name is not resolved: that needs the image's files.
     fn to_cri_image(&self, image: ImageInfo) -> cri::Image {
         let user = self.node.images.image(&image).map(|image| image.run.user).unwrap_or_default();
         let user = user.split(':').next().unwrap_or_default();
@@ -154,7 +154,7 @@ impl Cri {
         }
     }
 
-    /// What `crictl inspecti` shows besides.
+    /// The verbose `info` shown by `crictl inspecti`.
     fn verbose_info(&self, image: &ImageInfo) -> HashMap<String, String> {
         let Ok(image) = self.node.images.image(image) else { return HashMap::new() };
         let mut fields = HashMap::new();
@@ -171,7 +171,7 @@ impl Cri {
     }
 }
 
-/// What a kubelet found for the image. `auth` is name and password as Docker's files have them.
+/// Converts the kubelet's pull credentials. `auth` is base64 of `name:password`, as in Docker's config.
 fn credentials(auth: cri::AuthConfig, image: &str) -> Result<Credentials, Status> {
     if !matches_registry(&auth.server_address, image) {
         return Ok(Credentials::default());
@@ -189,7 +189,7 @@ fn credentials(auth: cri::AuthConfig, image: &str) -> Result<Credentials, Status
     Ok(Credentials { username, password, identity_token, registry_token })
 }
 
-/// Whether credentials for a server are for the registry of an image; for no server, they are for all.
+/// Whether `server` is the image's registry. An empty `server` matches any.
 fn matches_registry(server: &str, image: &str) -> bool {
     let host =
         server.split_once("://").map_or(server, |(_, rest)| rest).split('/').next().unwrap_or_default();
@@ -197,7 +197,7 @@ fn matches_registry(server: &str, image: &str) -> bool {
     host.is_empty() || image.parse::<Reference>().is_ok_and(|image| image.domain() == host)
 }
 
-/// The beginnings are those by which kubelets tell errors apart (cri-api's `errors` package).
+/// Maps a pull error to a status. Kubelets classify errors by these prefixes (cri-api's `errors` package).
 fn pull_status(error: &PullError) -> Status {
     let text = error.with_causes();
     match error {

@@ -1,5 +1,5 @@
-//! CRI v1 over a node: requests in, replies out. What the operations mean is in `node`;
-//! here are filters, statuses and the shape of messages.
+//! The CRI v1 gRPC layer of a node: filters, status codes and message conversion. The operations themselves
+//! are in `node`.
 
 mod filter;
 mod images;
@@ -30,13 +30,13 @@ pub(crate) struct Cri {
     /// Where the runtime keeps its state, for statistics of the file system.
     pub(crate) state_dir: PathBuf,
     pub(crate) streaming: StreamingServer,
-    /// Ends streams that have no end of their own.
+    /// Ends long-lived streams at shutdown.
     pub(crate) shutdown: CancellationToken,
 }
 
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// A list in messages of a size that no limit of gRPC meets.
+/// Streams a list in chunks that stay below gRPC's message size limit.
 fn stream_chunks<I: Send + 'static, T: Send + 'static>(
     items: Vec<I>,
     message: fn(Vec<I>) -> T,
@@ -77,7 +77,7 @@ impl From<NodeError> for Status {
     }
 }
 
-/// An error and what caused it, in one line.
+/// Formats an error and its sources on one line.
 fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

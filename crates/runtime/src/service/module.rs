@@ -1,5 +1,4 @@
-//! What a verbose ContainerStatus says of a container's module: what it imports, how its code was made, how often it
-//! was started.
+//! Module details in a verbose ContainerStatus: imports, compilation and instance counts.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,12 +8,12 @@ use serde_json::json;
 
 use crate::node::Container;
 
-/// The `info` of a container; nothing unless it runs.
+/// The container's `info` map; empty unless it is running.
 pub(super) async fn info(container: &Container) -> HashMap<String, String> {
     let Some(workload) = container.workload() else { return HashMap::new() };
     let (images, program) = (workload.images().clone(), Arc::clone(workload.program()));
     let (is_cached, load_time) = (program.origin.is_cached, program.origin.load_time);
-    // Read when first asked for, which most never are.
+    // Parsed lazily, since most modules are never inspected.
     let module = tokio::task::spawn_blocking(move || {
         let read = || ModuleInfo::of(&images.module(&program.origin.module).ok()?).ok().map(Box::new);
         json!(program.origin.info.get_or_init(read))

@@ -15,13 +15,13 @@ use tonic::{Request, Response, Status};
 use super::{Cri, ResponseStream, filter, stats, stream_chunks};
 use crate::node::{Container, Sandbox, now_ns};
 
-/// What Version and the node's `containerRuntimeVersion` say.
+/// The name reported by Version and in the node's `containerRuntimeVersion`.
 const RUNTIME_NAME: &str = "coracle";
-/// The only version of CRI that is spoken.
+/// The only supported CRI version.
 const API_VERSION: &str = "v1";
-/// Names that a RuntimeClass may give; all mean the one runtime there is.
+/// Accepted RuntimeClass handlers; all are aliases of the same runtime.
 const HANDLERS: [&str; 4] = ["", "coracle", "wasm", "wasmtime"];
-/// Longest grace of StopContainer, in seconds; more counts as this.
+/// StopContainer's grace period is capped at this many seconds.
 const GRACE_S_MAX: u64 = 7 * 24 * 3600;
 
 type Reply<T> = Result<Response<T>, Status>;
@@ -112,8 +112,7 @@ impl RuntimeService for Cri {
         &self,
         _: Request<cri::RuntimeConfigRequest>,
     ) -> Reply<cri::RuntimeConfigResponse> {
-        // Without cgroups neither driver is right; this is the one that asks nothing of
-        // systemd.
+        // Neither driver applies without cgroups; this one does not need systemd.
         let linux = cri::LinuxRuntimeConfiguration { cgroup_driver: cri::CgroupDriver::Cgroupfs.into() };
         Ok(Response::new(cri::RuntimeConfigResponse { linux: Some(linux) }))
     }
@@ -124,7 +123,7 @@ impl RuntimeService for Cri {
     ) -> Reply<cri::UpdateRuntimeConfigResponse> {
         let config = request.into_inner().runtime_config.unwrap_or_default();
         let cidrs = config.network_config.unwrap_or_default().pod_cidr;
-        // A node with two address families names both; the fabric has one.
+        // A dual-stack node sends two CIDRs; the fabric uses only the first.
         if let Some(cidr) = cidrs.split(',').map(str::trim).find(|cidr| !cidr.is_empty()) {
             let cidr: IpNet = cidr
                 .parse()
@@ -197,7 +196,7 @@ impl RuntimeService for Cri {
         Ok(Response::new(stream_chunks(items, message)))
     }
 
-    /// Limits are kept per container; those of the whole pod are for information.
+    /// A no-op: limits are updated per container, and these pod totals are informational.
     async fn update_pod_sandbox_resources(
         &self,
         request: Request<cri::UpdatePodSandboxResourcesRequest>,
@@ -380,7 +379,7 @@ impl RuntimeService for Cri {
         let events = BroadcastStream::new(self.node.events.subscribe()).map(move |event| {
             // Held until the stream ends.
             let _all_events = &all_events;
-            // The last who reads it needs no copy.
+            // The last subscriber takes the event without cloning.
             let event = event.map(Arc::unwrap_or_clone);
             event.map_err(|_| Status::data_loss("too far behind: list containers and begin again"))
         });

@@ -1,5 +1,4 @@
-//! Statistics: CPU time as the guests' threads counted it, memory as their linear
-//! memories and tables hold it.
+//! Container and pod statistics: CPU time from guest threads' clocks, memory from linear memories and tables.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +21,10 @@ const RECEIVED: &str = "container_network_receive_bytes_total";
 const SENT: &str = "container_network_transmit_bytes_total";
 const INSTANCES: &str = "container_processes";
 const REQUESTS: &str = "container_http_request_duration_seconds_bucket";
-/// Labels of every metric, in the order of [`labels`]: those by which kubelets tell the containers of a node
-/// apart, who take the metrics as they are.
+/// The labels of every metric, in the order of [`labels`]. Kubelets pass metrics on unchanged, so these must
+/// identify the container.
 const LABELS: [&str; 6] = ["container", "id", "image", "name", "namespace", "pod"];
-/// The label of [`REQUESTS`] besides: the longest time of a class, in seconds.
+/// The extra label of [`REQUESTS`]: a bucket's upper bound in seconds.
 const BUCKET_LABEL: &str = "le";
 
 pub(super) fn container(container: &Container) -> cri::ContainerStats {
@@ -72,7 +71,7 @@ pub(super) fn sandbox(sandbox: &Sandbox) -> cri::PodSandboxStats {
     }
 }
 
-/// What the containers of a pod have sent and received, to each other too.
+/// A pod's network traffic, including that between its containers.
 fn network(containers: &[Arc<Container>]) -> cri::NetworkUsage {
     let value = |counter: fn(&Traffic) -> u64| {
         let sum = containers.iter().map(|member| counter(member.account.traffic())).sum();
@@ -87,7 +86,7 @@ fn network(containers: &[Arc<Container>]) -> cri::NetworkUsage {
     cri::NetworkUsage { timestamp: now_ns(), default_interface: Some(interface), interfaces: Vec::new() }
 }
 
-/// What it has written outside of its volumes, which ends with it.
+/// Usage of the writable layer, which is deleted when the container exits.
 fn writable_layer(container: &Container) -> cri::FilesystemUsage {
     let bytes = container.workload().map_or(0, |workload| workload.files().used_bytes());
     cri::FilesystemUsage {
@@ -103,7 +102,7 @@ fn cpu(used: Duration) -> cri::CpuUsage {
     cri::CpuUsage {
         timestamp: now_ns(),
         usage_core_nano_seconds: Some(cri::UInt64Value { value: ns }),
-        // A rate needs two samples, which are the reader's.
+        // A rate needs two samples, so the client computes it.
         usage_nano_cores: None,
         psi: None,
     }
@@ -168,7 +167,7 @@ fn container_metrics(sandbox: &Sandbox, container: &Container) -> cri::Container
     let labels = labels(sandbox, container);
     let row = |name: &str, metric_type: cri::MetricType, value| cri::Metric {
         name: name.to_owned(),
-        // Gathered now.
+        // Zero means collected live.
         timestamp: 0,
         metric_type: metric_type.into(),
         label_values: labels.clone(),
@@ -190,7 +189,7 @@ fn container_metrics(sandbox: &Sandbox, container: &Container) -> cri::Container
         row(INSTANCES, cri::MetricType::Gauge, account.instances()),
     ];
     let requests = account.requests();
-    // Only what serves HTTP has any.
+    // Only HTTP components have request metrics.
     if requests.buckets().any(|(_, count)| count > 0) {
         metrics.push(row(REQUESTS_FAILED, cri::MetricType::Counter, requests.failed()));
         metrics.extend(requests.buckets().map(|(bucket, count)| {

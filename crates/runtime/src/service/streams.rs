@@ -1,4 +1,4 @@
-//! Commands in containers, and the addresses at which clients reach them, programs and ports.
+//! ExecSync, and the streaming URLs for Exec, Attach and PortForward.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,14 +24,14 @@ impl Cri {
         Ok((container, workload))
     }
 
-    /// Runs a command to its end.
+    /// Runs a command to completion (CRI `ExecSync`).
     pub(super) async fn run_exec_sync(
         &self,
         request: cri::ExecSyncRequest,
     ) -> Result<cri::ExecSyncResponse, NodeError> {
         let (_, workload) = self.running_container(&request.container_id)?;
         let command = workload.resolve_command(request.cmd).await?;
-        // Zero and less is no limit.
+        // Zero or less means no timeout.
         let timeout = u64::try_from(request.timeout).ok().filter(|seconds| *seconds > 0);
         let output = workload.exec_sync(command, timeout.map(Duration::from_secs)).await?;
         Ok(cri::ExecSyncResponse { stdout: output.stdout, stderr: output.stderr, exit_code: output.code })
@@ -39,7 +39,7 @@ impl Cri {
 
     pub(super) async fn exec_url(&self, request: cri::ExecRequest) -> Result<String, NodeError> {
         let (_, workload) = self.running_container(&request.container_id)?;
-        // Looked for now, while an HTTP status can still say that it is not there.
+        // Resolve the command now, while a failure can still be reported as an HTTP status.
         let command = workload.resolve_command(request.cmd).await?;
         let requested = RequestedStreams {
             stdin: request.stdin,

@@ -1,4 +1,4 @@
-//! `wasi:sockets/ip-name-lookup`: names as the pod's resolver knows them.
+//! `wasi:sockets/ip-name-lookup`, using the pod's resolver.
 
 use std::future::{Future, poll_fn};
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ use super::{Sockets, error_code, retag, retag_owned};
 /// Longest name of a domain, in bytes (RFC 1035).
 const NAME_BYTES_MAX: usize = 253;
 
-/// A lookup under way, or what it found.
+/// A pending or completed lookup.
 enum Lookup {
     Pending(Pin<Box<dyn Future<Output = Result<Vec<IpAddr>, Error>> + Send>>),
     Found(vec::IntoIter<IpAddr>),
@@ -63,7 +63,7 @@ impl Host for Sockets<'_> {
     }
 }
 
-/// Whether a text can be a domain's name, also one in another script, or an address.
+/// Whether `text` is an IP address or a plausible domain name, including internationalised ones.
 fn is_valid_host(text: &str) -> bool {
     let is_part = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '.');
     text.parse::<IpAddr>().is_ok() || (1..=NAME_BYTES_MAX).contains(&text.len()) && text.chars().all(is_part)

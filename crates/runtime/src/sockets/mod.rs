@@ -22,7 +22,7 @@ use crate::handles::{retag, retag_owned};
 
 pub(crate) use stream::{Reader, Writer, split};
 
-/// A guest's sockets: what the bindings are implemented for.
+/// Host state for the `wasi:sockets` bindings.
 pub(crate) struct Sockets<'a> {
     pub(crate) net: &'a PodNet,
     pub(crate) table: &'a mut ResourceTable,
@@ -34,8 +34,7 @@ impl HasData for HasSockets {
     type Data<'a> = Sockets<'a>;
 }
 
-/// Defines the interfaces; those of the same names must already be there or allowed to be
-/// shadowed.
+/// Adds the socket interfaces to the linker. If they are already defined, shadowing must be allowed.
 pub(crate) fn add_to_linker<T: Send + 'static>(
     linker: &mut Linker<T>,
     sockets: fn(&mut T) -> Sockets<'_>,
@@ -47,8 +46,7 @@ pub(crate) fn add_to_linker<T: Send + 'static>(
     ip_name_lookup::add_to_linker::<T, HasSockets>(linker, sockets)
 }
 
-/// The bindings ask every socket interface for the conversion of errors; `wasi:sockets/
-/// network` itself is not shadowed.
+/// Every socket interface needs this for error conversion; `wasi:sockets/network` itself is not replaced.
 impl network::Host for Sockets<'_> {
     fn convert_error_code(&mut self, error: SocketError) -> wasmtime::Result<ErrorCode> {
         error.downcast()

@@ -15,10 +15,9 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf, ReadHalf, WriteHa
 use wasmtime_wasi::async_trait;
 use wasmtime_wasi::p2::{InputStream, OutputStream, Pollable, StreamError, StreamResult};
 
-/// Bytes that one read takes from the connection, and one write may hand over. A guest
-/// can make the host hold no more than this per direction.
+/// Maximum bytes per read or write, and so the most that the host buffers per direction.
 const CHUNK_BYTES: usize = 64 << 10;
-/// How long bytes that a guest wrote before it closed may take to leave.
+/// How long to keep flushing buffered data after the guest closes.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Splits a connection.
@@ -45,7 +44,7 @@ enum Input {
         half: ReadHalf<Stream>,
         buffered: Bytes,
     },
-    /// To be told to the guest at its next read.
+    /// Reported on the guest's next read.
     Failed(io::Error),
     Closed,
 }
@@ -57,7 +56,7 @@ impl Reader {
 }
 
 impl Input {
-    /// Ready once a read would tell something: bytes, the end, or an error.
+    /// Ready once a read would return data, EOF or an error.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Self::Open { half, buffered } = self else {
             return Poll::Ready(());
@@ -73,7 +72,7 @@ impl Input {
             Poll::Pending => return Poll::Pending,
             Poll::Ready(Ok(())) if count == 0 => *self = Self::Closed,
             Poll::Ready(Ok(())) => {
-                // A copy of the right size: the guest may keep it for long.
+                // Copy to an exact-size buffer: the guest may leave it unread for a long time.
                 *buffered = Bytes::copy_from_slice(&chunk[..count]);
             }
             Poll::Ready(Err(error)) => *self = Self::Failed(error),
@@ -110,27 +109,26 @@ pub(crate) struct Writer(Arc<Mutex<Output>>);
 
 enum Output {
     Open(SendHalf),
-    /// To be told to the guest at its next write.
+    /// Reported on the guest's next write.
     Failed(io::Error),
     Closed,
 }
 
-/// The sending half. Dropping it half-closes the connection, after what was written has
-/// left.
+/// The sending half. Dropping it flushes pending data, then half-closes the connection.
 struct SendHalf {
     half: Option<WriteHalf<Stream>>,
     pending: Bytes,
 }
 
 impl Writer {
-    /// Half-closes, after what was written has left.
+    /// Half-closes the connection after flushing pending data.
     pub(crate) fn shut_down(&self) {
         *self.0.lock() = Output::Closed;
     }
 }
 
 impl Output {
-    /// Ready once all that was written has left, or never will.
+    /// Ready once pending data is flushed or the stream has failed.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Self::Open(SendHalf { half: Some(half), pending }) = self else {
             return Poll::Ready(());

@@ -1,9 +1,8 @@
 //! `wasi:sockets/tcp`: the state machine of a socket, over the pod's network.
 //!
-//! Binding, listening and closing are immediate there, so their `start` does the work and
-//! their `finish` only completes the protocol that WASI asks for. Buffer sizes and
-//! keep-alive belong to a wire that an in-memory connection does not have: values are
-//! kept and returned, and change nothing.
+//! Bind, listen and close complete immediately on that network, so `start` does the work and `finish` only
+//! completes WASI's protocol. Buffer sizes and keep-alive do not apply to in-memory connections: the values
+//! are stored and returned, but have no effect.
 
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
@@ -21,7 +20,7 @@ use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, DynPollable, Pollable, 
 use super::stream::{Reader, Writer, split};
 use super::{Sockets, check_nonzero, error_code, family_of, retag, retag_owned};
 
-/// What `receive-buffer-size` and `send-buffer-size` say before they are set.
+/// The default `receive-buffer-size` and `send-buffer-size`.
 const BUFFER_BYTES_DEFAULT: u64 = 64 << 10;
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -41,7 +40,7 @@ enum State {
     Unbound,
     Bound(BoundSocket),
     Connecting(Connecting),
-    /// Until `finish-connect` tells.
+    /// The result of connecting, until `finish-connect` returns it.
     ConnectReady(Result<Box<Stream>, ErrorCode>),
     Connected(Connection),
     Listening(Incoming),
@@ -138,7 +137,7 @@ impl Socket {
         }
     }
 
-    /// Gets on with what is under way. Ready when there is something to tell.
+    /// Drives a pending connect or accept. Ready once there is a result.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.state {
             State::Connecting(connecting) => match connecting.as_mut().poll(cx) {
@@ -332,7 +331,7 @@ impl HostTcpSocket for Sockets<'_> {
         let socket = self.socket(&this)?;
         let size = check_nonzero(value)?;
         match socket.state {
-            // A queue keeps the size that it was made with.
+            // The backlog cannot be resized once listening.
             State::Listening(_) => Err(ErrorCode::NotSupported.into()),
             State::Unbound | State::Bound(_) => {
                 socket.backlog = usize::try_from(size).unwrap_or(usize::MAX);

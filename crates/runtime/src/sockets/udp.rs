@@ -1,7 +1,7 @@
 //! `wasi:sockets/udp`: datagrams over the pod's network.
 //!
-//! A guest gets two streams of a socket, which share it here. To be connected is only a filter: datagrams
-//! go to one peer and come from it.
+//! A socket's incoming and outgoing streams share its state. Connecting only sets a filter, which restricts
+//! datagrams to one peer.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -26,7 +26,7 @@ use crate::handles::{retag, retag_owned};
 
 /// Datagrams that one call may send or receive.
 const DATAGRAMS_MAX: usize = 16;
-/// What the buffer sizes say before they are set.
+/// The default send and receive buffer size.
 const BUFFER_BYTES_DEFAULT: u64 = 208 << 10;
 
 /// A guest's socket.
@@ -162,7 +162,7 @@ impl HostUdpSocket for Sockets<'_> {
         }
         let socket = self.bound(&this)?;
         if Arc::strong_count(&socket) > 2 {
-            // The streams that the guest has already come first.
+            // The guest must drop its previous streams first.
             return Err(ErrorCode::InvalidState.into());
         }
         let mut bound = socket.lock();
@@ -311,7 +311,7 @@ fn send(socket: &mut Bound, datagram: OutgoingDatagram) -> Result<(), ErrorCode>
         return Err(ErrorCode::DatagramTooLarge);
     }
     match socket.socket.send(datagram.data.into(), to) {
-        // Only who has connected hears that nobody is there.
+        // Only connected sockets report a refused datagram.
         Err(Error::ConnectionRefused(_)) if socket.peer.is_none() => Ok(()),
         sent => sent.map_err(|error| error_code(&error)),
     }

@@ -33,7 +33,7 @@ use generated::coracle::process::processes::{
 
 type HostResult<T> = wasmtime::Result<Result<T, ErrorCode>>;
 
-/// Both ends of a pipe, of which clones go to processes.
+/// Both ends of a pipe; child processes get clones.
 pub struct Pipe {
     reader: PipeReader,
     writer: PipeWriter,
@@ -49,9 +49,9 @@ impl From<SpawnError> for ErrorCode {
     }
 }
 
-/// A guest's view of its container's processes: what the bindings are implemented for.
+/// Host state for the `coracle:process` bindings.
 pub(crate) struct ProcessView<'a> {
-    /// None for functions, which start nothing.
+    /// `None` for functions, which cannot spawn.
     pub(crate) spawner: Option<&'a Spawner>,
     pub(crate) table: &'a mut ResourceTable,
 }
@@ -69,7 +69,7 @@ pub(crate) fn add_to_linker<T: Send + 'static>(
     processes::add_to_linker::<T, HasProcesses>(linker, view)
 }
 
-/// A file that is wanted for a standard stream, and where it is read from.
+/// A file to redirect a standard stream to, and the offset to read from.
 struct Redirect {
     path: String,
     offset: u64,
@@ -114,7 +114,7 @@ async fn open_sink(sink: Result<Sink, Redirect>, root: &ContainerFs) -> Result<S
     }
 }
 
-/// Starts a program whose streams are known as far as they are no files.
+/// Opens any file redirections (the `Err` values) and spawns the program.
 async fn spawn(
     spawner: &Spawner,
     arguments: Vec<String>,
@@ -213,7 +213,7 @@ impl HostProcess for ProcessView<'_> {
     }
 
     async fn exit_code(&mut self, process: Resource<Child>) -> wasmtime::Result<Option<u8>> {
-        // As `waitpid` reports them.
+        // Only the low eight bits, as with `waitpid`.
         Ok(self.table.get_mut(&process)?.exit_code().map(|code| (code & 0xff) as u8))
     }
 

@@ -1,5 +1,5 @@
-//! Programs that a guest starts, in its own container. The interface for components is in [`interface`], that for core
-//! modules in `preview1::processes`.
+//! Child processes that a guest spawns in its container. The interface for components is in [`interface`],
+//! that for core modules in `preview1::processes`.
 
 mod interface;
 
@@ -25,23 +25,23 @@ pub(crate) enum SpawnError {
     TooMany,
 }
 
-/// What a program is given that its container's own has from the configuration.
+/// A new process's environment variables and working directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Environment {
     pub(crate) variables: Vec<(String, String)>,
     pub(crate) working_dir: Option<String>,
 }
 
-/// A container, as far as it starts programs.
+/// The container operations needed to spawn processes.
 #[async_trait]
 pub(crate) trait Container: Send + Sync {
-    /// Its files.
+    /// The container's file system.
     fn files(&self) -> &ContainerFs;
 
-    /// What runs in it.
+    /// The container's process table.
     fn processes(&self) -> &ProcessTable;
 
-    /// Starts a program as a process that `parent` has started. Its id, and how it will have ended.
+    /// Spawns a program as a child of `parent`. Returns its PID and a handle to its exit status.
     ///
     /// # Errors
     /// [`SpawnError`].
@@ -55,7 +55,7 @@ pub(crate) trait Container: Send + Sync {
     ) -> Result<(u32, JoinHandle<Exit>), SpawnError>;
 }
 
-/// What a guest needs to start others: its container, and what they inherit.
+/// The context for spawning children: the container, the parent process and its stdio.
 #[derive(Clone)]
 pub(crate) struct Spawner {
     pub(crate) container: Arc<dyn Container>,
@@ -85,7 +85,7 @@ impl Spawner {
     }
 }
 
-/// A program that was started. It goes on when this is dropped.
+/// A child process. It keeps running when this is dropped.
 pub struct Child {
     pub(crate) id: u32,
     signals: Signals,
@@ -103,7 +103,7 @@ impl Child {
         &self.signals
     }
 
-    /// How it ended, if it has.
+    /// The exit code, or `None` while the child is running.
     pub(crate) fn exit_code(&mut self) -> Option<i32> {
         if let State::Running(task) = &mut self.state
             && task.is_finished()
@@ -117,7 +117,7 @@ impl Child {
         }
     }
 
-    /// Waits for its end. Meanwhile it is the one that an interrupt at the terminal is for.
+    /// Waits for the child to exit. Meanwhile it is in the foreground and receives Ctrl-C.
     pub(crate) fn wait(&mut self) -> impl Future<Output = i32> + Send + '_ {
         let Self { signals, parent, state, .. } = self;
         async move {

@@ -1,4 +1,4 @@
-//! What a pod's annotations say about how its components answer requests:
+//! Pod annotations that configure how components serve HTTP requests:
 //!
 //! | annotation | value |
 //! |---|---|
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::SpecError;
 
-/// How a container answers requests.
+/// A container's HTTP serving settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HttpSettings {
     pub(crate) requests_per_instance: u32,
@@ -26,7 +26,7 @@ impl HttpSettings {
     /// Reads the annotations of a pod.
     ///
     /// # Errors
-    /// [`SpecError::Annotation`] for what is no number, or out of bounds.
+    /// [`SpecError::Annotation`] if a value is not a number or is out of range.
     pub(crate) fn new(annotations: &HashMap<String, String>) -> Result<Self, SpecError> {
         let number = |name: &'static str, default: u32, bounds: RangeInclusive<u32>| {
             let Some(text) = annotations.get(name) else { return Ok(default) };

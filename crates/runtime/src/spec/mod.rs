@@ -1,6 +1,5 @@
-//! From a CRI container configuration to what a guest gets: arguments, environment,
-//! the port to serve. Nothing of the host that the configuration does not
-//! name.
+//! Derives a guest's arguments, environment and ports from a CRI container configuration. Nothing is
+//! inherited from the host.
 
 mod http;
 
@@ -12,12 +11,12 @@ pub(crate) use http::HttpSettings;
 
 /// Annotation in which kubelets pass a container's ports.
 const PORTS_ANNOTATION: &str = "io.kubernetes.container.ports";
-/// The capability that every guest has: to listen at any port of its pod.
+/// The one capability that every guest has: it may listen on any port of its pod.
 const IMPLICIT_CAPABILITY: &str = "NET_BIND_SERVICE";
-/// Annotation of a pod that says how a component is started which is both a command and an HTTP
-/// handler: `command` or `http`, which it is unless said.
+/// Pod annotation that selects the entry point of a component that has both: `command` or `http` (the
+/// default).
 const ENTRY_ANNOTATION: &str = "runtime.coracle.dev/entry";
-/// Where an HTTP component is served when its container declares no port.
+/// The port of an HTTP component whose container declares none.
 const PORT_DEFAULT: u16 = 8080;
 /// Arguments and environment together may have this many bytes, as with `execve`.
 pub(crate) const ARGUMENT_BYTES_MAX: usize = 2 << 20;
@@ -60,16 +59,16 @@ pub(crate) struct GuestSpec {
     pub(crate) args: Vec<String>,
     pub(crate) env: Vec<(String, String)>,
     pub(crate) working_dir: Option<String>,
-    /// Where an HTTP component is served.
+    /// The port that an HTTP component is served on.
     pub(crate) port: u16,
     /// The TCP ports that the container declares.
     pub(crate) ports: Vec<u16>,
-    /// What is wanted of a component that can be started in two ways.
+    /// The requested entry point, for a component that has both.
     pub(crate) entry: Option<EntryPoint>,
     pub(crate) http: HttpSettings,
 }
 
-/// How a program is started.
+/// A program's entry point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EntryPoint {
     /// Once, from `wasi:cli/run`.
@@ -103,8 +102,8 @@ impl GuestSpec {
     }
 }
 
-/// Refuses what a sandbox without a kernel of its own cannot give, and must not pretend to. Privileged mode adds
-/// nothing to the directories of the host that a container mounts; it passes on a node that `allows_privileged`.
+/// Rejects features that need a kernel, rather than pretending to support them. Privileged mode grants
+/// nothing beyond the container's host mounts, and is accepted only if `allows_privileged`.
 pub(crate) fn refuse_host_access(config: &ContainerConfig, allows_privileged: bool) -> Result<(), SpecError> {
     let security = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
     if !allows_privileged && security.is_some_and(|security| security.privileged) {
@@ -122,8 +121,8 @@ pub(crate) fn refuse_host_access(config: &ContainerConfig, allows_privileged: bo
     Ok(())
 }
 
-/// The command in place of the image's entry point, then the arguments. Its first word is
-/// the program's name by custom; a module has none, so its container's name stands in.
+/// Builds `argv` from the command and arguments. A module has no name, so without a command `argv[0]` is the
+/// container's name.
 fn arguments(config: &ContainerConfig) -> Vec<String> {
     let mut args = config.command.clone();
     if args.is_empty() {
@@ -134,12 +133,11 @@ fn arguments(config: &ContainerConfig) -> Vec<String> {
     args
 }
 
-/// As given, later entries of a name over earlier ones, and `HOSTNAME` and `PWD` as a
-/// shell would have them.
+/// Builds the environment, with defaults for `HOSTNAME` and `PWD`. The last value of a name wins.
 fn environment(config: &ContainerConfig, hostname: &str) -> Vec<(String, String)> {
     let defaults = [("HOSTNAME", hostname), ("PWD", &config.working_dir)];
     let defaults = defaults.into_iter().filter(|(_, value)| !value.is_empty());
-    // There are seven variables for each Service of the namespace.
+    // Indexed by name, since there are seven variables per Service in the namespace.
     let (mut env, mut indexes) = (Vec::<(String, String)>::new(), HashMap::new());
     for (name, value) in defaults.chain(config.envs.iter().map(|given| (&*given.key, &*given.value))) {
         let index = *indexes.entry(name).or_insert(env.len());

@@ -1,8 +1,8 @@
-//! The standard streams of a container's main program: what it writes goes to the log and to
-//! everybody who is attached, and what they send is its input.
+//! The standard streams of a container's main process: output goes to the log and to all attached clients,
+//! and their input becomes its stdin.
 //!
-//! Whoever is attached and does not read makes the program wait, so that nobody misses
-//! anything; but only for [`STALL_MAX`], since a program matters more than its spectators.
+//! A slow client applies backpressure so that it misses no output, but only for [`STALL_MAX`], so that it
+//! cannot block the process indefinitely.
 
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use super::Pipe;
 use super::pipe::PIPE_BYTES;
 use crate::log::{ContainerLog, Source};
 
-/// How long somebody attached may leave a full pipe unread before being detached.
+/// How long a client's pipe may stay full before the client is detached.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// Clients attached to one container at a time; the next is refused.
 const ATTACHED_MAX: usize = 32;
@@ -25,11 +25,11 @@ pub(crate) struct Console {
     log: ContainerLog,
     stdin: Option<Pipe>,
     tty: bool,
-    /// None once the program has ended.
+    /// `None` once the process has exited.
     clients: Mutex<Option<Vec<Client>>>,
 }
 
-/// What one client sees. The program does not wait for it any longer when this is dropped.
+/// The output streams of one attached client. Dropping this detaches it.
 #[derive(Debug)]
 pub(crate) struct Attachment {
     pub(crate) stdout: Pipe,
@@ -52,7 +52,7 @@ struct Pipes {
 #[derive(Debug)]
 struct Client {
     pipes: Pipes,
-    /// Since when the program waits for it.
+    /// When the process started waiting for this client.
     full_since: Option<Instant>,
 }
 
@@ -71,7 +71,7 @@ impl Pipes {
 }
 
 impl Console {
-    /// With an input that stays open until somebody ends it, if there is to be one.
+    /// If `stdin` is set, the console has an input that stays open until explicitly ended.
     pub(crate) fn new(log: ContainerLog, stdin: bool, tty: bool) -> Self {
         let clients = Mutex::new(Some(Vec::new()));
         Self { log, stdin: stdin.then(Pipe::default), tty, clients }
@@ -89,10 +89,10 @@ impl Console {
         self.tty
     }
 
-    /// Shows what the program writes from now on.
+    /// Attaches a client, which receives all output from now on.
     ///
     /// # Errors
-    /// When too many look already, or the program has ended.
+    /// If too many clients are attached, or the process has exited.
     pub(crate) fn attach(&self) -> Result<Attachment, &'static str> {
         let mut clients = self.clients.lock();
         let clients = clients.as_mut().ok_or("the container has ended")?;
@@ -108,7 +108,7 @@ impl Console {
         Ok(attached)
     }
 
-    /// Writes to the log and to all who look.
+    /// Writes to the log and to all attached clients.
     pub(crate) fn write(&self, source: Source, bytes: &Bytes) {
         self.log.write(source, bytes);
         let clients = self.clients.lock();
@@ -126,7 +126,7 @@ impl Console {
             .unwrap_or(PIPE_BYTES)
     }
 
-    /// Ready once everybody has room or has been given up, which only shows when it is asked again.
+    /// Ready once every client has room or is detached. Stalls are only detected when this is polled again.
     pub(super) fn poll_writable(&self, source: Source, cx: &Context<'_>) -> Poll<()> {
         let mut waiting = false;
         for client in self.clients.lock().iter_mut().flatten() {
@@ -144,7 +144,7 @@ impl Console {
         if waiting { Poll::Pending } else { Poll::Ready(()) }
     }
 
-    /// The program has ended.
+    /// Flushes the log and ends all streams after the process has exited.
     pub(crate) fn finish(&self) {
         self.log.finish();
         if let Some(stdin) = &self.stdin {

@@ -1,5 +1,5 @@
-//! Standard streams of instances: for a container's main program its log and whoever is
-//! attached, for a program that is executed beside it the one who asked for it.
+//! The standard streams of instances. A main process is connected to its log and attached clients, an exec
+//! process to its client.
 
 mod console;
 mod pipe;
@@ -28,7 +28,7 @@ pub(crate) use terminal::{Terminal, process_output};
 use crate::files::OpenFile;
 use crate::log::Source;
 
-/// How often a guest that cannot write looks whether it still must wait.
+/// How often a blocked writer polls again.
 const REPOLL_PERIOD: Duration = Duration::from_secs(5);
 
 /// The standard streams of one instance.
@@ -37,37 +37,37 @@ pub(crate) struct Stdio {
     pub(crate) stdin: Stdin,
     pub(crate) stdout: Sink,
     pub(crate) stderr: Sink,
-    /// Whether those that were not led elsewhere are a terminal.
+    /// Whether the streams that are not redirected are a terminal.
     pub(crate) tty: bool,
 }
 
-/// What an instance reads.
+/// The source of an instance's stdin.
 #[derive(Clone)]
 pub(crate) enum Stdin {
-    /// Nothing: it is at its end.
+    /// Always at EOF.
     Empty,
-    /// What a client sends.
+    /// Input from a client.
     Pipe(Pipe),
-    /// What other programs write.
+    /// A pipe from other processes.
     Shared(PipeReader),
     File(SharedInput),
 }
 
-/// Where an instance writes to.
+/// The destination of an instance's stdout or stderr.
 #[derive(Clone)]
 pub(crate) enum Sink {
     Console(Arc<Console>, Source),
     /// To a client.
     Pipe(Pipe),
-    /// To other programs.
+    /// A pipe to other processes.
     Shared(PipeWriter),
-    /// To the end of a file.
+    /// Appended to a file.
     File(OpenFile),
     Discarded,
 }
 
 impl Stdio {
-    /// Gives the streams to an instance.
+    /// Installs the streams in a WASI context.
     pub(crate) fn attach_to(&self, wasi: &mut WasiCtxBuilder) {
         let tty = self.tty;
         if !matches!(self.stdin, Stdin::Empty) {
@@ -77,19 +77,19 @@ impl Stdio {
         wasi.stderr(Output { sink: self.stderr.clone(), tty });
     }
 
-    /// Tells the user what the guest could not.
+    /// Writes a message from the runtime to the guest's stderr.
     pub(crate) fn log_error(&self, message: &str) {
         self.stderr.write(format!("coracle: {message}\n").into());
     }
 }
 
 impl Stdin {
-    /// A file from this byte on.
+    /// Reads `file` from `offset` on.
     pub(crate) fn file(file: OpenFile, offset: u64) -> Self {
         Self::File(SharedInput(Arc::new(tokio::sync::Mutex::new(file.reader(offset)))))
     }
 
-    /// For a guest to read. `tty` says whether what a client sends comes from a terminal.
+    /// Converts to a WASI input stream. `tty` says whether client input comes from a terminal.
     pub(crate) fn stream(self, tty: bool) -> DynInputStream {
         match self {
             Self::File(shared) => Box::new(shared),
@@ -97,7 +97,7 @@ impl Stdin {
         }
     }
 
-    /// None for a file.
+    /// The underlying pipe, if any.
     fn pipe(&self) -> Option<&Pipe> {
         match self {
             Self::Pipe(pipe) => Some(pipe),
@@ -107,7 +107,7 @@ impl Stdin {
     }
 }
 
-/// A file that several programs read, one after the other: each goes on where the one before it has stopped.
+/// A file that several processes read with a shared offset.
 #[derive(Clone)]
 pub(crate) struct SharedInput(Arc<tokio::sync::Mutex<DynInputStream>>);
 
@@ -121,7 +121,7 @@ impl Pollable for SharedInput {
 #[async_trait]
 impl InputStream for SharedInput {
     fn read(&mut self, size: usize) -> StreamResult<Bytes> {
-        // Where another program reads right now there is nothing yet.
+        // While another process is reading, report no data yet.
         self.0.try_lock().map_or(Ok(Bytes::new()), |mut stream| stream.read(size))
     }
 
@@ -131,7 +131,7 @@ impl InputStream for SharedInput {
 }
 
 impl Sink {
-    /// For a guest to write to. `tty` says whether a client shows it at a terminal.
+    /// Converts to a WASI output stream. `tty` says whether the client is a terminal.
     pub(crate) fn stream(self, tty: bool) -> DynOutputStream {
         match self {
             Self::File(file) => file.appender(),
@@ -146,7 +146,7 @@ impl Sink {
             Self::Shared(writer) => writer.pipe().push(bytes),
             Self::File(file) => {
                 let file = file.clone();
-                // Whoever reads the file may come a moment too early, and nobody waits for the disk.
+                // Not awaited, to avoid blocking on the disk; a reader may briefly miss the data.
                 drop(spawn_blocking(move || file.write(&bytes, None)));
             }
             Self::Discarded => {}
@@ -195,7 +195,7 @@ impl StdinStream for Input {
     }
 }
 
-/// The trait wants it; guests read by [`InputStream`].
+/// Required by `StdinStream`; guests use [`InputStream`].
 impl AsyncRead for Input {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Some(pipe) = self.stdin.pipe() else { return Poll::Ready(Ok(())) };
@@ -246,7 +246,7 @@ impl StdoutStream for Output {
     }
 }
 
-/// The trait wants it; guests write by [`OutputStream`].
+/// Required by `StdoutStream`; guests use [`OutputStream`].
 impl AsyncWrite for Output {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.sink.poll_writable(cx));
@@ -270,7 +270,7 @@ impl AsyncWrite for Output {
 #[async_trait]
 impl Pollable for Output {
     async fn ready(&mut self) {
-        // Asked again now and then: a console gives up who does not read.
+        // Poll periodically, so that the console can detach stalled clients.
         let writable = || tokio::time::timeout(REPOLL_PERIOD, poll_fn(|cx| self.sink.poll_writable(cx)));
         while writable().await.is_err() {}
     }

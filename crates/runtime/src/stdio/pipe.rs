@@ -1,5 +1,5 @@
-//! A bounded queue of bytes between a guest and whoever is at the other end of its standard
-//! streams. Both ends may be waited for; neither makes the other hold more than it should.
+//! A bounded byte queue behind a guest's standard streams. Both ends can be polled, and writers get
+//! backpressure.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -12,24 +12,24 @@ use parking_lot::Mutex;
 /// Bytes that a pipe takes before writers must wait. One write may go beyond it.
 pub(crate) const PIPE_BYTES: usize = 64 << 10;
 
-/// A pipe; clones are the same one. It has no owner: writers end it with [`Pipe::finish`],
-/// readers give it up with [`Pipe::close`].
+/// A shared handle to a pipe. Dropping it closes nothing: writers call [`Pipe::finish`] and readers
+/// [`Pipe::close`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Pipe(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// An empty one is an end after which more may come.
+    /// An empty chunk is a one-off EOF, after which more data may follow.
     chunks: VecDeque<Bytes>,
     bytes: usize,
     /// Nothing more will be written.
     finished: bool,
-    /// Nobody will read.
+    /// The read side is closed.
     closed: bool,
     wakers: Vec<Waker>,
 }
 
-/// Nobody reads the pipe any more.
+/// The pipe accepts no more writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Closed;
 
@@ -46,7 +46,7 @@ impl State {
 }
 
 impl Pipe {
-    /// How many bytes may be written now; zero to wait.
+    /// Returns how many bytes may be written now; zero if the pipe is full.
     ///
     /// # Errors
     /// [`Closed`].
@@ -55,7 +55,7 @@ impl Pipe {
         if state.closed || state.finished { Err(Closed) } else { Ok(PIPE_BYTES.saturating_sub(state.bytes)) }
     }
 
-    /// Writes, whether there is room or not. What nobody will read is dropped.
+    /// Writes regardless of capacity. Discards the data if the pipe is closed.
     pub(crate) fn push(&self, bytes: Bytes) {
         let mut state = self.0.lock();
         if bytes.is_empty() || state.closed || state.finished {
@@ -66,7 +66,7 @@ impl Pipe {
         state.wake();
     }
 
-    /// Ready once there is room, or nobody reads.
+    /// Ready once there is capacity or the pipe is closed.
     pub(crate) fn poll_writable(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.0.lock();
         if state.bytes < PIPE_BYTES || state.closed || state.finished {
@@ -87,22 +87,22 @@ impl Pipe {
         Ok(())
     }
 
-    /// Ends the input for whoever reads now; later reads get what is written later. That is what
-    /// Ctrl-D means: a shell goes on after the program that it ended.
+    /// Queues a one-off EOF; later reads get later data. This is Ctrl-D: it ends one program's input, and the
+    /// shell reads on.
     pub(crate) fn push_eof(&self) {
         let mut state = self.0.lock();
         state.chunks.push_back(Bytes::new());
         state.wake();
     }
 
-    /// Says that nothing more will be written.
+    /// Closes the write side. Readers get EOF after the buffered data.
     pub(crate) fn finish(&self) {
         let mut state = self.0.lock();
         state.finished = true;
         state.wake();
     }
 
-    /// Says that nobody will read, and forgets what is in the pipe.
+    /// Closes the read side and discards buffered data.
     pub(crate) fn close(&self) {
         let mut state = self.0.lock();
         (state.closed, state.bytes) = (true, 0);
@@ -110,7 +110,7 @@ impl Pipe {
         state.wake();
     }
 
-    /// At most `size` bytes; empty when there are none now, nothing at the end.
+    /// Takes up to `size` bytes without waiting: empty if there are none yet, `None` at EOF.
     pub(crate) fn take(&self, size: usize) -> Option<Bytes> {
         let mut state = self.0.lock();
         let Some(first) = state.chunks.front_mut() else {
@@ -129,7 +129,7 @@ impl Pipe {
         Some(taken)
     }
 
-    /// Ready once [`Pipe::take`] gives bytes or the end.
+    /// Ready once [`Pipe::take`] would return data or EOF.
     pub(crate) fn poll_readable(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.0.lock();
         if !state.chunks.is_empty() || state.finished || state.closed {
@@ -139,7 +139,7 @@ impl Pipe {
         Poll::Pending
     }
 
-    /// Waits for bytes; nothing at the end. Cancel safe.
+    /// Waits for up to `size` bytes; `None` at EOF. Cancel safe.
     pub(crate) async fn recv(&self, size: usize) -> Option<Bytes> {
         loop {
             poll_fn(|cx| self.poll_readable(cx)).await;
@@ -151,11 +151,11 @@ impl Pipe {
     }
 }
 
-/// The end of a pipe that programs read. Nobody does any more once the last clone is dropped.
+/// The read end of a pipe between processes. Closed when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub(crate) struct PipeReader(Arc<ReadEnd>);
 
-/// The end of a pipe that programs write to. It is over once the last clone is dropped.
+/// The write end of a pipe between processes. Readers get EOF when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub(crate) struct PipeWriter(Arc<WriteEnd>);
 
@@ -165,7 +165,7 @@ struct ReadEnd(Pipe);
 #[derive(Debug)]
 struct WriteEnd(Pipe);
 
-/// The two ends of a new pipe between programs.
+/// Creates a pipe between processes.
 pub(crate) fn pipe_pair() -> (PipeReader, PipeWriter) {
     let pipe = Pipe::default();
     (PipeReader(Arc::new(ReadEnd(pipe.clone()))), PipeWriter(Arc::new(WriteEnd(pipe))))

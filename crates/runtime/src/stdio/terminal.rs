@@ -1,12 +1,11 @@
-//! What the kernel's terminal driver does for a program, where there is no kernel: a user's
-//! keys become lines, are echoed, and may end the program; the program's line feeds return
-//! the carriage. `kubectl exec -t` puts the user's own terminal in raw mode and relies on it.
+//! A TTY line discipline in place of the kernel's: line editing, echo, interrupts, and LF to CRLF on output.
+//! `kubectl exec -t` puts the user's terminal in raw mode and relies on this.
 //!
-//! A terminal always edits lines: WASI has no way to ask for single keys. Nor has it a way to
-//! be told the window's size or to hear of an interrupt, so Ctrl-C throws away a line that has
-//! been begun, and ends the program where none has.
+//! The terminal is always in canonical mode, since WASI cannot request raw input. Nor can WASI report the
+//! window size or an interrupt, so Ctrl-C discards a partial line, or terminates the program if the line is
+//! empty.
 
-/// Longest line that is edited, in bytes, as in Linux; further keys are not taken.
+/// Maximum line length in bytes, as in Linux; further input is dropped.
 const LINE_BYTES_MAX: usize = 4095;
 
 const INTERRUPT: u8 = 0x03;
@@ -26,7 +25,7 @@ pub(crate) struct Terminal {
     escape: Escape,
 }
 
-/// Where in a key's escape sequence the input is.
+/// The state of escape sequence parsing.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Escape {
     #[default]
@@ -35,21 +34,21 @@ enum Escape {
     Inside,
 }
 
-/// What a user's keys amount to.
+/// The result of processing keystrokes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct TerminalInput {
-    /// For the program.
+    /// Bytes to send to the program.
     pub(crate) input: Vec<u8>,
-    /// For the user's screen.
+    /// Bytes to echo to the user.
     pub(crate) echo: Vec<u8>,
-    /// The user says that the input ends.
+    /// The user typed EOF (Ctrl-D).
     pub(crate) is_eof: bool,
-    /// The user wants the program to end.
+    /// The user interrupted the program.
     pub(crate) is_interrupt: bool,
 }
 
 impl Terminal {
-    /// Takes keys.
+    /// Processes keystrokes.
     pub(crate) fn process_input(&mut self, keys: &[u8]) -> TerminalInput {
         let mut typed = TerminalInput::default();
         for key in keys {
@@ -60,7 +59,7 @@ impl Terminal {
 
     fn process_key(&mut self, key: u8, typed: &mut TerminalInput) {
         if self.escape != Escape::None || key == ESCAPE {
-            // Arrows and the like, which no line is edited with here.
+            // Ignore escape sequences such as arrow keys.
             self.escape = match self.escape {
                 Escape::None => Escape::Started,
                 Escape::Started if ESCAPE_INTRODUCERS.contains(&key) => Escape::Inside,
@@ -102,9 +101,9 @@ impl Terminal {
         }
     }
 
-    /// False when there is nothing to erase.
+    /// Erases the last character; returns `false` if the line is empty.
     fn erase_character(&mut self, typed: &mut TerminalInput) -> bool {
-        // The further bytes of a character go with its first.
+        // Erase UTF-8 continuation bytes along with their lead byte.
         while self.line.last().is_some_and(|byte| byte & 0xc0 == 0x80) {
             self.line.pop();
         }
@@ -116,7 +115,7 @@ impl Terminal {
     }
 }
 
-/// What a program writes, as a screen wants it.
+/// Translates LF to CRLF in a program's output.
 pub(crate) fn process_output(output: &[u8]) -> Vec<u8> {
     let mut translated = Vec::with_capacity(output.len() + 16);
     for byte in output {

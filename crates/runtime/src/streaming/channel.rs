@@ -1,4 +1,4 @@
-//! One direction of one logical stream among several on a connection, whatever frames them.
+//! The sending side of a channel multiplexed on a connection, independent of the framing.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use tokio::sync::mpsc;
 
 use crate::stdio::Closed;
 
-/// Pieces of all channels of a connection that wait to be sent; more wait to be queued.
+/// Capacity of a connection's send queue, shared by all its channels.
 const CHUNKS_MAX: usize = 8;
 
-/// A piece of what a channel carries.
+/// A chunk of data for one channel.
 #[derive(Debug)]
 pub(super) struct ChannelChunk {
     pub(super) channel: u32,
@@ -26,11 +26,11 @@ pub(super) struct Output {
     chunks: mpsc::Sender<ChannelChunk>,
 }
 
-/// How long a client may take to hang up once everything was sent. Until then what it still sends is
-/// read, since closing a connection on unread bytes may take from the client what it has not read.
+/// How long to wait for the client to disconnect after everything is sent. Its data is read meanwhile:
+/// closing a socket with unread data can make the client lose what it has not read yet.
 pub(super) const LINGER_MAX: Duration = Duration::from_secs(5);
 
-/// Where the pieces of a connection are queued: the sending end, and the one that frames them.
+/// Creates a connection's send queue.
 pub(super) fn queue() -> (mpsc::Sender<ChannelChunk>, mpsc::Receiver<ChannelChunk>) {
     mpsc::channel(CHUNKS_MAX)
 }
@@ -40,7 +40,7 @@ impl Output {
         Self { channel, chunks }
     }
 
-    /// Sends bytes once it is their turn.
+    /// Queues bytes, waiting for capacity.
     ///
     /// # Errors
     /// [`Closed`] when the client is gone.
@@ -48,7 +48,7 @@ impl Output {
         self.queue(bytes, false).await
     }
 
-    /// Sends the last bytes, which may be none. That the client is gone does not matter then.
+    /// Sends the final, possibly empty, chunk. Ignores a disconnected client.
     pub(super) async fn finish(&self, bytes: impl Into<Bytes>) {
         let _ = self.queue(bytes.into(), true).await;
     }

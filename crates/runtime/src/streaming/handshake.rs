@@ -1,5 +1,5 @@
-//! What a client and this server agree to speak, from the headers of its request: SPDY/3.1 or
-//! WebSocket below, and one of Kubernetes' stream protocols above.
+//! Protocol negotiation from the request headers: SPDY/3.1 or WebSocket as the transport, with one of
+//! Kubernetes' stream protocols on top.
 //!
 //! | stream protocol | of |
 //! |---|---|
@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 const SPDY: HeaderValue = HeaderValue::from_static("SPDY/3.1");
 const WEBSOCKET: HeaderValue = HeaderValue::from_static("websocket");
-/// Stream protocols of commands, the best first.
+/// Remote command protocols, most preferred first.
 const COMMAND_SPDY: [(&str, u8); 4] =
     [("v4.channel.k8s.io", 4), ("v3.channel.k8s.io", 3), ("v2.channel.k8s.io", 2), ("channel.k8s.io", 1)];
 const COMMAND_WEBSOCKET: [(&str, u8, bool); 5] = [
@@ -53,9 +53,9 @@ pub(super) enum Framing {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NegotiatedProtocol {
     pub(super) framing: Framing,
-    /// Of the command protocol; port forwarding has none.
+    /// The remote command protocol version; unused for port forwarding.
     pub(super) version: u8,
-    /// Headers of the answer, 101.
+    /// Headers of the 101 response.
     pub(super) headers: HeaderMap,
 }
 
@@ -89,7 +89,7 @@ fn spdy(purpose: Purpose, headers: &HeaderMap) -> Result<NegotiatedProtocol, Han
     let offered = header_values(headers, &STREAM_PROTOCOL);
     let is_offered = |name: &str| offered.iter().any(|offer| offer == name);
     let chosen = match purpose {
-        // Who names none speaks the first version.
+        // A client that offers no protocol gets version 1.
         Purpose::Command if offered.is_empty() => Some(("", 1)),
         Purpose::Command => COMMAND_SPDY.into_iter().find(|(name, _)| is_offered(name)),
         Purpose::PortForward => (offered.is_empty() || is_offered(FORWARD_SPDY)).then_some((FORWARD_SPDY, 0)),
@@ -119,7 +119,7 @@ fn websocket(purpose: Purpose, headers: &HeaderMap) -> Result<NegotiatedProtocol
     };
     let chosen = match offered.is_empty() {
         true => Some(("", 1, Framing::WebSocket { base64: false })),
-        // The client's order counts.
+        // The client's order of preference decides.
         false => offered.iter().find_map(choice),
     };
     let (name, version, framing) = chosen.ok_or(HandshakeError::Protocol(offered))?;
@@ -136,7 +136,7 @@ fn upgrade_headers(to: HeaderValue) -> HeaderMap {
     HeaderMap::from_iter([(CONNECTION, HeaderValue::from_static("Upgrade")), (UPGRADE, to)])
 }
 
-/// The names in all headers of one kind, each of which may list several.
+/// Collects the comma-separated values of all headers called `name`.
 fn header_values(headers: &HeaderMap, name: &HeaderName) -> Vec<String> {
     let texts = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     let names = texts.flat_map(|text| text.split(',')).map(str::trim);

@@ -1,9 +1,8 @@
-//! The streaming server of CRI: `Exec`, `Attach` and `PortForward` answer with an address here, to
-//! which the kubelet leads its client.
+//! The CRI streaming server: `Exec`, `Attach` and `PortForward` return a URL on it, to which the kubelet
+//! proxies its client.
 //!
-//! It listens on loopback only, from the first such call on. An address holds a secret that is
-//! good for one connection, soon after it was given out, so that no other user of the machine can
-//! take it up.
+//! It listens on loopback only, starting with the first such call. Each URL contains a short-lived,
+//! single-use token, so that other users of the machine cannot hijack a session.
 
 mod channel;
 mod handshake;
@@ -37,26 +36,26 @@ use handshake::{NegotiatedProtocol, Purpose, negotiate};
 pub(crate) use remote_command::RequestedStreams;
 use remote_command::Target;
 
-/// How long an address is good for.
+/// How long a streaming URL is valid.
 const TICKET_TTL: Duration = Duration::from_secs(60);
-/// Addresses that were given out and not used; the next is refused.
+/// Maximum URLs issued and not yet used.
 const TICKETS_MAX: usize = 1000;
 /// Connections at a time; more wait to be accepted.
 const CONNECTIONS_MAX: usize = 1024;
-/// How long a client may take for the head of its request.
+/// Timeout for reading the request headers.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a client is to be joined to. Containers that end in the meantime are not held back.
+/// What a streaming URL connects to. Does not keep an exited container alive.
 pub(crate) enum Session {
-    /// A command beside the container's program.
+    /// A new process in the container.
     Exec { workload: Weak<Workload>, command: Command, requested: RequestedStreams },
-    /// The container's program.
+    /// The container's main process.
     Attach { workload: Weak<Workload>, stdin_once: bool, requested: RequestedStreams },
-    /// Ports of a pod; a client may name others, unless it cannot.
+    /// Port forwarding. `ports` applies only to plain WebSockets; SPDY clients name a port per stream.
     PortForward { net: PodNet, ports: Vec<u16> },
 }
 
-/// No address can be given out.
+/// A streaming URL could not be issued.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StreamingError {
     #[error("cannot listen on loopback")]
@@ -65,7 +64,7 @@ pub(crate) enum StreamingError {
     TooMany,
 }
 
-/// The server. Clones are the same one.
+/// A shared handle to the streaming server.
 #[derive(Clone)]
 pub(crate) struct StreamingServer {
     inner: Arc<Inner>,
@@ -78,12 +77,12 @@ struct Inner {
 }
 
 impl StreamingServer {
-    /// Serves until shutdown, once there is something to serve.
+    /// Creates a server that starts listening on first use and runs until `shutdown`.
     pub(crate) fn new(shutdown: CancellationToken) -> Self {
         Self { inner: Arc::new(Inner { address: OnceCell::new(), tickets: Mutex::default(), shutdown }) }
     }
 
-    /// The address at which a client gets its session.
+    /// Registers a session and returns its single-use URL.
     ///
     /// # Errors
     /// [`StreamingError`].
@@ -112,7 +111,7 @@ impl StreamingServer {
         tokio::spawn(async move {
             let shutdown = server.inner.shutdown.clone();
             shutdown.run_until_cancelled(server.accept(listener)).await;
-            // What was promised refers to containers, which are to go.
+            // Pending sessions refer to containers that are shutting down.
             server.inner.tickets.lock().clear();
         });
         Ok(address)
@@ -139,9 +138,9 @@ impl StreamingServer {
         }
     }
 
-    /// One request, and the streams that it turns into.
+    /// Serves one upgrade request and the session that follows.
     async fn serve_connection(&self, stream: TcpStream) {
-        // Keys and prompts are small and urgent.
+        // Interactive traffic is small and latency-sensitive.
         let _ = stream.set_nodelay(true);
         let upgraded = Mutex::new(None);
         let service = service_fn(|mut request: Request<Incoming>| {

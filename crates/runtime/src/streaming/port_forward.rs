@@ -1,5 +1,4 @@
-//! Port forwarding: connections to the pod's own loopback address, as a program in the pod would
-//! make them, joined to a client's streams.
+//! Port forwarding: connects a client's streams to ports on the pod's loopback address.
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,12 +14,12 @@ use super::remote_command::drive_session;
 use super::{spdy, websocket};
 use crate::stdio::{PIPE_BYTES, Pipe};
 
-/// Streams whose partner has not come yet; more of them end the connection.
+/// Maximum streams waiting for the other stream of their pair; more close the connection.
 const UNPAIRED_MAX: usize = 256;
 /// Ports that one WebSocket can forward: there are two channels for each, named by a byte.
 const PORTS_MAX: usize = 100;
 
-/// Serves one client to its end.
+/// Serves one port forwarding session.
 pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     io: T,
     framing: Framing,
@@ -37,7 +36,7 @@ pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     }
 }
 
-/// A pair of streams for each connection: one for its bytes, one for what goes wrong.
+/// Each forwarded connection uses a pair of streams: data and error.
 async fn over_spdy<T: AsyncRead + AsyncWrite + Send + 'static>(io: T, net: PodNet) {
     let (mut streams, driver) = spdy::serve(io);
     let session = async move {
@@ -67,7 +66,7 @@ async fn over_spdy<T: AsyncRead + AsyncWrite + Send + 'static>(io: T, net: PodNe
     drive_session(session, driver).await;
 }
 
-/// One connection for each port, from the beginning. Each channel first tells its port.
+/// Opens one connection per port up front. Each channel starts with its port number.
 async fn over_websocket<T: AsyncRead + AsyncWrite + Unpin + Send>(
     io: T,
     base64: bool,
@@ -116,7 +115,7 @@ async fn forward(net: &PodNet, port: u16, input: &Pipe, data: &Output, error: &O
                     buffer.reserve(PIPE_BYTES);
                 }
                 data.finish("").await;
-                // Nobody answers any more what is still to be sent.
+                // The pod's side has closed; discard further input.
                 input.close();
             };
             tokio::join!(sending, receiving);

@@ -1,7 +1,6 @@
-//! Exec and attach: a client's channels joined to the standard streams of a program.
+//! Exec and attach: connects a client's channels to a process's standard streams.
 //!
-//! WASI has no window size that a program could be told of, so what clients say about theirs is
-//! taken and forgotten.
+//! WASI has no notion of window size, so resize messages are accepted and discarded.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -27,12 +26,12 @@ use crate::workload::Workload;
 const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The first version in which a client with a terminal opens a stream for the window's size.
 const RESIZE_VERSION: u8 = 3;
-/// The first version in which the outcome is told as a Status.
+/// The first version that reports the outcome as a Status.
 const STATUS_VERSION: u8 = 4;
 /// The version that kubectl speaks over WebSockets.
 const KUBECTL_VERSION: u8 = 5;
-/// What a program says comes this much later than the connection: kubectl 1.30 to 1.33 loses what
-/// reaches it before it is ready (<https://github.com/kubernetes/kubernetes/issues/131189>).
+/// Delay between connecting and the first output: kubectl 1.30 to 1.33 drops data that arrives before it is
+/// ready (<https://github.com/kubernetes/kubernetes/issues/131189>).
 const OUTPUT_DELAY: Duration = Duration::from_millis(50);
 
 const STDIN: u8 = 0;
@@ -40,7 +39,7 @@ const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 const ERROR: u8 = 3;
 
-/// What a client wants to be joined to.
+/// The streams that a client requested.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct RequestedStreams {
     pub(crate) stdin: bool,
@@ -49,7 +48,7 @@ pub(crate) struct RequestedStreams {
     pub(crate) tty: bool,
 }
 
-/// What is at the other end.
+/// What a session connects the client to.
 pub(super) enum Target {
     Exec {
         workload: Arc<Workload>,
@@ -58,7 +57,7 @@ pub(super) enum Target {
     Attach {
         workload: Arc<Workload>,
         stdin_once: bool,
-        /// What the program writes since the client came, or why it is not to see that.
+        /// The output since the client connected, or why attaching failed.
         attachment: Result<Attachment, &'static str>,
     },
     /// A container that has ended.
@@ -71,11 +70,11 @@ struct Client {
     stdout: Option<Output>,
     stderr: Option<Output>,
     error: Output,
-    /// Whatever must live as long as they do.
+    /// Keeps the SPDY streams open while the channels are in use.
     _streams: Vec<spdy::Stream>,
 }
 
-/// Serves one client to its end, or the program's.
+/// Serves one session until the client disconnects or the process exits.
 pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     io: T,
     protocol: &NegotiatedProtocol,
@@ -106,7 +105,7 @@ pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     };
     drop(chunks);
     let session = async move {
-        // Tells the client that it is connected, as others' servers do.
+        // An empty first message signals that the connection is ready, as in other servers.
         let first = client.stdout.as_ref().or(client.stderr.as_ref()).unwrap_or(&client.error);
         if first.send(Bytes::new()).await.is_err() {
             return;
@@ -119,8 +118,8 @@ pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     drive_session(session, websocket::relay_channels(io, base64, inputs, queued)).await;
 }
 
-/// Runs a session and the connection that carries it. A client that hangs up ends the session; what
-/// a session has said still reaches the client.
+/// Drives a session and its connection. A disconnect cancels the session; if the session ends first, its
+/// queued output is still delivered.
 pub(super) async fn drive_session<E: std::error::Error>(
     session: impl Future<Output = ()>,
     connection: impl Future<Output = Result<(), E>>,
@@ -139,8 +138,8 @@ pub(super) async fn drive_session<E: std::error::Error>(
     }
 }
 
-/// Waits for the streams that a SPDY client opens, each named by a header.
-/// A program must not start before the last: if it ended at once, the client would wait in vain to open the rest.
+/// Waits for all streams that a SPDY client opens. The process must not start earlier: if it exited
+/// immediately, the client would hang opening the rest.
 async fn accept_streams(
     streams: &mut spdy::Streams,
     version: u8,
@@ -200,7 +199,7 @@ async fn execute(
             stdin.finish();
         }
     };
-    // With a terminal, both are one pipe, which one of them reads.
+    // With a TTY, stdout and stderr are one pipe, read as stdout.
     let output = async {
         let errors = async {
             if !requested.tty {
@@ -222,7 +221,7 @@ async fn attach(
     let _once = console.stdin().filter(|_| stdin_once && client.stdin.is_some()).cloned().map(StdinOnceGuard);
     let input = async {
         let is_eof = copy_input(client, console.stdin(), console.tty(), workload.signals()).await;
-        // An input for one client alone ends with it; any other waits for the next, and this one leaves.
+        // With `stdin_once`, stdin closes with this client. Otherwise it stays open and the client detaches.
         match console.stdin() {
             Some(stdin) if stdin_once && client.stdin.is_some() => stdin.finish(),
             Some(_) if is_eof => return,
@@ -240,11 +239,11 @@ async fn attach(
         () = output => {}
         () = input => {}
     }
-    // How the program ended is in its pod's status.
+    // The real exit code is reported in the pod's status.
     Ok(Exit::with_code(0))
 }
 
-/// Ends an input that only one client may have.
+/// Closes a `stdin_once` input when dropped.
 struct StdinOnceGuard(Pipe);
 
 impl Drop for StdinOnceGuard {
@@ -253,7 +252,7 @@ impl Drop for StdinOnceGuard {
     }
 }
 
-/// Input goes on as long as there is somebody to read it, and no longer.
+/// Drives both futures until `output` completes.
 async fn until_output_ends<T>(input: impl Future<Output = ()>, output: impl Future<Output = T>) -> T {
     let input = async {
         input.await;
@@ -265,7 +264,8 @@ async fn until_output_ends<T>(input: impl Future<Output = ()>, output: impl Futu
     }
 }
 
-/// Hands the client's input to a program, through a terminal if there is one; whether all of it was taken.
+/// Copies the client's input to a process, through the line discipline if `tty`. Returns `true` if it reached
+/// the client's EOF.
 async fn copy_input(client: &Client, program: Option<&Pipe>, tty: bool, signals: &Signals) -> bool {
     let (Some(client_input), Some(program)) = (&client.stdin, program) else { return false };
     let mut terminal = Terminal::default();
@@ -293,7 +293,7 @@ async fn copy_input(client: &Client, program: Option<&Pipe>, tty: bool, signals:
     true
 }
 
-/// Shows what a program writes, to its end. What nobody wants to see is thrown away.
+/// Copies a process's output to the client until EOF; discards it if the stream was not requested.
 async fn copy_output(program: &Pipe, client: Option<&Output>, tty: bool) {
     while let Some(bytes) = program.recv(PIPE_BYTES).await {
         let Some(client) = client else { continue };
@@ -304,7 +304,7 @@ async fn copy_output(program: &Pipe, client: Option<&Output>, tty: bool) {
     }
 }
 
-/// What the error channel says at the end.
+/// The final message on the error channel.
 fn outcome_message(version: u8, outcome: &Result<Exit, String>) -> String {
     match outcome {
         Ok(exit) if version >= STATUS_VERSION => status(exit.code).to_string(),

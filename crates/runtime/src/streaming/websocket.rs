@@ -24,7 +24,7 @@ use crate::stdio::Pipe;
 const MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// Ends a channel in v5.
 const CLOSE_CHANNEL: u8 = 255;
-/// Bytes of a tunnelled connection that are on their way in each direction.
+/// Buffer size of a tunnel, per direction.
 const TUNNEL_BYTES: usize = 64 << 10;
 
 async fn open<T: AsyncRead + AsyncWrite + Unpin>(io: T) -> WebSocketStream<T> {
@@ -34,8 +34,8 @@ async fn open<T: AsyncRead + AsyncWrite + Unpin>(io: T) -> WebSocketStream<T> {
     WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await
 }
 
-/// Carries channels until the client hangs up, or until every output was dropped and all was sent.
-/// Channels without an input here take nothing.
+/// Relays channels until the client disconnects, or all outputs are dropped and flushed. Data for channels
+/// not in `inputs` is discarded.
 pub(super) async fn relay_channels<T: AsyncRead + AsyncWrite + Unpin>(
     io: T,
     base64: bool,
@@ -82,7 +82,7 @@ async fn read<T: AsyncRead + AsyncWrite + Unpin>(
     outcome
 }
 
-/// The channel of a message, and what is in it.
+/// Splits a message into its channel and payload.
 fn decode_message(message: &Bytes, base64: bool) -> Option<(u8, Bytes)> {
     let first = *message.first()?;
     let rest = message.slice(1..);
@@ -98,7 +98,7 @@ async fn write<T: AsyncRead + AsyncWrite + Unpin>(
     mut chunks: mpsc::Receiver<ChannelChunk>,
 ) -> Result<(), Error> {
     while let Some(ChannelChunk { channel, bytes, is_last }) = chunks.recv().await {
-        // That a channel ends cannot be told to a client, and needs not: the connection does.
+        // There is no per-channel close towards the client; closing the connection suffices.
         if is_last && bytes.is_empty() {
             continue;
         }
@@ -108,7 +108,7 @@ async fn write<T: AsyncRead + AsyncWrite + Unpin>(
     to.send(normal_close()).await
 }
 
-/// Clients take an end without this code for a broken connection.
+/// Clients treat a close without this code as a broken connection.
 fn normal_close() -> Message {
     Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: Utf8Bytes::default() }))
 }
@@ -123,7 +123,7 @@ fn encode_message(channel: u8, content: &[u8], base64: bool) -> Message {
     Message::Binary(message.freeze())
 }
 
-/// What is in the messages of a WebSocket as a connection of its own, and the work that carries it.
+/// Exposes a WebSocket's binary messages as a byte stream. Also returns the future that drives it.
 pub(super) fn tunnel<T: AsyncRead + AsyncWrite + Unpin + Send>(
     io: T,
 ) -> (DuplexStream, impl Future<Output = Result<(), Error>> + Send) {

@@ -1,5 +1,5 @@
-//! Instances that have answered a request and wait for the next, where a container's settings want that.
-//! One that waits for long ends, so that a container without requests costs no memory.
+//! A pool of idle instances, for containers that reuse them across requests. Idle instances expire, so a
+//! container without traffic uses no memory.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,10 @@ use wasmtime_wasi_http::p2::bindings::Proxy;
 
 use crate::guest::Guest;
 
-/// How long an instance waits for a request.
+/// How long an idle instance is kept.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A component at work.
+/// An instantiated HTTP component.
 pub(super) struct Instance {
     pub(super) store: Store<Guest>,
     pub(super) proxy: Proxy,
@@ -26,26 +26,26 @@ impl Instance {
     }
 }
 
-/// The instances of one container that wait.
+/// The idle instances of one container.
 #[derive(Default)]
 pub(super) struct IdlePool(Mutex<PoolState>);
 
 #[derive(Default)]
 struct PoolState {
-    /// In the order in which they came.
+    /// Oldest first, with the time that each became idle.
     instances: Vec<(Instant, Instance)>,
-    /// Whether somebody calls [`Idle::expire`] from time to time.
+    /// Whether a task is calling [`IdlePool::expire`] periodically.
     has_reaper: bool,
 }
 
 impl IdlePool {
-    /// The one that has waited for the shortest time: the others may end the sooner.
+    /// Takes the most recently used instance, so that the others can expire.
     pub(super) fn take(&self) -> Option<Instance> {
         self.0.lock().instances.pop().map(|(_, instance)| instance)
     }
 
-    /// Keeps an instance that has answered a request, unless it has answered `requests_max`. Tells whether
-    /// somebody must begin to call [`Idle::expire`].
+    /// Returns an instance to the pool, unless it has served `requests_max` requests. Returns `true` if the
+    /// caller must start calling [`IdlePool::expire`].
     pub(super) fn put(&self, mut instance: Instance, requests_max: u32) -> bool {
         instance.requests_served += 1;
         if instance.requests_served >= requests_max {
@@ -56,7 +56,7 @@ impl IdlePool {
         !std::mem::replace(&mut idle.has_reaper, true)
     }
 
-    /// Ends those that have waited for long; tells whether to call it again.
+    /// Drops expired instances. Returns `true` if any remain, so it must be called again.
     pub(super) fn expire(&self) -> bool {
         let now = Instant::now();
         let mut idle = self.0.lock();

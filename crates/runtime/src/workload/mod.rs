@@ -1,5 +1,5 @@
-//! A container at work: everything that its instances are made from, and the task that
-//! runs them until it has an [`Exit`]. A component that answers HTTP requests is run by [`server`].
+//! A running container: the state shared by its instances, and the task that runs them until there is an
+//! [`Exit`]. HTTP components are run by [`server`].
 
 mod instances;
 mod server;
@@ -46,10 +46,10 @@ pub(crate) struct Workload {
     config: Arc<WasiConfigVariables>,
     net: PodNet,
     console: Arc<Console>,
-    /// The container's own program.
+    /// The main process.
     process: Arc<Process>,
     processes: ProcessTable,
-    /// Cancelled when the container's own program has ended.
+    /// Cancelled when the main process exits.
     ended: CancellationToken,
 }
 
@@ -73,16 +73,16 @@ pub(crate) struct InstanceTemplate {
     pub(crate) console: Console,
 }
 
-/// What is open for a container's own program before it starts.
+/// Sockets opened for the main process before it starts.
 pub(crate) enum Sockets {
     None,
-    /// Where a component is served.
+    /// The listener of an HTTP component.
     Http(Listener),
-    /// What a module accepts connections at, if it wants to.
+    /// The preopened sockets of a core module.
     Module(Vec<BoundSocket>),
 }
 
-/// How one program is called.
+/// The parameters for running one program.
 pub(crate) struct Invocation<'a> {
     pub(crate) program: &'a Program,
     pub(crate) args: &'a [String],
@@ -150,7 +150,7 @@ impl Workload {
         &self.process.signals
     }
 
-    /// The container's own program.
+    /// The main process.
     pub(crate) fn process(&self) -> &Arc<Process> {
         &self.process
     }
@@ -167,7 +167,7 @@ impl Workload {
         &self.ended
     }
 
-    /// Tells the user, in the container's log, what the guest could not.
+    /// Writes a message from the runtime to the container's log.
     pub(crate) fn log_error(&self, message: &str) {
         self.stdio().log_error(message);
     }
@@ -177,20 +177,20 @@ impl Workload {
         Stdio {
             stdin: self.console.stdin().cloned().map_or(Stdin::Empty, Stdin::Pipe),
             stdout: sink(Source::Stdout),
-            // A terminal has one screen.
+            // With a TTY, stderr is merged into stdout.
             stderr: sink(if self.console.tty() { Source::Stdout } else { Source::Stderr }),
             tty: self.console.tty(),
         }
     }
 
-    /// How the container's own program is called.
+    /// The invocation of the main process.
     fn main_invocation<'a>(&'a self, stdio: &'a Stdio) -> Invocation<'a> {
         let GuestSpec { args, env, working_dir, .. } = &self.spec;
         let (program, process) = (&*self.program, &self.process);
         Invocation { program, args, variables: env, working_dir: working_dir.as_deref(), stdio, process }
     }
 
-    /// A store for a new instance of the container's own program.
+    /// Creates a store for a new instance of the main program.
     pub(crate) fn new_store(self: &Arc<Self>) -> Store<Guest> {
         let stdio = self.stdio();
         self.store_for(&self.main_invocation(&stdio))
@@ -214,13 +214,13 @@ impl Workload {
         Guest::new_store(self.host.engine(), wasi_context(call), capabilities)
     }
 
-    /// The component, if the container answers requests with it.
+    /// The HTTP component, if that is the container's entry point.
     fn http_component(&self) -> Option<&ProxyPre<Guest>> {
         let runs_command = self.spec.entry == Some(EntryPoint::Command) && self.program.command.is_some();
         self.program.http.as_ref().filter(|_| !runs_command)
     }
 
-    /// What a program listens on, opened before the container counts as started.
+    /// Opens the program's listening sockets, before the container counts as started.
     ///
     /// # Errors
     /// When a port is taken within the pod.
@@ -235,7 +235,7 @@ impl Workload {
         Ok(Sockets::Module(self.spec.ports.iter().map(bind).collect::<Result<_, _>>()?))
     }
 
-    /// Runs to the end, which may be never. Nothing of the guest is left when it returns.
+    /// Runs the container until it exits, which may be never. The guest is fully dropped on return.
     pub(crate) async fn run(self: Arc<Self>, sockets: Sockets) -> Exit {
         let _ended = self.ended.clone().drop_guard();
         let signals = self.process.signals.clone();
@@ -265,7 +265,7 @@ impl Workload {
         exit
     }
 
-    /// Runs a command to its end, among the container's files, in its network and within its limits.
+    /// Runs a command to completion with the container's files, network and limits.
     pub(crate) async fn run_command(
         self: &Arc<Self>,
         call: &Invocation<'_>,

@@ -1,10 +1,9 @@
-//! Serves a `wasi:http/proxy` component: the runtime accepts connections on the pod's
-//! network and gives every request an instance of its own, so that requests share nothing
-//! and a trap ends one of them; or, where the pod wants that, one that has answered others.
-//! A container without requests has no instance at all.
+//! Serves a `wasi:http/proxy` component on the pod's network. By default each request gets a fresh instance,
+//! so requests share nothing and a trap affects only one; a pod can opt in to reuse. A container without
+//! traffic has no instances.
 //!
-//! HTTP/1.1 and HTTP/2 with prior knowledge. Connections and requests in flight are
-//! bounded: beyond that many they wait, and beyond another number they are refused.
+//! Speaks HTTP/1.1 and HTTP/2 with prior knowledge. Connections and in-flight requests are limited: excess
+//! ones queue, and are rejected once the backlog is full.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -34,13 +33,13 @@ use crate::spec::HttpSettings;
 
 /// Connections of one container at a time; later ones wait in the listener's queue.
 const CONNECTIONS_MAX: usize = 1024;
-/// How long a connection may wait for the head of its next request. Proxies keep idle connections for 60
-/// to 90 seconds: if we closed one first, a request could be on its way, and be lost.
+/// How long a connection may wait for its next request's headers. Proxies keep idle connections for 60 to 90
+/// seconds; closing first could lose a request in transit.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(100);
 /// Streams of one HTTP/2 connection at a time.
 const STREAMS_MAX: u32 = 128;
 
-/// What a request is told for which there is no place.
+/// The response body when the backlog is full.
 const OVERLOADED: &str = "too many requests wait for the application\n";
 
 type Body = http_body_util::combinators::UnsyncBoxBody<Bytes, Error>;
@@ -48,9 +47,9 @@ type Body = http_body_util::combinators::UnsyncBoxBody<Bytes, Error>;
 /// Why a server ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ServerExit {
-    /// It was asked to stop, and every request got its answer.
+    /// It was asked to stop, and all in-flight requests completed.
     Drained,
-    /// The container may have less memory than an instance begins with: no request can be answered.
+    /// The memory limit is below one instance's initial size, so no request can be served.
     OutOfMemory,
     /// The pod left the network.
     Detached,
@@ -67,7 +66,7 @@ struct Inner {
     component: ProxyPre<Guest>,
     connections: Arc<Semaphore>,
     settings: HttpSettings,
-    /// Places of requests, those that wait for their turn among them.
+    /// Permits for admitted requests, both running and queued.
     admitted: Arc<Semaphore>,
     running: Arc<Semaphore>,
     idle: IdlePool,
@@ -97,8 +96,7 @@ impl Server {
         }
     }
 
-    /// Serves until told to `stop`, and then until what was in flight has ended. Dropping
-    /// the future ends everything at once.
+    /// Serves until `stop`, then drains in-flight requests. Dropping the future aborts them.
     pub(super) async fn run(self, mut listener: Listener, stop: CancellationToken) -> ServerExit {
         let inner = &self.inner;
         let _kill = inner.kill.clone().drop_guard();
@@ -154,7 +152,7 @@ impl Server {
 
     async fn respond(&self, request: Request<Incoming>) -> Response<Body> {
         let started_at = Instant::now();
-        // hyper holds a body back from clients of HTTP/1 by itself, but not from those of HTTP/2.
+        // For HEAD requests, hyper drops the body on HTTP/1 but not on HTTP/2.
         let wants_no_body = request.method() == Method::HEAD && request.version() == Version::HTTP_2;
         let result = self.dispatch(request).await;
         let requests = self.inner.workload.account().requests();
@@ -182,7 +180,7 @@ impl Server {
             admission.map_err(|_| RequestError::Runtime(StatusCode::SERVICE_UNAVAILABLE, OVERLOADED))?;
         let permit = Arc::clone(&inner.running).acquire_owned().await;
         let (sender, receiver) = oneshot::channel();
-        // A client that goes away before there is an answer takes its guest with it.
+        // Cancel the guest if the client disconnects before the response starts.
         let abandoned = inner.kill.child_token();
         let cancel_guard = abandoned.clone().drop_guard();
         let guest = inner.tasks.spawn({
@@ -216,15 +214,15 @@ impl Server {
     }
 }
 
-/// Why a request has no answer from its guest.
+/// Why the guest produced no response.
 enum RequestError {
-    /// The guest failed, which has been counted.
+    /// The guest failed; already counted in the metrics.
     Guest(Failure),
-    /// The runtime, or the guest in words of the host's.
+    /// The runtime rejected the request, or the guest returned an error or nothing.
     Runtime(StatusCode, &'static str),
 }
 
-/// How a guest failed. If its answer had begun, that breaks off: see [`super::unfinished`].
+/// How a guest failed. A response that has already started is aborted: see `http::unfinished`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Failure {
     Trapped,
@@ -248,7 +246,7 @@ impl Failure {
 type ResponseSender = oneshot::Sender<Result<Response<Body>, ErrorCode>>;
 
 impl Inner {
-    /// Has a guest answer a request. Whatever becomes of that, it concerns no other request.
+    /// Handles a request in a guest. A failure affects no other request.
     async fn handle(
         self: &Arc<Self>,
         request: Request<Incoming>,
@@ -294,7 +292,7 @@ impl Inner {
         .await;
         result.map_err(|error| classify_failure(store, &error))?;
         store.data_mut().finish();
-        // One that met its limit may go on with half of its work undone.
+        // Do not reuse an instance that hit the memory limit: its state may be inconsistent.
         if !store.data().memory().denied() && self.idle.put(instance, self.settings.requests_per_instance) {
             let server = Arc::clone(self);
             tokio::spawn(self.kill.clone().run_until_cancelled_owned(async move {

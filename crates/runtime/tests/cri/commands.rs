@@ -16,7 +16,7 @@ async fn arguments_environment_and_exit_code() {
     assert_eq!((status.exit_code, status.reason.as_str()), (42, "Error"));
     assert!(status.started_at >= status.created_at && status.finished_at >= status.started_at);
     let mut log = pod.log("cli");
-    // The two streams are in order within themselves.
+    // Order is only guaranteed within each stream.
     let error = log.iter().position(|line| line == "stderr F oops").unwrap();
     log.remove(error);
     let expected = [
@@ -150,7 +150,7 @@ async fn a_log_goes_on_after_it_was_rotated() {
     assert!(node.runtime.clone().reopen_container_log(request).await.is_err());
 }
 
-/// A WASI 0.2 command that succeeds if it was started in `/work`; its text is beside it.
+/// A WASI 0.2 command that succeeds if started in `/work`; its source is next to it.
 const STARTED_IN_WORK: &[u8] = include_bytes!("started-in-work.wasm");
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,7 +197,7 @@ async fn keys_and_values_stay_with_the_pod_or_a_volume() {
     assert!(here.log("counter").last().unwrap().contains("NoSuchStore"));
 }
 
-/// Says so when it is started as usual, and otherwise when `greet` starts it.
+/// Prints a different line depending on whether `_start` or `greet` is the entry point.
 const TWO_FUNCTIONS: &[u8] = br#"(module
     (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
     (memory (export "memory") 1)
@@ -229,7 +229,7 @@ async fn a_function_can_be_named() {
     assert!(refused.message().contains("sing"), "{refused}");
 }
 
-/// The same program for WASI 0.1 and 0.2; its text is beside them.
+/// The same program for WASI 0.1 and 0.2; its source is `within.rs`.
 const WITHIN: [(&str, &[u8]); 2] =
     [("p1", include_bytes!("within-p1.wasm")), ("p2", include_bytes!("within-p2.wasm"))];
 
@@ -248,7 +248,7 @@ async fn a_guest_finds_everything_in_order() {
     }
 }
 
-/// What wasmtime's command line runs without being asked to: `gc`, `memory64`, `tail-call`, `multi-memory`.
+/// Proposals that the wasmtime CLI enables by default: `gc`, `memory64`, `tail-call`, `multi-memory`.
 #[tokio::test(flavor = "multi_thread")]
 async fn proposals_that_wasmtime_runs() {
     let node = Node::start().await;

@@ -1,4 +1,4 @@
-//! Programs beside a container's own, and the streaming server.
+//! Exec and the streaming server.
 
 use std::time::{Duration, Instant};
 
@@ -43,7 +43,7 @@ async fn commands_end_in_time_and_with_their_container() {
         node.stop_container(&id, 0).await;
     };
     let (killed, ()) = tokio::join!(endless, stop);
-    // Or it came too late to be started.
+    // The exec may also have arrived too late to start.
     assert!(killed.map_or(true, |done| done.exit_code == 137));
     let late = exec(&node, &id, &["true"], 0).await.unwrap_err();
     assert_eq!(late.code(), Code::FailedPrecondition, "{}", late.message());

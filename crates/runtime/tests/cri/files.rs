@@ -1,4 +1,4 @@
-//! What containers write, and what they are kept from writing.
+//! File system writes, and the restrictions on them.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use coracle_cri::runtime::v1::*;
 
 use crate::support::{Node, container, exec, idle_container, with_mount};
 
-/// What a shell in the container says, both streams together, after its exit code.
+/// Runs a script in the container; returns its exit code followed by stdout and stderr.
 async fn sh(node: &Node, id: &str, script: &str) -> String {
     let done = exec(node, id, &["sh", "-c", script], 0).await.unwrap();
     let text = [done.stdout, done.stderr].concat();
@@ -87,7 +87,7 @@ async fn memory_that_a_pod_shares() {
     assert!(sh(&node, &ids[0], "seq 1000 > /cache/y").await.to_lowercase().contains("no space left"));
 }
 
-/// After a runtime that was killed: the next one finds the files of containers that are over.
+/// After a runtime is killed, the next one cleans up the files of exited containers.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_left_behind() {
     let node = Node::start().await;
@@ -106,7 +106,7 @@ async fn nothing_is_left_behind() {
     assert_eq!(node.status(&id).await.state(), ContainerState::ContainerExited);
 }
 
-/// A guest that means harm, in a pod whose other containers and host are within reach of a link.
+/// A malicious guest tries to reach the host and other containers through links.
 #[tokio::test(flavor = "multi_thread")]
 async fn there_is_no_way_out() {
     let node = Node::start().await;
@@ -123,7 +123,7 @@ async fn there_is_no_way_out() {
         vec!["raw:../../../../../../../../etc/passwd".to_owned()],
         vec![format!("raw:{secret}")],
         vec!["raw:data/../../secret".to_owned()],
-        // Written through a link that is there already.
+        // A write through an existing link.
         vec!["write:/data/out=overwritten".to_owned(), "cat:/none".to_owned()],
         vec!["link:/data/up=/tmp/again".to_owned(), "cat:/tmp/again".to_owned()],
         vec!["rename:/data=/tmp/data".to_owned()],
@@ -138,13 +138,13 @@ async fn there_is_no_way_out() {
         assert!(!pod.log("cli").iter().any(|line| line.ends_with(" secret")), "{steps:?}");
     }
     assert_eq!(std::fs::read_to_string(&secret).unwrap(), "secret");
-    // A link of a guest's in the place of a directory that another container is to mount.
+    // A guest has planted a symlink where another container mounts a directory.
     let id = pod.run(with_mount(idle_container("toolbox"), &data, "/data", false)).await;
     let mut config = with_mount(container("cli", &["ls:/x"]), &data.join("all"), "/x", false);
     config.metadata.as_mut().unwrap().attempt = 100;
     let refused = pod.create(config).await.unwrap_err();
     assert!(refused.message().contains("is a link"), "{refused}");
-    // And one that takes the directory's place before that container starts.
+    // The same, but planted between that container's creation and its start.
     let place = data.join("place");
     std::fs::create_dir(&place).unwrap();
     let mut config = with_mount(container("cli", &["ls:/x"]), &place, "/x", false);

@@ -1,5 +1,5 @@
-//! Programs that compilers other than Rust's made of the sources in `tests/guests`. They have their own allocators and
-//! their own ways to call WASI 0.1, and must find here what they find in wasmtime.
+//! Programs built from `tests/guests` by non-Rust toolchains. They have their own allocators and WASI 0.1
+//! bindings, and must behave as they do under wasmtime.
 
 use std::io::Read as _;
 
@@ -10,7 +10,7 @@ use crate::support::{Node, TIMEOUT, container};
 
 const GO: &[u8] = include_bytes!("../guests/go.wasm.gz");
 
-/// What the program in C says, line by line.
+/// The expected output lines of the C program.
 const C_OUTPUT: [&str; 5] = ["heap ok", "links ok", "files ok", "devices ok", "time ok"];
 
 fn go() -> Vec<u8> {
@@ -85,7 +85,7 @@ async fn go_serves_http_at_its_containers_port() {
     pod.run(config).await;
     let ip = pod.ip().await;
     let serves = async {
-        // Until then, nobody listens.
+        // Connections are refused until the guest listens.
         while node.fabric.dial(ip, 8080).await.is_err() {
             tokio::task::yield_now().await;
         }
@@ -112,7 +112,7 @@ async fn go_connects_to_servers() {
     let log = pod.log("go");
     assert_eq!(status.exit_code, 0, "{log:?}");
     assert_eq!(log, ["stdout F 200 Hello from hello", "stdout F GET /from/go"]);
-    // Nobody listens there, and nobody has that name.
+    // A closed port, and a name that does not resolve.
     for (attempt, url, reason) in [
         (1, format!("http://{ip}:81/"), "refused"),
         (2, "http://nobody.invalid:80/".to_owned(), "No such file"),

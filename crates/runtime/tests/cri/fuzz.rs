@@ -1,7 +1,7 @@
-//! Requests that no kubelet sends, and modules that no compiler writes: each is refused or carried out, nothing
-//! panics, and the next one is answered as if nothing had been.
+//! Fuzzes CRI requests and modules: each is rejected or executed, nothing panics, and later requests are
+//! unaffected.
 //!
-//! `FUZZ_SECONDS=60 cargo test -p coracle-runtime --test cri fuzz` goes on for a minute with each function.
+//! `FUZZ_SECONDS=60 cargo test -p coracle-runtime --test cri fuzz` runs each target for a minute.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -22,9 +22,9 @@ use wasm_smith::{Config, Module};
 
 use crate::support::{Node, Pod, TIMEOUT, container, idle_container, with_memory_limit};
 
-/// Bytes that mean something somewhere.
+/// Bytes that are significant to some parser.
 const SPECIAL_BYTES: &[u8] = b"\0\x01\x7f\x80\xff09-+./:#{}[]\",=eE";
-/// Stand in the seeds for what only a running node gives: as long as an identifier.
+/// Placeholders in the seeds for ids assigned at run time, with the same length.
 const SANDBOX: [u8; 64] = [b's'; 64];
 const CONTAINER: [u8; 64] = [b'c'; 64];
 /// How long a guest may run before it is stopped.
@@ -65,7 +65,7 @@ fn run(
     runtime.block_on(node.stop());
 }
 
-/// Changes a message so that mostly it stays one: bytes keep their place, and what is appended is merged.
+/// Mutates a message so that it usually still decodes: bytes keep their offsets, and appended data is merged.
 fn mutate_message(data: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Random) {
     if random.next(3) == 0 {
         let other = &seeds[random.next(seeds.len())];
@@ -83,7 +83,7 @@ fn mutate_message(data: &mut Vec<u8>, seeds: &[Vec<u8>], random: &mut Random) {
     }
 }
 
-/// An answer in time. One that comes from a broken connection is none.
+/// Awaits a response, and panics on a timeout or transport error.
 async fn expect_response<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     let response = timeout(TIMEOUT, call).await.expect("no answer");
     if let Err(status) = &response {
@@ -93,13 +93,13 @@ async fn expect_response<T>(call: impl Future<Output = Result<T, Status>>) -> Re
     response
 }
 
-/// Keeps what a request says of the host within a test's own directory.
+/// Confines a request's host path to the test's directory.
 fn confine(path: &mut String, within: &Path) {
     let inner = path.split('/').filter(|part| !matches!(*part, "" | "." | ".."));
     *path = inner.fold(within.to_owned(), |path, part| path.join(part)).display().to_string();
 }
 
-/// What is not changed is sound, and runs.
+/// Asserts that an unmodified valid seed succeeds.
 fn must_succeed(sound: &[Vec<u8>], data: &[u8], outcome: Result<(), Status>) {
     if sound.iter().any(|seed| seed == data) {
         outcome.expect("it is sound");
@@ -251,7 +251,7 @@ fn creation() {
         tty: true,
         ..container("toolbox", &["sh", "-c", "ls /; cat /etc/file > /tmp/x"])
     };
-    // What comes first is refused: the image has no files.
+    // The first seed is rejected: the image has no files.
     let odd = ContainerConfig { mounts: vec![image_mount], ..container("cli", &[]) };
     let seeds =
         [odd, container("hello", &[]), container("cli", &["args"]), full].map(|config| seed(0, &config));
@@ -268,8 +268,8 @@ fn creation() {
     });
 }
 
-/// The methods that ask about what is there, or change it; those that pull images are for the tests of
-/// `coracle-images`, and events never end.
+/// The methods that query or modify existing objects. Pulls are tested in `coracle-images`, and the event
+/// stream never ends.
 macro_rules! methods {
     ($($number:literal $client:ident $method:ident $request:ident),* $(,)?) => {
         async fn call(node: &Node, data: &[u8]) {
@@ -386,7 +386,7 @@ fn request() {
     });
 }
 
-/// Makes these bytes an image and a container, which is refused or runs.
+/// Loads `wasm` as an image and tries to run it in a container.
 async fn try_run(node: &Node, wasm: &[u8]) -> Result<(), Status> {
     const NAME: &str = "coracle.local/attempt:latest";
     node.store.load(wasm, NAME).map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -412,7 +412,7 @@ fn change_bytes(data: &mut Vec<u8>, _: &[Vec<u8>], random: &mut Random) {
     }
 }
 
-/// Modules and components, damaged.
+/// Corrupted modules and components.
 #[test]
 fn component() {
     let command = r#"
@@ -436,8 +436,8 @@ fn component() {
     });
 }
 
-/// The functions of core modules that answer an error number, and their parameters: those of WASI 0.1, and Coracle's
-/// own behind the name of their module.
+/// The core module imports that return an errno, with their parameters: WASI 0.1's, and Coracle's own
+/// prefixed with their module.
 const FUNCTIONS: [(&str, &str); 54] = [
     ("args_get", "i32 i32"),
     ("args_sizes_get", "i32 i32"),
@@ -495,7 +495,7 @@ const FUNCTIONS: [(&str, &str); 54] = [
     ("coracle_permissions.path_mode_set", "i32 i32 i32"),
 ];
 
-/// Declares those with the names that are wanted.
+/// Declares the imports whose names match a predicate.
 fn imports(is_wanted: impl Fn(&str) -> bool) -> String {
     let import = |(name, parameters): (&str, &str)| {
         let (module, function) = name.split_once('.').unwrap_or(("wasi_snapshot_preview1", name));
@@ -504,8 +504,8 @@ fn imports(is_wanted: impl Fn(&str) -> bool) -> String {
     FUNCTIONS.into_iter().filter(|(name, _)| is_wanted(name)).map(import).collect()
 }
 
-/// Numbers at which something begins or ends: descriptors, flags, addresses in a memory of one page, its last bytes,
-/// and what wraps.
+/// Boundary values: descriptors, flags, addresses in and at the end of a one-page memory, and values that
+/// overflow.
 const EDGES: [i64; 24] = [
     0,
     1,
@@ -533,10 +533,10 @@ const EDGES: [i64; 24] = [
     -1,
 ];
 
-/// Calls of every function of WASI 0.1, with pointers, lengths and descriptors at the edges of what there is.
+/// Calls every WASI 0.1 function with boundary pointers, lengths and descriptors.
 #[test]
 fn calls() {
-    // Two buffers, and two paths: what a call may find at small addresses.
+    // Two buffers and two paths at low addresses, for calls to use.
     let memory = r#"(memory (export "memory") 1) (data (i32.const 0) "\10\00\00\00\08\00\00\00a/b\00\01\00\00\00tmp/file")"#;
     let seeds: Vec<Vec<u8>> = (0..FUNCTIONS.len() as u8).map(|function| vec![function; 40]).collect();
     let change = |data: &mut Vec<u8>, _: &[Vec<u8>], random: &mut Random| {
@@ -553,20 +553,20 @@ fn calls() {
             }
             body.push_str(&format!("(call ${name}) drop "));
         }
-        // Each signature that is imported has a trampoline to be compiled.
+        // Import only what is used: each signature needs a trampoline compiled.
         let start = imports(|name| body.contains(&format!("${name})")));
         let text = format!(r#"(module {start} {memory} (func (export "_start") {body}))"#);
         try_run(node, &wat::parse_str(text).unwrap()).await.expect("a valid module is refused");
     });
 }
 
-/// Valid modules that call WASI with whatever comes.
+/// Valid modules that call WASI with arbitrary arguments.
 #[test]
 fn module() {
     let imports = wat::parse_str(format!("(module {})", imports(|_| true))).unwrap();
     let exports = r#"(module (func (export "_start")) (memory (export "memory") 1))"#;
     let exports = wat::parse_str(exports).unwrap();
-    // What is made of it depends on these bytes alone.
+    // The generated module depends only on these bytes.
     let mut random = Random::new(1);
     let seeds: Vec<Vec<u8>> = (0..4).map(|_| (0..4096).map(|_| random.next(256) as u8).collect()).collect();
     run("modules", &seeds, change_bytes, async |node, data| {

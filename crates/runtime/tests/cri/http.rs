@@ -44,7 +44,7 @@ async fn the_declared_port_is_served() {
     config.annotations.insert("io.kubernetes.container.ports".to_owned(), ports.to_owned());
     pod.run(config.clone()).await;
     assert!(pod.get(80, "/").await.contains("Hello from p"));
-    // A second one cannot have it.
+    // A second container cannot bind the same port.
     config.metadata.as_mut().unwrap().name = "other".to_owned();
     let other = pod.create(config).await.unwrap();
     let refused = pod.start(&other).await.unwrap_err();
@@ -74,7 +74,7 @@ async fn instances_answer_as_many_requests_as_the_pod_wants() {
     pod.run(container("hello", &[])).await;
     for waiting in [1, 0, 1] {
         assert!(pod.get(8080, "/").await.contains("Hello from p"));
-        // The answer comes a moment before its instance has ended.
+        // The response arrives slightly before its instance is dropped.
         while node.metric("container_processes").await != waiting {
             tokio::task::yield_now().await;
         }
@@ -94,7 +94,7 @@ async fn requests_beyond_the_backlog_are_refused() {
     pod.run(container("hello", &[])).await;
     let mut slow = pod.dial(8080).await;
     slow.write_all(b"POST /echo HTTP/1.1\r\nHost: p\r\nContent-Length: 4\r\n\r\nhe").await.unwrap();
-    // From then on the only instance waits for the rest.
+    // From then on the only instance is waiting for the rest of the request.
     while node.metric("container_processes").await == 0 {
         tokio::task::yield_now().await;
     }
@@ -154,7 +154,7 @@ async fn http2_with_prior_knowledge() {
     }
 }
 
-/// What a client of HTTP/2 gets from `path`: the status and the body, or why it has no whole answer.
+/// Requests `path` over HTTP/2. Returns the status and body, or an error if the response is incomplete.
 async fn http2(pod: &Pod<'_>, method: http::Method, path: &str) -> hyper::Result<(u16, bytes::Bytes)> {
     let io = TokioIo::new(pod.dial(8080).await);
     let (mut sender, connection) =
@@ -329,8 +329,7 @@ async fn a_stop_does_not_wait_beyond_its_grace() {
     assert_eq!(node.status(&id).await.exit_code, 137);
 }
 
-/// A pod whose server speaks TLS, with a certificate for its address that is nobody's but its own: its
-/// address, and the certificate.
+/// Starts a pod that serves TLS with a self-signed certificate. Returns its address and the certificate.
 async fn secure_server(node: &Node) -> (std::net::IpAddr, String) {
     let spec =
         AttachSpec { sandbox_id: "secure".to_owned(), hostname: "secure".to_owned(), ..Default::default() };
@@ -349,7 +348,7 @@ async fn secure_server(node: &Node) -> (std::net::IpAddr, String) {
     tokio::spawn(async move {
         let mut listener = net.listen(None, 443).unwrap();
         while let Ok(stream) = listener.accept().await {
-            // A client that does not believe the certificate hangs up.
+            // A client that does not trust the certificate aborts the handshake.
             let Ok(mut stream) = acceptor.accept(stream).await else { continue };
             let mut request = [0; 1024];
             let _ = stream.read(&mut request).await;

@@ -1,5 +1,5 @@
-//! Images: what is here runs without a pull, what is not says so, and what cannot run is
-//! refused when the container is created.
+//! Images: local ones run without a pull, missing ones are reported, and unrunnable ones are rejected at
+//! container creation.
 
 use coracle_cri::runtime::v1::*;
 use tonic::Code;

@@ -1,4 +1,4 @@
-//! Sandboxes and containers: states, idempotence, filters, events, and what is not here.
+//! Sandboxes and containers: states, idempotence, filters, events and errors.
 
 use std::collections::HashMap;
 

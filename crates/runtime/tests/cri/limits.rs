@@ -1,4 +1,4 @@
-//! Limits that hold: memory, and time for guests that never yield.
+//! Enforcement of memory limits, and of CPU limits on guests that never yield.
 
 use std::slice;
 use std::time::{Duration, Instant};
@@ -13,12 +13,12 @@ const MEBIBYTE: i64 = 1 << 20;
 /// The period of the tests' quotas.
 const PERIOD: Duration = Duration::from_micros(PERIOD_US.unsigned_abs());
 const PERIOD_US: i64 = 100_000;
-/// What a guest may compute beyond its quota until a tick reaches it, on a machine so busy that ticks come late.
+/// How far a guest may overrun its quota when ticks are late on a busy machine.
 const OVERRUN_MAX: Duration = Duration::from_millis(50);
-/// Seconds that a guest is watched for one in which other processes leave it its part.
+/// One-second windows to try, until other processes leave the guest enough CPU in one.
 const WINDOWS_MAX: usize = 30;
 
-/// Held by tests whose guests compute all the time, since how much each gets depends on the others.
+/// Serialises tests with CPU-bound guests, which would otherwise skew each other.
 static PROCESSORS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,7 +66,7 @@ async fn a_pods_containers_share_its_limit() {
     let resources = Some(LinuxContainerResources { unified, ..Default::default() });
     let linux = Some(LinuxPodSandboxConfig { resources, ..Default::default() });
     let pod = node.configured("p", |config| config.linux = linux).await;
-    // Holds its own megabytes, and waits.
+    // Holds a few megabytes and idles.
     let first = pod.run(container("graceful", &[])).await;
     let status = pod.complete(container("memhog", &["62"])).await;
     assert_eq!((status.exit_code, status.reason.as_str()), (137, "OOMKilled"));
@@ -168,7 +168,7 @@ async fn cpu_time(node: &Node, id: &str) -> Duration {
     Duration::from_nanos(stats.cpu.unwrap().usage_core_nano_seconds.unwrap().value)
 }
 
-/// Seconds that each container computes while one passes, and how long that really was.
+/// Returns each container's CPU seconds over about one second, and the window's actual length.
 async fn usage(node: &Node, ids: &[String]) -> (Vec<f64>, Duration) {
     let times = || join_all(ids.iter().map(|id| cpu_time(node, id)));
     let (started_at, before) = (Instant::now(), times().await);

@@ -1,7 +1,6 @@
-//! The runtime as a kubelet meets it: over its unix socket, with the sample images, on a
-//! real fabric.
+//! Tests the runtime as a kubelet uses it: over its unix socket, with the sample images, on a real fabric.
 #![allow(clippy::unwrap_used, missing_docs)]
-// The messages of CRI are large, and tests await them where they stand.
+// CRI messages are large, and tests do not box their futures.
 #![allow(clippy::large_futures)]
 
 mod commands;

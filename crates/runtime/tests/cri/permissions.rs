@@ -1,4 +1,4 @@
-//! Users, groups and modes: told, and enforced.
+//! Reporting and enforcement of users, groups and modes.
 
 use coracle_cri::runtime::v1::*;
 use coracle_cri::{NON_ROOT, VOLUME_GROUPS};

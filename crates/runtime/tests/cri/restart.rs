@@ -1,4 +1,4 @@
-//! What a runtime knows of what ran before it was started.
+//! State recovery after a runtime restart.
 
 use coracle_cri::runtime::v1::*;
 use coracle_images::{Store, samples};
@@ -24,7 +24,7 @@ async fn containers_are_exited_and_sandboxes_keep_their_addresses() {
     assert_eq!(node.status(&done.id).await.exit_code, 5);
     let pod = crate::support::Pod { node: &node, id: sandbox_id, config };
     assert_eq!(pod.ip().await, ip);
-    // What had not run can; and the sandbox takes another attempt.
+    // A created container can still start, and the sandbox accepts another attempt.
     pod.start(&created).await.unwrap();
     assert!(pod.get(8080, "/").await.contains("Hello from p"));
     let mut again = container("spin", &[]);

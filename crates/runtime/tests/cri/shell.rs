@@ -110,7 +110,7 @@ const SCRIPTS: [(&str, &str); 71] = [
         "echo a > /tmp/l; ln -s l /tmp/s; readlink /tmp/s; cat /tmp/s; stat -c %F /tmp/s",
         "l\na\nsymbolic link\n",
     ),
-    // The server has nothing to say, and says so before the client has read its input.
+    // The server sends EOF before the client has read its own input.
     (
         "nc -lp1235 > /tmp/nc < /dev/null & until (sleep 0.1; echo hi) | nc -w5 localhost 1235 2> /dev/null; do :; done; wait; cat /tmp/nc",
         "hi\n",
@@ -177,7 +177,7 @@ async fn scripts_do_what_they_do_elsewhere() {
     assert!(wrong.is_empty(), "{} scripts:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// As manifests that end in order have it.
+/// The graceful shutdown idiom used in manifests.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shell_hears_that_its_container_is_to_stop() {
     let node = Node::start().await;
@@ -201,7 +201,7 @@ async fn what_a_command_has_started_ends_with_it() {
         let done = exec(&node, &id, &["sh", "-c", &format!("ps | grep -c '[ ]{name}'")], 0).await.unwrap();
         String::from_utf8(done.stdout).unwrap().trim().to_owned()
     };
-    // Killed by its time limit, it takes along what it waits for.
+    // A timeout kills the shell's foreground children too.
     assert!(exec(&node, &id, &["sh", "-c", "sleep 1000 | cat"], 1).await.is_err());
     let until = async |name: &str, expected: &str| {
         let reached = async {
@@ -212,7 +212,7 @@ async fn what_a_command_has_started_ends_with_it() {
         tokio::time::timeout(crate::support::TIMEOUT, reached).await.expect(name);
     };
     until("sleep 1000", "0").await;
-    // What it leaves in the background goes on.
+    // Background processes keep running.
     exec(&node, &id, &["sh", "-c", "sleep 2000 >/dev/null 2>&1 &"], 0).await.unwrap();
     // The shell may have ended before its child has started the program.
     until("sleep 2000", "1").await;

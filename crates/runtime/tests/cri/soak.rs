@@ -1,7 +1,7 @@
-//! Guests that mean harm, a dozen at a time, beside one that answers requests.
+//! Runs a dozen malicious guests at a time next to one that serves requests.
 //!
-//! `SOAK_SECONDS=60 cargo test -p coracle-runtime --test cri soak` goes on for a minute, and then also looks
-//! for what may have stayed of them in the process, which must run no other test.
+//! `SOAK_SECONDS=60 cargo test -p coracle-runtime --test cri soak` runs for a minute and also checks the
+//! process for leaks, so no other test may run in it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -13,21 +13,21 @@ use crate::support::{Node, container, with_memory_limit};
 
 /// Rounds of an ordinary run.
 const ROUNDS: usize = 3;
-/// Memory that may come and go between two rounds, in pages of 4 KiB.
+/// Tolerated memory variation between rounds, in 4 KiB pages.
 const PAGES_MAX: u64 = 16_384;
 
-/// A container's program and arguments, and how it has to end.
+/// A container's program and arguments, and its expected exit.
 type Scenario = (&'static str, &'static [&'static str], Outcome);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Outcome {
-    /// By itself, well or not.
+    /// Exits with this code.
     Code(i32),
     /// Trapped.
     Trap,
-    /// For want of memory.
+    /// OOM-killed.
     OomKilled,
-    /// Only because it is stopped.
+    /// Runs until stopped.
     Stopped,
 }
 
@@ -39,7 +39,7 @@ const SCENARIOS: [Scenario; 12] = [
     ("memhog", &[], Outcome::OomKilled),
     ("spin", &[], Outcome::Stopped),
     ("spin", &[], Outcome::Stopped),
-    // More than the container's disk holds, and names without end.
+    // Exceeding the disk quota, and a symlink loop.
     ("toolbox", &["sh", "-c", "seq 1000000 > /tmp/full"], Outcome::Code(1)),
     ("cli", &["symlink:/tmp/a=/tmp/b", "symlink:/tmp/b=/tmp/a", "cat:/tmp/a"], Outcome::Code(1)),
     ("cli", &["cat:/../../../../etc/shadow"], Outcome::Code(1)),

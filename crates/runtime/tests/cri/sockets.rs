@@ -87,7 +87,7 @@ async fn datagrams_reach_other_pods() {
     assert_eq!((status.exit_code, client.log("tcp-echo")), (0, vec![format!("stdout F ahoy from {ip}:53")]));
 }
 
-/// Its text is in `../sockets-within`.
+/// The guest's source is in `../sockets-within`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_guest_finds_its_sockets_in_order() {
     let node = Node::start().await;

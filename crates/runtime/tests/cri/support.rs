@@ -18,13 +18,13 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-/// Longer than anything here takes, shorter than a test run's patience.
+/// Longer than any operation here, but shorter than the test run's own timeout.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) struct Node {
     pub(crate) runtime: RuntimeServiceClient<Channel>,
     pub(crate) images: ImageServiceClient<Channel>,
-    /// Both without a socket.
+    /// Both services, called in-process.
     pub(crate) services: Services,
     pub(crate) fabric: Fabric,
     pub(crate) store: Store,
@@ -82,7 +82,7 @@ impl Node {
         self.runtime.clone().update_runtime_config(request).await.unwrap();
     }
 
-    /// Ends this process's runtime as a stop does, and gives back what stays on disk.
+    /// Shuts the runtime down and returns its persistent state.
     pub(crate) async fn stop(self) -> (TempDir, Store) {
         self.stop.cancel();
         self.served.await.unwrap();
@@ -136,8 +136,7 @@ impl Node {
         reply.into_inner().status.unwrap()
     }
 
-    /// Waits until the container has exited. It is asked again and again, as kubelets
-    /// without events do.
+    /// Polls until the container has exited, as kubelets without events do.
     pub(crate) async fn exited(&self, container: &str) -> ContainerStatus {
         tokio::time::timeout(TIMEOUT, async {
             loop {
@@ -247,7 +246,7 @@ impl Pod<'_> {
         id
     }
 
-    /// Runs to the end.
+    /// Runs a container to completion.
     pub(crate) async fn complete(&self, config: ContainerConfig) -> ContainerStatus {
         let id = self.run(config).await;
         self.node.exited(&id).await

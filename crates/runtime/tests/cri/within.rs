@@ -1,5 +1,5 @@
-//! A guest that tests what it is given from inside: one program for WASI 0.1 and 0.2, by what Rust's standard
-//! library makes of their interfaces. It prints each check that holds, and ends at the first that does not.
+//! A guest that tests WASI 0.1 and 0.2 from the inside, through Rust's standard library. It prints each check
+//! that passes, and exits at the first failure.
 //!
 //! `within-p1.wasm` and `within-p2.wasm` are built from it, with the targets wasm32-wasip1 and wasm32-wasip2:
 //!
@@ -58,7 +58,7 @@ fn environment() -> Checked {
     ensure(env::var("NOTHING").is_err(), "a variable that nobody set")
 }
 
-/// `wasi:clocks`: time goes on while one sleeps, and is that of the world.
+/// `wasi:clocks`: time advances during a sleep, and the wall clock is real.
 fn clocks() -> Checked {
     let (begun, wall) = (Instant::now(), SystemTime::now());
     thread::sleep(Duration::from_millis(20));
@@ -68,14 +68,14 @@ fn clocks() -> Checked {
     ensure((55..200).contains(&years), years)
 }
 
-/// `wasi:random`: what hashes begin with differs from one instance to the next. Only that it is not nothing
-/// can be seen from here.
+/// `wasi:random`: hash seeds differ between instances. From inside one, only a basic sanity check is
+/// possible.
 fn random() -> Checked {
     let seeds: BTreeSet<u64> = (0..8).map(|_| RandomState::new().hash_one(0)).collect();
     ensure(seeds.len() == 8, seeds)
 }
 
-/// `wasi:cli/stdin`: there is an end.
+/// `wasi:cli/stdin`: reading reaches EOF.
 fn standard_input() -> Checked {
     let mut all = String::new();
     told(io::stdin().read_to_string(&mut all))?;
@@ -137,7 +137,7 @@ fn names() -> Checked {
 fn refusals() -> Checked {
     told(fs::create_dir_all("/tmp/full/of"))?;
     told(fs::write("/tmp/file", ""))?;
-    // By their numbers in WASI 0.1, which its C library keeps for 0.2: Rust has no kind for some.
+    // Compared by WASI 0.1 errno, which wasi-libc keeps for 0.2: some have no `ErrorKind`.
     let cases: [(&str, io::Result<()>, i32); 5] = [
         ("missing", fs::read("/tmp/missing").map(drop), 44),
         ("a file as a directory", fs::read("/tmp/file/x").map(drop), 54),

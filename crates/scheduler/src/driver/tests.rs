@@ -1,4 +1,4 @@
-//! The loop's steps against an API that only knows bindings and patches.
+//! Tests the loop's steps against a fake API that supports only bindings and patches.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// What the API was asked to write: path and body.
+/// The recorded write requests: path and body.
 #[derive(Clone, Default)]
 struct Written(Arc<Mutex<Vec<(String, Value)>>>);
 
@@ -92,7 +92,7 @@ fn added(pod: Pod) -> Change<Pod> {
     Change::Added(Arc::new(pod))
 }
 
-/// Decides and binds until nothing is left to be done now.
+/// Schedules and binds until `pods` bindings have finished.
 async fn settle(scheduler: &mut Scheduler, pods: usize) {
     let mut bound = 0;
     while bound < pods {

@@ -1,5 +1,4 @@
-//! What only the leader can do, and how it gets there: each call is done here if this
-//! member leads, and else sent to the one that does.
+//! Leader-only operations. A call runs locally on the leader; other members forward it there.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -22,7 +21,7 @@ use crate::{
     peer::{answer, pool::CallError, wire::CALL},
 };
 
-/// How often a write under way looks whether the disk still takes any, and whether its time is up.
+/// How often a pending proposal checks the disk's health and its deadline.
 const TICK: Duration = Duration::from_millis(50);
 
 const PROPOSE: u8 = CALL;
@@ -31,8 +30,8 @@ const KEEP_ALIVE: u8 = CALL + 2;
 const TIME_TO_LIVE: u8 = CALL + 3;
 const CHANGE: u8 = CALL + 4;
 
-/// Wakes proposals that wait, so that they check their deadline and the leader: one timer for all of them, where one for each would cost more than
-/// what it guards.
+/// Wakes pending proposals so that they check their deadline and the disk's health. They share one timer,
+/// because a timer per proposal would cost more than the operation it guards.
 #[derive(Default)]
 pub(super) struct ProposalWaker {
     awaited: Notify,
@@ -40,7 +39,7 @@ pub(super) struct ProposalWaker {
 }
 
 impl ProposalWaker {
-    /// Makes a round, at most two [`ROUND`]s after somebody began to wait for it.
+    /// Wakes all waiters, at most two [`TICK`]s after one started waiting.
     pub(super) async fn run(self: Arc<Self>) {
         loop {
             self.awaited.notified().await;
@@ -59,31 +58,31 @@ impl ProposalWaker {
 /// A request for the leader.
 #[derive(Debug, Clone)]
 pub(crate) enum Call {
-    /// Has a command applied.
+    /// Proposes a command and waits until it is applied.
     Propose(Proposal),
-    /// Asks up to where a linearizable read must have applied.
+    /// Gets the log index that must be applied before a linearizable read.
     ReadIndex,
     /// Renews a lease.
     KeepAlive(i64),
-    /// Asks how long a lease has left.
+    /// Gets a lease's remaining TTL.
     TimeToLive(i64),
-    /// Changes the membership, or who leads.
+    /// Changes the membership or transfers leadership.
     MembershipChange(MembershipChange),
 }
 
-/// What a call answers.
+/// The response to a `Call`.
 #[derive(Debug)]
 pub(crate) enum CallResponse {
     Reply(Reply),
     Index(u64),
     Lease(Lease),
-    /// Full time to live and what is left of it, in seconds.
+    /// The granted and the remaining TTL, in seconds.
     TimeToLive(i64, i64),
     Member(MemberInfo),
 }
 
 impl Call {
-    /// Whether doing it twice is as good as once.
+    /// Whether the call is safe to retry when its outcome is unknown.
     fn is_idempotent(&self) -> bool {
         matches!(self, Self::ReadIndex | Self::KeepAlive(_) | Self::TimeToLive(_))
     }
@@ -182,16 +181,16 @@ impl CallResponse {
     }
 }
 
-/// The first byte of an answer from another member: what follows.
+/// The status byte that starts the response to a forwarded call.
 pub(super) const DONE: u8 = 0;
 pub(super) const FAILED: u8 = 1;
-/// Nothing was done: that member does not lead.
+/// The call was not executed because the member is not the leader.
 pub(super) const NOT_LEADER: u8 = 2;
 
 impl Embedded {
-    /// Has a call done by whoever leads. While nobody does, waits for [`LEADER_WAIT`].
+    /// Runs a call on the leader. If there is none, waits up to [`LEADER_WAIT`] for one.
     pub(crate) fn call(&self, call: Call) -> BoxFuture<'_, Result<CallResponse, Error>> {
-        // Compiled here, not in each crate that awaits it.
+        // Boxed, so that the future is compiled here and not in every crate that awaits it.
         Box::pin(self.call_leader(call))
     }
 
@@ -225,13 +224,13 @@ impl Embedded {
         }
     }
 
-    /// Does a call by `deadline`, if this member leads.
+    /// Runs a call locally until `deadline`. Fails if this member is not the leader.
     pub(super) async fn call_as_leader(
         &self,
         call: &Call,
         deadline: Instant,
     ) -> Result<CallResponse, LeaderError> {
-        // All but writes are boxed, so that those do not carry their size along.
+        // The other calls are boxed to keep the future small for writes.
         let pending: BoxFuture<'_, Result<CallResponse, LeaderError>> = match call {
             Call::Propose(proposal) => {
                 let _token = self.proposals.token();
@@ -256,8 +255,8 @@ impl Embedded {
         tokio::time::timeout_at(deadline, pending).await.unwrap_or(Err(LeaderError::Failed(Error::Timeout)))
     }
 
-    /// Has a command applied, unless some voter would not understand it, which the leader
-    /// knows, or the disk is known to take nothing.
+    /// Proposes a command and waits until it is applied. Rejects it if a voter does not support its level,
+    /// which the leader tracks, or if the disk is failing.
     async fn propose_as_leader(
         &self,
         proposal: &Proposal,
@@ -291,11 +290,11 @@ impl Embedded {
     }
 
     async fn keep_alive_as_leader(&self, id: i64) -> Result<Lease, LeaderError> {
-        // A leader that was replaced without knowing must not promise any time.
+        // Confirm leadership first: a deposed leader must not extend a lease.
         drop(self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await?);
         let lease = self.lessor.keep_alive(id).map_err(lessor_error)?;
         if self.store.lease_checkpoint(id) > 0 {
-            // Else a restart would believe the checkpoint, which is shorter by now.
+            // Reset the checkpoint, or a restart would restore its shorter TTL.
             let full = Command::LeaseCheckpoint { remaining: vec![(id, 0)] };
             self.raft.client_write(Proposal::new(full)).await?;
         }
@@ -321,7 +320,7 @@ impl Embedded {
     }
 }
 
-/// The lessor knows last that this member leads.
+/// Makes the lessor's `NoLeader` retryable: the lessor learns of leadership after Raft does.
 fn lessor_error(e: Error) -> LeaderError {
     if e == Error::NoLeader { LeaderError::Elsewhere } else { LeaderError::Failed(e) }
 }

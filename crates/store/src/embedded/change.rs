@@ -1,4 +1,4 @@
-//! Changing who is in the cluster and who leads it, at the leader.
+//! Membership changes and leadership transfer, as executed on the leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,29 +24,29 @@ use crate::{
     raft::{Member, TypeConfig, runtime},
 };
 
-/// Entries that a learner may lack to be promoted.
+/// Maximum number of entries a learner may lag behind and still be promoted.
 const PROMOTE_LAG_MAX: u64 = 256;
-/// How long ago a member may have been heard of to count as there.
+/// A member counts as healthy if it acknowledged a heartbeat within this time.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(3);
-/// Longest time that telling a member of its removal takes.
+/// Timeout for notifying a member of its removal.
 const NOTIFY_REMOVED_TIMEOUT: Duration = Duration::from_secs(2);
-/// Leases in one checkpoint entry.
+/// Maximum number of leases per checkpoint entry.
 const CHECKPOINT_LEASES: usize = 1_000;
 
-/// A change of the membership, or of who leads.
+/// A membership change or a leadership transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MembershipChange {
     /// Adds a learner; id 0 lets the leader choose.
     Add { id: u64, name: String, peer_address: String },
-    /// Makes a learner a voter.
+    /// Promotes a learner to voter.
     Promote(u64),
-    /// Takes a member out.
+    /// Removes a member.
     Remove(u64),
-    /// Gives a member another address.
+    /// Changes a member's peer address.
     Update { id: u64, peer_address: String },
-    /// Has another member lead.
+    /// Transfers leadership to a member.
     MoveLeader(u64),
-    /// Says what a member knows of itself.
+    /// Publishes a member's own name and addresses.
     Publish { id: u64, name: String, peer_address: String, client_urls: Vec<String> },
 }
 
@@ -105,7 +105,7 @@ impl MembershipChange {
 type Changes = ChangeMembers<u64, Member>;
 
 impl Embedded {
-    /// Does a change, if this member leads.
+    /// Executes a change. Fails if this member is not the leader.
     pub(super) async fn change_membership(
         &self,
         change: &MembershipChange,
@@ -140,7 +140,7 @@ impl Embedded {
             MembershipChange::Publish { name, peer_address, client_urls, .. } => {
                 let current = self.effective_node(id).await?;
                 let member = Member {
-                    // A name that was given when the member was added stays.
+                    // An empty name keeps the one the member was added with.
                     name: if name.is_empty() { current.name.clone() } else { name.clone() },
                     peer_address: peer_address.clone(),
                     client_urls: client_urls.clone(),
@@ -155,7 +155,7 @@ impl Embedded {
         Ok(after.into_iter().find(|member| member.id == id).unwrap_or_else(|| found.clone()))
     }
 
-    /// A member as the membership has it.
+    /// Looks up a member in the membership that Raft's metrics report.
     pub(super) fn node(&self, id: u64) -> Result<Member, Error> {
         let metrics = self.metrics.borrow_watched();
         metrics.membership_config.membership().get_node(&id).cloned().ok_or(Error::MemberNotFound)
@@ -231,7 +231,7 @@ impl Embedded {
             return Err(Error::NotEnoughStarted.into());
         }
         if id == self.settings.node_id {
-            // Whoever leads next takes this member out.
+            // Transfer leadership first; the retry makes the new leader remove this member.
             let to = self.successor().ok_or(Error::NotEnoughStarted)?;
             self.transfer_leadership(to).await?;
             return Err(LeaderError::Elsewhere);
@@ -241,7 +241,7 @@ impl Embedded {
         Ok(())
     }
 
-    /// Tells a member that it is none any more; it may also find out by itself.
+    /// Notifies a member of its removal. Best effort: it can also find out by itself.
     fn notify_removed(&self, id: u64) {
         let Some(peers) = self.peers.clone() else { return };
         self.spawn(async move {
@@ -251,7 +251,7 @@ impl Embedded {
         });
     }
 
-    /// Members that were heard of a short while ago, this one among them.
+    /// The members that recently acknowledged a heartbeat, plus this one.
     pub(super) fn healthy_members(&self) -> BTreeSet<u64> {
         let metrics = self.metrics.borrow_watched();
         let heartbeats = metrics.heartbeat.iter().flatten();
@@ -260,7 +260,7 @@ impl Embedded {
         heartbeats.map(|(id, _)| *id).chain([self.settings.node_id]).collect()
     }
 
-    /// Who shall lead when this member stops: the voter that is there and has most.
+    /// The best leadership transferee: the healthy voter whose log is most up to date.
     pub(super) fn successor(&self) -> Option<u64> {
         let healthy = self.healthy_members();
         let metrics = self.metrics.borrow_watched();
@@ -293,7 +293,7 @@ impl Embedded {
     }
 }
 
-/// An id that no member has.
+/// Generates an unused, non-zero member id.
 fn fresh_id(peer_address: &str, members: &[MemberInfo]) -> u64 {
     loop {
         let mut hasher = DefaultHasher::new();
@@ -308,7 +308,7 @@ fn fresh_id(peer_address: &str, members: &[MemberInfo]) -> u64 {
 fn membership_error(e: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> LeaderError {
     match e {
         RaftError::APIError(ClientWriteError::ChangeMembershipError(e)) => match e {
-            // It goes on as soon as the other change is done.
+            // Retry until the other change has completed.
             ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {
                 LeaderError::Elsewhere
             }

@@ -1,4 +1,4 @@
-//! How an embedded store is configured.
+//! Configuration of the embedded store.
 
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
@@ -10,27 +10,25 @@ use crate::{
     peer::PeerNet,
 };
 
-/// Pages of the state file that stay in memory, unless configured.
+/// Default size of the state file's page cache.
 pub const CACHE_BYTES_DEFAULT: usize = 64 * 1024 * 1024;
-/// How often a leader tells its followers that it is there, unless configured.
+/// Default Raft heartbeat interval.
 pub const HEARTBEAT_DEFAULT: Duration = Duration::from_millis(100);
-/// How long a follower hears nothing before it wants to lead: the shortest and the longest,
-/// between which each draws its own, unless configured. Twice the longest is the longest
-/// time that a dead leader goes unnoticed.
+/// Default minimum and maximum of the randomised election timeout. A dead leader is detected within twice the
+/// maximum.
 pub const ELECTION_TIMEOUT_DEFAULT: (Duration, Duration) =
     (Duration::from_millis(300), Duration::from_millis(500));
 
-/// Where a store's bytes are.
+/// Where a store keeps its data.
 pub enum Storage {
     /// Files in a directory, which is made with mode 0700.
     Dir(PathBuf),
     /// The same files without fsync, for tests: what was acknowledged survives the process, but not a crash of the
     /// machine.
     Unsynced(PathBuf),
-    /// Memory, without fsync and without anything to find again.
+    /// In memory: nothing is synced or persisted.
     Memory,
-    /// Storage of the caller's, which takes the place of the two files. Every commit of the
-    /// log is synced, as it is in a directory.
+    /// Caller-supplied backends instead of the two files. Every log commit is synced, as with `Dir`.
     Backends {
         /// In place of `log.wal`.
         log: Box<dyn StorageBackend>,
@@ -51,21 +49,21 @@ impl From<Option<PathBuf>> for Storage {
     }
 }
 
-/// How a master reaches the other masters, and how often it expects to hear from them.
+/// Peer networking and Raft timing of a member.
 #[derive(Clone)]
 pub struct PeerConfig {
     /// `host:port` at which the others dial this member; it becomes part of the membership.
     pub address: String,
-    /// Makes and accepts the connections.
+    /// Dials and accepts peer connections.
     pub net: Arc<dyn PeerNet>,
-    /// How often the leader says that it is there.
+    /// The Raft heartbeat interval.
     pub heartbeat: Duration,
-    /// Bounds of the time without a leader after which a member wants to lead.
+    /// Minimum and maximum of the randomised election timeout.
     pub election_timeout: (Duration, Duration),
 }
 
 impl PeerConfig {
-    /// Peers over `net`, with the default times.
+    /// Creates a configuration with the default heartbeat interval and election timeout.
     #[must_use]
     pub fn new(address: impl Into<String>, net: Arc<dyn PeerNet>) -> Self {
         Self {
@@ -83,37 +81,37 @@ impl fmt::Debug for PeerConfig {
     }
 }
 
-/// How to open an [`Embedded`](super::Embedded) store.
+/// Options for opening an [`Embedded`](super::Embedded) store.
 pub struct EmbeddedConfig {
-    /// Where it lives.
+    /// Where the data is stored.
     pub storage: Storage,
     /// This member's id, not 0; the same at every start.
     pub node_id: u64,
-    /// What people call this member; shown in member lists.
+    /// This member's human-readable name; shown in member lists.
     pub name: String,
     /// Where clients reach this member's etcd API; shown in member lists.
     pub client_urls: Vec<String>,
-    /// Most bytes of the state file's pages that stay in memory.
+    /// Maximum size of the state file's page cache.
     pub cache_bytes: usize,
-    /// What leases run out by.
+    /// The clock used for lease expiry.
     pub clock: Arc<dyn Clock>,
-    /// How it speaks to other masters; without, it stays the only one.
+    /// Peer networking. With `None`, the cluster cannot have other members.
     pub peers: Option<PeerConfig>,
-    /// A new member of a cluster that exists: it waits until the leader adds it.
+    /// Join an existing cluster: wait until its leader adds this member.
     pub join: bool,
-    /// Most bytes of the state file before writes are refused; 0 is without bound.
+    /// The state file size above which writes are rejected; 0 means unlimited.
     pub quota_bytes: u64,
-    /// When history is forgotten without being asked.
+    /// The auto-compaction policy; `None` disables it.
     pub auto_compaction: Option<AutoCompaction>,
-    /// Everything in the caller's thread: no thread of its own and no blocking pool, for
-    /// simulations. What is written is as durable as otherwise.
+    /// Run everything on the calling thread, without background threads or the blocking pool, for
+    /// simulations. Durability is unaffected.
     pub inline: bool,
-    /// Fixes elections' random times, and everything else that is drawn, for simulations.
+    /// Seeds election timeouts and all other randomness, for simulations.
     pub seed: Option<u64>,
 }
 
 impl EmbeddedConfig {
-    /// A store of a single master.
+    /// The default configuration of a single-member store.
     #[must_use]
     pub fn new(storage: impl Into<Storage>) -> Self {
         Self {

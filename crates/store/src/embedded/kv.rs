@@ -1,4 +1,4 @@
-//! [`Kv`] of the embedded engine: checks a request, then sends it where it is answered.
+//! The embedded engine's [`Kv`] implementation: validates and dispatches requests.
 
 use futures::future::BoxFuture;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
@@ -20,7 +20,7 @@ use crate::{
 };
 
 impl Embedded {
-    /// [`Kv::txn`], without a box of its own.
+    /// [`Kv::txn`] without boxing the future.
     pub(crate) async fn transact(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         self.check_open()?;
         check::txn(&request)?;
@@ -41,7 +41,7 @@ impl Embedded {
         self.run_blocking(move |store| store.read_txn(&request)).await
     }
 
-    /// Begins a watch for which no more than `limits` may wait.
+    /// Starts a watch whose queue is bounded by `limits`.
     pub(crate) fn watch_with_limits(
         &self,
         request: WatchRequest,
@@ -74,7 +74,7 @@ impl Kv for Embedded {
             }
             match request.range {
                 KeyRange::Key(_) => self.store.range(&request),
-                // That may take long, and the thread is others' too.
+                // A scan may take long and must not block the async worker.
                 _ => self.run_blocking(move |store| store.range(&request)).await,
             }
         })
@@ -130,7 +130,7 @@ impl Kv for Embedded {
     fn lease_time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<LeaseInfo, Error>> {
         Box::pin(async move {
             self.check_open()?;
-            // What it has left is the leader's to know.
+            // Only the leader knows the remaining TTL.
             let (_, remaining_ttl_s) = self.lease_remaining(id).await?;
             self.linearize().await?;
             let (granted_ttl_s, keys) = self.store.lease(id, keys).ok_or(Error::LeaseNotFound)?;

@@ -1,5 +1,5 @@
-//! What the embedded engine does without being asked: purging the log, ending and
-//! checkpointing leases, progress messages, and bringing watchers up to date.
+//! Background tasks of the embedded engine: log purging, lease expiry and checkpoints, progress
+//! notifications, and watcher catch-up.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,21 +16,20 @@ use crate::{
     watcher::Watcher,
 };
 
-/// How often quiet watches that asked for it get a progress message.
+/// Interval of progress notifications for idle watches that requested them.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// Most leases that one round of expiry revokes, and that one checkpoint entry holds.
+/// Maximum number of leases per expiry round and per checkpoint entry.
 const LEASES_PER_ROUND: usize = 1_000;
-/// Most revocations in flight.
+/// Maximum number of concurrent revocations.
 const REVOCATIONS_IN_FLIGHT: usize = 64;
 
-/// How often a store without a thread of its own for it writes its memtable.
+/// Memtable flush interval in inline mode.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
-/// How often what the disk refused is tried again, where no thread does.
+/// Retry interval for failed disk writes in inline mode.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Purges the log whenever the state file has caught up with it: openraft purges up to its
-/// newest snapshot, and the file is the snapshot. With peers it keeps some entries; too
-/// many bytes of them go nevertheless.
+/// Purges the log whenever the state file catches up: openraft purges up to its latest snapshot, and the
+/// state file is the snapshot. With peers, some entries are retained, up to a size limit.
 pub(crate) async fn purge(raft: RaftHandle, store: Arc<Store>, log: Log) {
     let mut durable = store.durable();
     while durable.changed().await.is_ok() {
@@ -46,8 +45,7 @@ pub(crate) async fn purge(raft: RaftHandle, store: Arc<Store>, log: Log) {
     }
 }
 
-/// Writes the memtable every so often, and what the disk refused again, where no thread
-/// does.
+/// Periodically flushes the memtable and retries failed disk writes, in inline mode.
 pub(crate) async fn flush(store: Arc<Store>, log: Log) {
     let mut next = Instant::now() + FLUSH_INTERVAL;
     loop {
@@ -63,7 +61,7 @@ pub(crate) async fn flush(store: Arc<Store>, log: Log) {
     }
 }
 
-/// Sends history until it meets the present, then hands the watcher to the hub.
+/// Replays history to a watcher until it has caught up, then registers it with the hub.
 pub(crate) async fn catch_up(store: Arc<Store>, mut watcher: Watcher, mut from: i64) {
     loop {
         let history = match store.history(&watcher.range, from, watcher.prev_kv) {
@@ -86,14 +84,14 @@ pub(crate) async fn catch_up(store: Arc<Store>, mut watcher: Watcher, mut from: 
                 Some(behind) => watcher = behind,
             }
         } else {
-            // A long history must not keep a thread from others.
+            // Yield, so that a long history does not starve other tasks.
             tokio::task::yield_now().await;
         }
     }
 }
 
-/// What the leader does by itself: ends leases that ran out, checkpoints the others, and
-/// tells quiet watches how far they are.
+/// The leader's periodic tasks: revoking expired leases, checkpointing the others, and sending progress
+/// notifications to idle watches.
 pub(crate) struct LeaderTasks {
     raft: RaftHandle,
     store: Arc<Store>,

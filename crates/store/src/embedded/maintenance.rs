@@ -1,5 +1,4 @@
-//! What keeps a store healthy while it serves: the quota and its alarm, defragmentation,
-//! automatic compaction, hashes, and snapshots.
+//! Online maintenance: quota and alarms, defragmentation, auto-compaction, hashes and snapshots.
 
 use std::sync::Arc;
 
@@ -25,31 +24,31 @@ use crate::{
     state_machine::RaftHandle,
 };
 
-/// Most snapshots that are read at the same time; each holds a thread and keeps old pages
-/// of the state file. Beyond it: [`Error::TooManyRequests`].
+/// Maximum number of concurrent snapshots; each occupies a thread and pins old pages of the state file.
+/// Further requests fail with [`Error::TooManyRequests`].
 pub(crate) const SNAPSHOTS_MAX: usize = 4;
 
-/// An alarm that is raised.
+/// An active alarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Alarm {
     /// The member that raised it, or for which it was raised.
     pub member: u64,
-    /// What it says.
+    /// The alarm type.
     pub kind: AlarmKind,
 }
 
 impl Embedded {
-    /// Alarms that are raised, of all members.
+    /// The active alarms of all members.
     #[must_use]
     pub fn alarms(&self) -> Vec<Alarm> {
         self.store.alarms().into_iter().map(|(member, kind)| Alarm { member, kind }).collect()
     }
 
-    /// Raises or clears an alarm for all members. While one is raised nothing is put and no
-    /// lease is granted; reads, deletions and compactions go on.
+    /// Raises or clears an alarm cluster-wide. While one is active, puts and lease grants are rejected;
+    /// reads, deletes and compactions still work.
     ///
     /// # Errors
-    /// Those of consensus.
+    /// If the Raft proposal fails.
     pub async fn set_alarm(&self, alarm: Alarm, raised: bool) -> Result<(), Error> {
         self.check_open()?;
         let Alarm { member, kind } = alarm;
@@ -59,9 +58,8 @@ impl Embedded {
         }
     }
 
-    /// Refuses what would put something while an alarm is raised, or beyond the quota, for
-    /// which the alarm is raised. What is on its way may still pass, so the quota may be
-    /// exceeded by that much.
+    /// Rejects a transaction with puts if an alarm is active or the quota would be exceeded, which raises the
+    /// alarm. In-flight writes are not counted, so they may overshoot the quota.
     pub(crate) async fn check_quota(&self, request: &TxnRequest) -> Result<(), Error> {
         if !check::has_puts(request) {
             return Ok(());
@@ -69,10 +67,10 @@ impl Embedded {
         self.check_quota_for(check::txn_bytes(request)).await
     }
 
-    /// See [`Self::check_quota`]; for a change of about so many bytes.
+    /// [`Self::check_quota`] for a write of about `bytes`.
     pub(crate) async fn check_quota_for(&self, bytes: usize) -> Result<(), Error> {
-        // What the file takes, and will take once what is in memory is written. Asking the system for
-        // each write would cost more than all the rest of this.
+        // Usage is the cached file size plus the unflushed memtables. A `stat` per write would cost more than
+        // the rest of this check.
         let (alarm, used) = self.store.read_state(|state| {
             let in_memory = state.active.bytes() + state.frozen.as_ref().map_or(0, |frozen| frozen.bytes());
             let alarm = state.meta.alarms.iter().map(|(_, kind)| *kind).max();
@@ -94,30 +92,30 @@ impl Embedded {
         Err(Error::NoSpace)
     }
 
-    /// Bytes of disk that the state file takes, or of memory if it is there.
+    /// The state file's size on disk, or in memory for an in-memory store.
     #[must_use]
     pub fn db_bytes(&self) -> u64 {
         self.store.file_bytes()
     }
 
-    /// Bytes that keys, values and their history take in the state file, without free pages
-    /// and the tree around them.
+    /// The size of keys, values and their history in the state file, excluding free pages and B-tree
+    /// overhead.
     #[must_use]
     pub fn db_bytes_in_use(&self) -> u64 {
         self.store.view().bytes_in_use.unwrap_or_else(|| self.db_bytes())
     }
 
-    /// Gives back the disk space that the state file does not use. Reads and writes go on.
+    /// Releases the state file's unused disk space. Reads and writes continue meanwhile.
     ///
     /// # Errors
-    /// [`Error::Io`] when there is no room for the copy, in which case nothing changes.
+    /// [`Error::Io`] if there is no space for the copy, in which case nothing changes.
     pub async fn defragment(&self) -> Result<(), Error> {
         self.check_open()?;
         self.run_blocking(|store| store.defragment().map_err(io_error)).await
     }
 
-    /// One number for what the store holds up to `revision` (0 for the newest): equal on all
-    /// members that hold the same and are compacted alike.
+    /// Hashes the keyspace up to `revision` (0 for the latest). Members with the same data and compact
+    /// revision return the same hash.
     ///
     /// # Errors
     /// [`Error::Compacted`], [`Error::FutureRevision`].
@@ -126,7 +124,7 @@ impl Embedded {
         self.run_blocking(move |store| store.hash_kv(revision)).await
     }
 
-    /// One number for everything that the store holds, leases included.
+    /// Hashes the entire store, including leases.
     ///
     /// # Errors
     /// [`Error::Io`].
@@ -135,7 +133,7 @@ impl Embedded {
         self.run_blocking(|store| store.hash_all()).await
     }
 
-    /// Compacts, and returns only when this member's file holds no more than it has to.
+    /// Compacts, and waits until the compacted revisions are removed from this member's state file.
     ///
     /// # Errors
     /// Those of [`Kv::compact`], and [`Error::Io`].
@@ -144,10 +142,10 @@ impl Embedded {
         self.run_blocking(|store| store.flush_all().map_err(io_error)).await
     }
 
-    /// Begins a snapshot of everything that is applied now.
+    /// Starts streaming a snapshot of the currently applied state.
     ///
     /// # Errors
-    /// [`Error::TooManyRequests`] when [`SNAPSHOTS_MAX`] are under way, [`Error::Io`].
+    /// [`Error::TooManyRequests`] if [`SNAPSHOTS_MAX`] are in progress, or [`Error::Io`].
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
         self.check_open()?;
         let permit = self.snapshots.clone().try_acquire_owned().map_err(|_| Error::TooManyRequests)?;
@@ -155,7 +153,7 @@ impl Embedded {
         snapshot::send(self.store.view(), permit).await
     }
 
-    /// Saves a snapshot to a file, which appears only when it is whole.
+    /// Saves a snapshot to a file, which appears only once it is complete.
     ///
     /// # Errors
     /// When the store fails or the file cannot be written.
@@ -164,7 +162,7 @@ impl Embedded {
         snapshot::save(ReceiverStream::new(snapshot.chunks), path).await
     }
 
-    /// Does what may take long where it holds up nobody.
+    /// Runs a slow store operation on the blocking pool, unless in inline mode.
     pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store) -> Result<T, Error> + Send + 'static,
@@ -175,7 +173,7 @@ impl Embedded {
     }
 }
 
-/// Compacts by itself, while this member leads.
+/// The auto-compaction task. Compacts only while this member is the leader.
 pub(crate) async fn auto_compact(
     mode: AutoCompaction,
     raft: RaftHandle,
@@ -192,7 +190,7 @@ pub(crate) async fn auto_compact(
         }
         match propose(&raft, Command::Compact { revision }).await {
             Ok(Reply::Done(Ok(()))) => tracing::info!(revision, "compacted automatically"),
-            // Somebody else was faster.
+            // Already compacted by a concurrent request.
             Ok(Reply::Done(Err(Error::Compacted { .. }))) => {}
             Ok(other) => tracing::warn!(revision, ?other, "automatic compaction was refused"),
             Err(error) => tracing::warn!(revision, %error, "automatic compaction failed"),

@@ -1,4 +1,4 @@
-//! Who is in the cluster, who leads it, and how far this member is.
+//! Cluster membership, leadership, and this member's replication progress.
 
 use std::{
     sync::{Arc, Weak},
@@ -20,7 +20,7 @@ use crate::{
     raft::{Member, Membership},
 };
 
-/// How long to wait before telling the cluster again what this member knows of itself.
+/// Delay between attempts to publish this member's name and addresses.
 const PUBLISH_RETRY: Duration = Duration::from_secs(1);
 
 /// A member of the cluster.
@@ -28,46 +28,46 @@ const PUBLISH_RETRY: Duration = Duration::from_secs(1);
 pub struct MemberInfo {
     /// Its id.
     pub id: u64,
-    /// What people call it; empty until it was there once.
+    /// Its human-readable name. May be empty until its first start.
     pub name: String,
     /// Where its peers dial it.
     pub peer_address: String,
     /// Where clients reach its etcd API.
     pub client_urls: Vec<String>,
-    /// It receives everything and counts for nothing, until it is promoted.
+    /// Whether it is a learner: it replicates the log but does not vote until promoted.
     pub is_learner: bool,
-    /// It votes.
+    /// Whether it is a voting member.
     pub is_voter: bool,
 }
 
-/// What a member is at the moment.
+/// A member's current role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Role {
-    /// Nobody added it yet.
+    /// Not added to a cluster yet.
     #[default]
     Waiting,
-    /// It catches up.
+    /// A non-voting member that is catching up.
     Learner,
-    /// It votes and follows.
+    /// A voting member other than the leader.
     Voter,
-    /// It leads.
+    /// The leader.
     Leader,
-    /// It was a member, and is not any more.
+    /// Removed from the cluster.
     Removed,
 }
 
-/// How far a member is.
+/// A member's role and replication progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// What it is.
+    /// The current role.
     pub role: Role,
     /// Index of the last log entry that it applied.
     pub applied: u64,
-    /// Last index that it knows the leader to have committed.
+    /// The leader's commit index, as last seen by this member.
     pub committed: u64,
-    /// Bytes of a snapshot that have arrived; 0 when none is on its way.
+    /// Bytes received of an incoming snapshot; 0 if there is none.
     pub snapshot_bytes: u64,
-    /// About how large that snapshot is.
+    /// The approximate total size of that snapshot.
     pub snapshot_bytes_total: u64,
 }
 
@@ -78,8 +78,8 @@ impl Embedded {
         self.settings.node_id
     }
 
-    /// The cluster's id: chosen when its first member was made, the same on every member.
-    /// 0 while this member waits to be added.
+    /// The cluster id, generated at bootstrap and shared by all members. 0 while this member waits to be
+    /// added.
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
         let metrics = self.metrics.borrow_watched();
@@ -87,7 +87,7 @@ impl Embedded {
         known.filter(|id| *id != 0).or_else(|| self.peers.as_ref().map(|peers| peers.cluster())).unwrap_or(0)
     }
 
-    /// The member that leads, as far as this one knows.
+    /// The current leader's id, if this member knows of one.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
         self.metrics.borrow_watched().current_leader
@@ -99,33 +99,32 @@ impl Embedded {
         self.metrics.borrow_watched().current_term
     }
 
-    /// Everybody in the cluster, by id, as far as this member knows.
+    /// The members known to this one, sorted by id.
     #[must_use]
     pub fn members(&self) -> Vec<MemberInfo> {
         member_infos(self.metrics.borrow_watched().membership_config.membership())
     }
 
-    /// The same as of now, where [`Self::members`] may be an instant behind.
+    /// Reads the members from Raft's state, which [`Self::members`] may lag slightly.
     pub(super) async fn effective_members(&self) -> Result<Vec<MemberInfo>, Error> {
         let infos =
             self.raft.with_raft_state(|state| member_infos(state.membership_state.effective().membership()));
         infos.await.map_err(fatal_error)
     }
 
-    /// What commands every voter understands: the lowest level of them all. Commands of a
-    /// higher level must not be proposed.
+    /// The highest command level that all voters support. Commands above it must not be proposed.
     #[must_use]
     pub fn command_level(&self) -> u64 {
         let Some(peers) = &self.peers else { return COMMAND_LEVEL };
         let metrics = self.metrics.borrow_watched();
         let voters = metrics.membership_config.membership().voter_ids();
-        // Of one that was not heard of, nothing is known but that it is no older than this.
+        // Assume the minimum level for a voter that has not reported one.
         voters.map(|id| peers.level(id).unwrap_or(1)).min().unwrap_or(1)
     }
 
-    /// Whether no other member can have acknowledged a write that this one has not applied: it leads,
-    /// has applied something of its own term, and knows nobody else. Another is made a voter only after
-    /// the metrics, which are read here, have shown it as a learner.
+    /// Whether this member is the leader, has applied an entry of its own term, and is the only member, so
+    /// that no other can have acknowledged a write it lacks. Reading the metrics is safe: a new member is
+    /// promoted only after they have shown it as a learner.
     pub(super) fn is_sole_member(&self) -> bool {
         let metrics = self.metrics.borrow_watched();
         let applied = metrics.last_applied.as_ref().map(|id| *id.leader_id);
@@ -135,16 +134,16 @@ impl Embedded {
             && metrics.membership_config.membership().nodes().nth(1).is_none()
     }
 
-    /// How far this member is, as it moves. Only what has peers reports anything.
+    /// Subscribes to this member's progress. Updated only if peers are configured.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.subscribe()
     }
 
-    /// Adds a member as a learner; any member may be asked. Without `id` one is chosen.
+    /// Adds a learner, generating an id if none is given. May be called on any member.
     ///
     /// # Errors
-    /// [`Error::MemberExists`], [`Error::PeerUrlExists`], and those of consensus.
+    /// [`Error::MemberExists`], [`Error::PeerUrlExists`], or a Raft error.
     pub async fn member_add(
         &self,
         id: Option<u64>,
@@ -155,50 +154,49 @@ impl Embedded {
         self.request_change(MembershipChange::Add { id: id.unwrap_or(0), name, peer_address }).await
     }
 
-    /// Makes a learner a voter.
+    /// Promotes a learner to voter.
     ///
     /// # Errors
-    /// [`Error::LearnerNotReady`] while it lags, [`Error::MemberNotFound`],
-    /// [`Error::NotLearner`], and those of consensus.
+    /// [`Error::LearnerNotReady`] while it lags, [`Error::MemberNotFound`], [`Error::NotLearner`], or a Raft
+    /// error.
     pub async fn member_promote(&self, id: u64) -> Result<(), Error> {
         self.request_change(MembershipChange::Promote(id)).await.map(drop)
     }
 
-    /// Takes a member out of the cluster, for good: it cannot come back under this id.
+    /// Removes a member permanently: it cannot rejoin with this id.
     ///
     /// # Errors
-    /// [`Error::NotEnoughStarted`] if those that remain could not decide anything,
-    /// [`Error::MemberNotFound`], and those of consensus.
+    /// [`Error::NotEnoughStarted`] if the remaining members would have no quorum, [`Error::MemberNotFound`],
+    /// or a Raft error.
     pub async fn member_remove(&self, id: u64) -> Result<(), Error> {
         match self.request_change(MembershipChange::Remove(id)).await {
-            // The leader removes itself by having another one do it, which may have been done
-            // when this member asks again.
+            // A leader is removed by its successor, which may have done so already when this member retries.
             Err(Error::MemberNotFound) if id == self.settings.node_id => Ok(()),
             other => other.map(drop),
         }
     }
 
-    /// Says that a member is dialled at another address from now on.
+    /// Changes a member's peer address.
     ///
     /// # Errors
-    /// [`Error::MemberNotFound`], [`Error::PeerUrlExists`], and those of consensus.
+    /// [`Error::MemberNotFound`], [`Error::PeerUrlExists`], or a Raft error.
     pub async fn member_update(&self, id: u64, peer_address: &str) -> Result<(), Error> {
         self.request_change(MembershipChange::Update { id, peer_address: peer_address.to_owned() })
             .await
             .map(drop)
     }
 
-    /// Has another member lead.
+    /// Transfers leadership to member `to`.
     ///
     /// # Errors
-    /// [`Error::BadLeaderTransferee`] if it does not vote, [`Error::MemberNotFound`],
-    /// [`Error::Timeout`] if it does not take over.
+    /// [`Error::BadLeaderTransferee`] if it is not a voter, [`Error::MemberNotFound`], or [`Error::Timeout`]
+    /// if it does not take over.
     pub async fn move_leader(&self, to: u64) -> Result<(), Error> {
         self.request_change(MembershipChange::MoveLeader(to)).await.map(drop)
     }
 
-    /// Waits until this member is part of the cluster, somebody leads it, and this member
-    /// has everything that was acknowledged by now.
+    /// Waits until this member has joined the cluster, there is a leader, and all writes acknowledged so far
+    /// are applied locally.
     ///
     /// # Errors
     /// [`Error::Timeout`], [`Error::MemberRemoved`], [`Error::Closed`].
@@ -222,8 +220,8 @@ impl Embedded {
         }
     }
 
-    /// Records what consensus says by now: addresses, the cluster's id, progress, and
-    /// whether this member was removed.
+    /// Updates the peer addresses, cluster id, role and progress from Raft's metrics. Returns the Raft state
+    /// and term.
     fn observe(&self) -> (ServerState, u64) {
         let metrics = self.metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
@@ -273,7 +271,7 @@ fn member_infos(membership: &Membership) -> Vec<MemberInfo> {
     info.collect()
 }
 
-/// Follows who leads: the leader ends leases, and nobody else.
+/// Promotes and demotes the lessor as leadership changes: only the leader expires leases.
 pub(super) async fn track_leadership(node: Weak<Embedded>) {
     let Some(first) = node.upgrade() else { return };
     let (mut metrics, mut removed) =
@@ -315,7 +313,7 @@ async fn changed(removed: &mut Option<watch::Receiver<bool>>) {
     std::future::pending().await
 }
 
-/// Tells the cluster what this member knows of itself, once, when it has to be told.
+/// Publishes this member's name and addresses, retrying until the membership matches them.
 pub(super) async fn publish(node: Weak<Embedded>, change: MembershipChange) {
     let MembershipChange::Publish { id, ref name, ref peer_address, ref client_urls } = change else {
         return;
@@ -336,7 +334,7 @@ pub(super) async fn publish(node: Weak<Embedded>, change: MembershipChange) {
     }
 }
 
-/// What a member that has peers does as long as it is open.
+/// Spawns the publish task and, if peers are configured, the peer server and leadership tracking.
 pub(super) fn spawn_tasks(node: &Arc<Embedded>, member: Member) {
     if let Some(peers) = node.peers.clone() {
         node.spawn(crate::peer::server::serve(peers, Arc::downgrade(node)));

@@ -1,7 +1,7 @@
 //! The embedded engine: the keyspace, replicated by Raft, in this process.
 //!
-//! Writes and leases' changes are proposals; reads ask the leader only for permission, not
-//! for a log entry. While there is one voter, elections are immediate and nothing ticks.
+//! Writes and lease changes are Raft proposals. Reads only get a read index from the leader and write no log
+//! entry. With a single voter, elections are immediate; without peers, Raft does not tick.
 
 mod call;
 mod change;
@@ -40,24 +40,24 @@ use crate::{
     state_machine::RaftHandle,
 };
 
-/// Longest time that a request waits for consensus (etcd's default is the same). Beyond
-/// it: [`Error::Timeout`](crate::Error::Timeout).
+/// How long a request waits for consensus before it fails with [`Error::Timeout`](crate::Error::Timeout).
+/// Same as etcd's default.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-/// How long a request waits for somebody to lead. Beyond it:
-/// [`Error::NoLeader`](crate::Error::NoLeader), and nothing was done.
+/// How long a request waits for a leader before it fails, without effect, with
+/// [`Error::NoLeader`](crate::Error::NoLeader).
 pub const LEADER_WAIT: Duration = Duration::from_secs(3);
-/// How long a request rests before it asks again who leads.
+/// Delay before a request looks up the leader again and retries.
 const RETRY_DELAY: Duration = Duration::from_millis(15);
-/// Longest time that a leader waits for another member to take over.
+/// Timeout for a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Longest time that a leader that stops waits for the writes that it began.
+/// How long a leader waits for its in-flight writes at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longest time that opening waits for leadership.
+/// How long `open` waits to become the leader.
 const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Most KiB of writes under way at a leader, each counted as at least one. Beyond it:
+/// Limit on a leader's in-flight writes, each counted as at least 1 KiB. Further writes fail with
 /// [`Error::TooManyRequests`](crate::Error::TooManyRequests).
 const WRITES_KIB_MAX: usize = 64 * 1024;
-/// Longest time that shutting down waits for the log to be purged.
+/// How long shutdown waits for the log to be purged.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Metrics = <<Runtime as AsyncRuntime>::Watch as Watch>::Receiver<RaftMetrics<TypeConfig>>;
@@ -66,7 +66,7 @@ type Metrics = <<Runtime as AsyncRuntime>::Watch as Watch>::Receiver<RaftMetrics
 /// of the process, or the next start takes a little longer.
 pub struct Embedded {
     pub(crate) raft: RaftHandle,
-    /// What consensus says of itself; asked for each request.
+    /// Raft's metrics, read on every request.
     metrics: Metrics,
     pub(crate) log: Log,
     pub(crate) store: Arc<Store>,
@@ -74,30 +74,30 @@ pub struct Embedded {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) settings: Settings,
     pub(crate) peers: Option<Peers>,
-    /// Snapshots that may still begin.
+    /// Limits concurrent snapshots.
     pub(crate) snapshots: Arc<Semaphore>,
     disk_health: DiskHealth,
     progress: watch::Sender<Progress>,
-    /// Writes under way at this member as the leader.
+    /// The writes in flight on this member as the leader.
     proposals: TaskTracker,
     proposal_waker: Arc<call::ProposalWaker>,
-    /// KiB that they may still have; see [`WRITES_KIB_MAX`].
+    /// One permit per KiB of in-flight writes; see [`WRITES_KIB_MAX`].
     write_permits: Semaphore,
-    /// Nothing new is begun.
+    /// Set at shutdown to reject new requests.
     stopping: AtomicBool,
     closing: CancellationToken,
     tasks: TaskTracker,
     lock: parking_lot::Mutex<Option<DataDir>>,
 }
 
-/// What stays of the configuration.
+/// The part of the configuration that is needed after opening.
 pub(crate) struct Settings {
     pub(crate) node_id: u64,
-    /// Nothing leaves the caller's thread.
+    /// Everything runs on the calling thread.
     pub(crate) inline: bool,
-    /// Nothing is to be found again.
+    /// Nothing is persisted.
     pub(crate) ephemeral: bool,
-    /// How long after it heard of a majority a leader is sure that there is no other.
+    /// For how long after a quorum acknowledgement no other leader can exist.
     pub(crate) leader_lease: Duration,
     pub(crate) quota_bytes: u64,
 }

@@ -1,4 +1,4 @@
-//! Opening, closing, and what lies between: files, consensus, tasks.
+//! Startup and shutdown of the files, Raft and background tasks.
 
 use std::{
     collections::BTreeMap,
@@ -48,19 +48,19 @@ use crate::{
     state_machine::StateMachine,
 };
 
-/// Why a state without its log is not opened: it would vote and lead against what it had
-/// promised, and lack what it had acknowledged.
+/// The error for a state file without a log. Such a member could contradict its earlier votes and would lack
+/// writes that it acknowledged.
 const LOG_MISSING: &str = "the log is gone, with writes that were acknowledged; restore a snapshot, or let this \
                         master join the others anew";
 
 impl Embedded {
-    /// Opens the store, or makes a new one. Returns when it leads and holds everything
-    /// that was ever acknowledged.
+    /// Opens or creates the store. A sole voter returns once it is the leader and has applied all
+    /// acknowledged writes.
     ///
     /// # Errors
     /// When the directory is not writable, in use, of a newer version, or damaged.
     pub fn open(config: EmbeddedConfig) -> BoxFuture<'static, Result<Arc<Self>, OpenError>> {
-        // Compiled here, not in each crate that awaits it.
+        // Boxed, so that the future is compiled here and not in every crate that awaits it.
         match config.seed {
             Some(seed) => Box::pin(runtime::seeded(seed, Self::open_inner(config))),
             None => Box::pin(Self::open_inner(config)),
@@ -70,7 +70,7 @@ impl Embedded {
     async fn open_inner(config: EmbeddedConfig) -> Result<Arc<Self>, OpenError> {
         let settings = Settings {
             node_id: config.node_id,
-            // Memory cannot block.
+            // In-memory storage never blocks.
             inline: config.inline || matches!(config.storage, Storage::Memory),
             leader_lease: config.peers.as_ref().map_or(Duration::MAX, |peers| peers.election_timeout.0),
             ephemeral: matches!(config.storage, Storage::Memory),
@@ -149,8 +149,8 @@ impl Embedded {
         Ok(this)
     }
 
-    /// If this member is the only voter: leads, and waits until everything in its log is
-    /// applied. Others wait for nobody, since who they wait for may be opened after them.
+    /// If this member is the only voter, elects it and waits until its whole log is applied. Otherwise
+    /// returns at once, because the other members may be opened later.
     async fn elect_if_sole_voter(&self, is_bootstrap: bool) -> Result<(), OpenError> {
         let failed = |e: &dyn Display| OpenError::Raft(e.to_string());
         let members = self.effective_members().await.map_err(|e| failed(&e))?;
@@ -177,7 +177,7 @@ impl Embedded {
         self.store.promote_lessor();
         let known = self.effective_node(self.settings.node_id).await.map_err(|e| failed(&e))?;
         if known.cluster == 0 {
-            // Format 1 knew no clusters.
+            // Format 1 had no cluster id.
             let named = Member { cluster: runtime::random().max(1), ..known };
             let named = self.set_node(self.settings.node_id, named).await;
             named.map_err(|e| OpenError::Raft(format!("{e:?}")))?;
@@ -207,12 +207,11 @@ impl Embedded {
         });
     }
 
-    /// Stops serving, writes what is in memory to the state file, and releases the directory
-    /// and the port for peers. A leader has another member lead first, if there is one, and finishes
-    /// what it began. Watches end with [`Error::Closed`](crate::Error::Closed). May be
-    /// called more than once.
+    /// Stops serving, flushes the memtable, and releases the directory and the peer port. A leader first
+    /// transfers leadership, if it can, and drains its in-flight writes. Watches end with
+    /// [`Error::Closed`](crate::Error::Closed). May be called more than once.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
-        // Compiled here, not in each crate that awaits it.
+        // Boxed, so that the future is compiled here and not in every crate that awaits it.
         Box::pin(self.shutdown_inner())
     }
 
@@ -242,12 +241,12 @@ impl Embedded {
         }
     }
 
-    /// Lets another member lead, so that nobody has to wait until this one is missed, and
-    /// waits for the writes that began here.
+    /// Transfers leadership, so that the cluster need not wait for an election timeout, and drains in-flight
+    /// writes.
     async fn step_down(&self) {
         let is_leader = self.leader() == Some(self.settings.node_id);
         if let Some(to) = self.successor().filter(|_| is_leader) {
-            // The others may stop as well, and decide nothing any more.
+            // The other members may be stopping too, leaving no quorum.
             match timeout(TRANSFER_TIMEOUT, self.transfer_leadership(to)).await {
                 Ok(Ok(())) => {}
                 failed => tracing::warn!(to, ?failed, "leadership was not handed over"),
@@ -270,7 +269,7 @@ impl Embedded {
         let Some(applied) = self.store.view().meta.applied else { return Ok(()) };
         self.raft.trigger().snapshot().await.map_err(|e| e.to_string())?;
         if self.peers.is_some() {
-            // Some of the log stays, for members that lag.
+            // Part of the log is retained for lagging members.
             return Ok(());
         }
         let purged = self.raft.wait(Some(PURGE_TIMEOUT));
@@ -283,8 +282,7 @@ impl Embedded {
     }
 }
 
-/// What is left of a store that no longer serves. The directory stays locked until its
-/// files are closed.
+/// The files to close once a store has stopped serving. The directory stays locked until then.
 struct Teardown {
     store: Arc<Store>,
     log: Log,
@@ -302,8 +300,8 @@ impl Teardown {
 }
 
 impl Drop for Embedded {
-    /// Without a shutdown nothing is lost: what is not in the state file is in the log.
-    /// The files are closed in the background, as soon as consensus has ended.
+    /// Dropping without a shutdown loses nothing: unflushed writes are in the log. The files are closed in
+    /// the background once Raft has stopped.
     fn drop(&mut self) {
         self.closing.cancel();
         self.disk_health.shut_down();
@@ -336,8 +334,7 @@ fn open_error(path: PathBuf, fault: Fault) -> OpenError {
 
 type Files = (Result<Log, Fault>, Result<Disk, Fault>);
 
-/// Opens both files at the same time: each costs an fsync or two when it is new, and a
-/// check when it was not closed.
+/// Opens both files concurrently: each needs an fsync or two when new, and a check after an unclean shutdown.
 async fn open_storage(
     storage: Storage,
     cache_bytes: usize,
@@ -371,13 +368,13 @@ fn raft_config(peers: Option<&PeerConfig>) -> Result<Config, OpenError> {
         election_timeout_min: millis(election.0),
         election_timeout_max: millis(election.1).max(millis(election.0) + 1),
         enable_pre_vote: Some(true),
-        // A leader that comes back begins a new term: its first entry commits what was in
-        // the log, of which the saved commit index knows only a part.
+        // A restarted leader starts a new term, whose first entry commits the whole log. The persisted commit
+        // index may cover only part of it.
         enable_leader_restore: Some(false),
         // The state file decides when the log may be purged (see `leader_tasks::purge`).
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: if peers.is_some() { LOG_ENTRIES_KEPT } else { 0 },
-        // Bytes are bounded by the log, see `raft::log`.
+        // The log reader limits the payload's size; see `raft::log`.
         max_payload_entries: 1_024,
         ..Config::default()
     };

@@ -1,4 +1,4 @@
-//! Waiting for consensus: proposals, permission to read, and what their failures mean.
+//! Operations that wait for Raft (proposals and linearizable reads), and their error mapping.
 
 use openraft::{
     ReadPolicy,
@@ -17,12 +17,12 @@ use crate::{
     state_machine::RaftHandle,
 };
 
-/// Why a call was not done here.
+/// The error of a leader-only call.
 #[derive(Debug)]
 pub(crate) enum LeaderError {
-    /// Nothing was done, since somebody else leads, or nobody.
+    /// Not executed, usually because this member is not the leader. Safe to retry.
     Elsewhere,
-    /// It failed.
+    /// The call failed and is not retried.
     Failed(Error),
 }
 
@@ -79,8 +79,7 @@ impl Embedded {
         }
     }
 
-    /// Waits until this member has applied everything from before it began to lead; fails
-    /// if it does not lead.
+    /// Waits until this member has applied all entries of earlier terms. Fails if it is not the leader.
     pub(super) async fn catch_up_as_leader(&self) -> Result<(), LeaderError> {
         let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await?;
         match linearizer.try_await_ready(&self.raft, Some(REQUEST_TIMEOUT)).await {
@@ -90,17 +89,16 @@ impl Embedded {
         }
     }
 
-    /// Waits until this member cannot go on, and tells why: [`Error::Closed`] after a shutdown,
-    /// else what is wrong with its files. It serves nothing any more; opening it again may help.
+    /// Waits until this member stops serving and returns the cause: [`Error::Closed`] after a shutdown,
+    /// otherwise the storage error. Reopening the store may help.
     pub async fn failed(&self) -> Error {
         raft_stopped(&self.raft).await
     }
 
-    /// Has a command applied, by whoever leads.
+    /// Proposes a command through the leader and waits until it is applied.
     ///
     /// # Errors
-    /// [`Error::NotCapable`] when a voter does not know such commands yet, and those of
-    /// consensus.
+    /// [`Error::NotCapable`] if a voter does not support the command yet, or a Raft error.
     pub(super) async fn propose(&self, command: Command) -> Result<Reply, Error> {
         match self.call(Call::Propose(Proposal::new(command))).await? {
             CallResponse::Reply(reply) => Ok(reply),
@@ -116,11 +114,10 @@ impl Embedded {
         }
     }
 
-    /// Seconds that a lease was granted for, and those that it has left, as the leader
-    /// knows.
+    /// Gets a lease's granted and remaining TTL from the leader, in seconds.
     ///
     /// # Errors
-    /// [`Error::LeaseNotFound`], and those of consensus.
+    /// [`Error::LeaseNotFound`], or a Raft error.
     pub async fn lease_remaining(&self, id: i64) -> Result<(i64, i64), Error> {
         self.check_open()?;
         match self.call(Call::TimeToLive(id)).await? {
@@ -130,7 +127,7 @@ impl Embedded {
     }
 }
 
-/// Has a command applied, if this member leads.
+/// Proposes a command without forwarding. Fails if this member is not the leader.
 pub(super) async fn propose(raft: &RaftHandle, command: Command) -> Result<Reply, Error> {
     let written = tokio::time::timeout(REQUEST_TIMEOUT, raft.client_write(Proposal::new(command))).await;
     match written.map_err(|_| Error::Timeout)?.map_err(LeaderError::from) {
@@ -140,7 +137,7 @@ pub(super) async fn propose(raft: &RaftHandle, command: Command) -> Result<Reply
     }
 }
 
-/// Waits until consensus has ended here, and tells why.
+/// Waits until the local Raft node has stopped and returns the cause.
 pub(super) async fn raft_stopped(raft: &RaftHandle) -> Error {
     let mut metrics = raft.server_metrics();
     while metrics.changed().await.is_ok() {}

@@ -1,4 +1,4 @@
-//! What other members ask of this one.
+//! Handles requests from other members.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::{
     state_machine::RaftHandle,
 };
 
-/// Bytes of an answer that are not its content.
+/// Space reserved for a response's framing.
 const ENVELOPE_BYTES: usize = 64;
 
 type RaftResult<T> = Result<T, openraft::errors::RaftError<TypeConfig>>;
@@ -33,7 +33,7 @@ impl RaftNode for Embedded {
         &self.store
     }
 
-    /// Only a leader that is sure to lead knows.
+    /// Only a leader with a valid leader lease can be sure; other members return `false`.
     fn is_non_member(&self, id: u64) -> bool {
         let metrics = self.metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
@@ -51,7 +51,7 @@ impl RaftNode for Embedded {
                 self.handle_raft(from, kind, payload).await
             }
             wire::REMOVED => {
-                // Only who leads says so, and the membership says who can.
+                // Only the leader sends this, and only a member can be the leader.
                 if let Some(peers) = &self.peers {
                     peers.mark_removed();
                 }

@@ -1,11 +1,10 @@
-//! The service Auth, which refuses everything: who may speak to this store is settled by
-//! client certificates.
+//! The `Auth` service. Every call is rejected: access is controlled by client certificates.
 
 use tonic::{Request, Response, Status, async_trait};
 
 use super::pb::etcdserverpb::{self as pb, auth_server::Auth as Service};
 
-/// What whoever tries users and roles is told.
+/// The error message of every call.
 const UNSUPPORTED: &str = "users and roles are not supported: clients are authenticated by their TLS certificate, use client certificates";
 
 pub(super) struct AuthService;

@@ -1,13 +1,13 @@
-//! Takes the word for the server out of requests, which etcd's own clients get wrong.
+//! Rewrites the `:authority` pseudo-header of requests, which etcd's own clients get wrong.
 //!
-//! `etcdctl --endpoints=http://host:2379 endpoint status` names the whole URL as `:authority`, and clients of etcd
-//! 3.5.0 a list of their endpoints. Neither is an authority (RFC 3986, section 3.2), and h2 refuses such requests
-//! before anybody sees them. etcd does not look at the field; so here every request has the same one.
+//! `etcdctl --endpoints=http://host:2379 endpoint status` sends the whole URL as `:authority`, and etcd 3.5.0
+//! clients send their endpoint list. Neither is a valid authority (RFC 3986, section 3.2), so h2 rejects such
+//! requests before they reach a handler. etcd ignores the field, so it is replaced with a constant here.
 //!
-//! The field is replaced in the bytes of HEADERS frames (RFC 9113, section 6.2) on their way to h2. HPACK (RFC 7541)
-//! lets the client name a field by its place in a table that both sides keep, so the new value must leave the
-//! places of all others as they are: a shorter entry does, since this side then forgets later than the client.
-//! What cannot be replaced so, such as a field that is cut in two by the end of a frame, stays as it came.
+//! The field is replaced in raw HEADERS frames (RFC 9113, section 6.2) before h2 reads them. HPACK (RFC 7541)
+//! refers to fields by index in a dynamic table that both sides maintain, so the new value must preserve all
+//! indices. A shorter entry does, because the server then evicts later than the client. A field that cannot
+//! be replaced this way, such as one split across frames, is left unchanged.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -17,31 +17,31 @@ use bytes::{Buf, BufMut, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::io::poll_read_buf;
 
-/// Bytes with which a connection begins, before the first frame.
+/// Length of the HTTP/2 connection preface.
 const PREFACE_BYTES: usize = 24;
 const FRAME_HEADER_BYTES: usize = 9;
-/// The longest frame that h2 takes unless it says otherwise; longer ones are left to it.
+/// h2's default maximum frame size. Longer frames are passed through.
 const FRAME_BYTES_MAX: usize = 16 * 1024;
-/// Bytes that are read at a time.
+/// Size of each read.
 const READ_BYTES: usize = 16 * 1024;
 const HEADERS: u8 = 1;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 
-/// Place of `:authority` in HPACK's static table, and of the last pseudo-header field that requests have.
+/// Indices in HPACK's static table of `:authority` and of the last request pseudo-header.
 const AUTHORITY: usize = 1;
 const SCHEME_LAST: usize = 7;
-/// Fields of the static table.
+/// Number of entries in the static table.
 const STATIC_FIELDS: usize = 61;
-/// What an entry of the table counts beside its value: 32, and the name.
+/// Size of an `:authority` table entry without its value.
 const ENTRY_BYTES: usize = 32 + ":authority".len();
-/// Size of the table until the client says otherwise.
+/// Initial size of the dynamic table.
 const TABLE_BYTES: usize = 4096;
-/// The value that every request gets: a length, and the text. None that is there is shorter.
+/// The length-prefixed replacement value. No non-empty value is shorter.
 const REPLACEMENT: [u8; 2] = [1, b'-'];
 
-/// A connection whose requests are read with another authority.
+/// A connection wrapper that rewrites `:authority` in incoming requests.
 pub(super) struct RewriteAuthority<S> {
     stream: S,
     rewriter: Rewriter,
@@ -50,7 +50,7 @@ pub(super) struct RewriteAuthority<S> {
 }
 
 impl<S> RewriteAuthority<S> {
-    /// Of a connection on which nothing was read yet.
+    /// Wraps a connection from which nothing has been read yet.
     pub(super) fn new(stream: S) -> Self {
         Self { stream, rewriter: Rewriter::default(), input: BytesMut::new(), out: BytesMut::new() }
     }
@@ -66,7 +66,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for RewriteAuthority<S> {
         while this.out.is_empty() {
             this.input.reserve(READ_BYTES);
             if ready!(poll_read_buf(Pin::new(&mut this.stream), cx, &mut this.input))? == 0 {
-                // The client has ended; what it left unfinished goes to h2 as it is.
+                // EOF: pass any incomplete frame to h2 unchanged.
                 this.out.unsplit(this.input.split());
                 break;
             }
@@ -105,11 +105,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RewriteAuthority<S> {
     }
 }
 
-/// Where in a connection's bytes the next are.
+/// The frame parser's state for one connection.
 struct Rewriter {
-    /// Bytes that go on as they are before the next frame begins.
+    /// Bytes to pass through unchanged before the next frame starts.
     passthrough_bytes: usize,
-    /// Size of the client's table of fields.
+    /// Size of the client's dynamic table.
     table_bytes: usize,
 }
 
@@ -120,7 +120,7 @@ impl Default for Rewriter {
 }
 
 impl Rewriter {
-    /// Moves what can go on from `came` to `out`. What stays is the beginning of a frame.
+    /// Moves bytes from `input` to `out`, rewriting them. An incomplete frame may remain in `input`.
     fn rewrite(&mut self, input: &mut BytesMut, out: &mut BytesMut) {
         while !input.is_empty() {
             if self.passthrough_bytes > 0 {
@@ -164,13 +164,13 @@ impl Rewriter {
         frame.truncate(at);
         frame.put_slice(&REPLACEMENT);
         frame.unsplit(rest);
-        // Three bytes of length; the frame has become shorter.
+        // Update the 24-bit length of the shortened frame.
         let length = (frame.len() - FRAME_HEADER_BYTES) as u32;
         frame[..3].copy_from_slice(&length.to_be_bytes()[1..]);
     }
 
-    /// Where in a block of fields the value of the authority is, with its length in front, and how many bytes it has.
-    /// Nothing where it is not written out, cut off, or not to be replaced.
+    /// Returns the offset and length of the authority value in a header block, including its length prefix.
+    /// `None` if it is not a literal, is truncated, or must not be replaced.
     fn find_authority(&mut self, block: &[u8]) -> Option<(usize, usize)> {
         let mut fields = HpackReader { block, offset: 0 };
         loop {
@@ -198,7 +198,7 @@ impl Rewriter {
             let begin = fields.offset;
             let decoded_max = fields.skip_string()?;
             if name == AUTHORITY {
-                // An entry that is too large for the client's table would be in ours.
+                // An entry too large for the client's table must not be shortened to fit into ours.
                 let is_kept =
                     ENTRY_BYTES + decoded_max <= self.table_bytes || self.table_bytes <= ENTRY_BYTES;
                 let is_replaced = decoded_max > 0 && (is_kept || bits != 6);
@@ -208,21 +208,21 @@ impl Rewriter {
     }
 }
 
-/// Reads HPACK's representations of fields.
+/// A reader for HPACK field representations.
 struct HpackReader<'b> {
     block: &'b [u8],
     offset: usize,
 }
 
 impl HpackReader<'_> {
-    /// An integer that begins in the last `bits` of a byte (RFC 7541, section 5.1).
+    /// Reads an integer with a prefix of `bits` bits (RFC 7541, section 5.1).
     fn integer(&mut self, bits: u32) -> Option<usize> {
         let mask = (1_usize << bits) - 1;
         let mut value = usize::from(self.next()?) & mask;
         if value < mask {
             return Some(value);
         }
-        // Three more bytes are enough for all that fits into a frame.
+        // Three continuation bytes cover any length that fits into a frame.
         for shift in [0, 7, 14] {
             let byte = self.next()?;
             value += usize::from(byte & 0x7f) << shift;
@@ -233,7 +233,8 @@ impl HpackReader<'_> {
         None
     }
 
-    /// Skips a text; answers how many characters it has at most. The shortest codes of Huffman's have five bits.
+    /// Skips a string literal and returns an upper bound on its decoded length. The shortest Huffman code has
+    /// five bits.
     fn skip_string(&mut self) -> Option<usize> {
         let is_huffman = self.block.get(self.offset)? & 0x80 != 0;
         let length = self.integer(7)?;
@@ -258,12 +259,12 @@ mod tests {
         [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// A field with a value that is written out, whose name is at a place of the static table.
+    /// A literal field whose name is indexed in the static table.
     fn field(first: u8, value: &str) -> Vec<u8> {
         [&[first, value.len() as u8], value.as_bytes()].concat()
     }
 
-    /// What h2 gets of these frames, whatever parts they come in.
+    /// The bytes that h2 receives for these frames, however the input is chunked.
     async fn read(frames: &[Vec<u8>]) -> Vec<u8> {
         let sent = [vec![b'P'; PREFACE_BYTES], frames.concat()].concat();
         let mut results = Vec::new();
@@ -293,7 +294,7 @@ mod tests {
             read(&[frame(1, 4, &wrong), put.clone(), frame(1, 4, &wrong)]).await,
             [frame(1, 4, &right), put, frame(1, 4, &right)].concat()
         );
-        // With padding and a priority; without a place in the table; with a table that keeps nothing.
+        // With padding and priority, without indexing, and with a table too small for any entry.
         let around = |block: &[u8]| [&[2, 0, 0, 0, 0, 9][..], block, &[0, 0]].concat();
         assert_eq!(read(&[frame(1, 0x2c, &around(&wrong))]).await, frame(1, 0x2c, &around(&right)));
         for first in [0x01, 0x11] {
@@ -308,14 +309,14 @@ mod tests {
     async fn what_cannot_be_replaced_stays_as_it_came() {
         let long = "a".repeat(100);
         let table = [
-            // A place in the table, no authority, one behind other fields, an empty one.
+            // An indexed field, no authority, an authority after a regular field, an empty authority.
             vec![0xbe],
             vec![0x83, 0x86],
             [vec![0x90], field(0x41, "http://a")].concat(),
             field(0x41, ""),
-            // A table of 100 bytes, in which the client finds no room for it.
+            // A 100-byte table, too small for the client's entry.
             [vec![0x3f, 69], field(0x41, &long)].concat(),
-            // Cut off, and no HPACK.
+            // Truncated or invalid HPACK.
             field(0x41, "http://a")[..5].to_vec(),
             vec![0x41, 0xff, 0xff, 0xff, 0xff, 0xff],
             vec![],

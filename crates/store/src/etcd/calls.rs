@@ -1,6 +1,6 @@
-//! What the connections ask for. Reads and writes of keys are one small message each way and most of a
-//! store's work: they are answered here without what streams, compression and routes need, which is a
-//! quarter of a write's cost. Everything else goes the way that tonic made for it.
+//! Dispatches gRPC calls. `Range`, `Put` and `Txn` are small unary calls and most of the load, so they take a
+//! fast path without streaming, compression and routing, which account for a quarter of a write's cost. All
+//! other calls go through tonic.
 
 use std::{array, convert::Infallible, time::Duration};
 
@@ -18,7 +18,7 @@ use tower::Service;
 
 use super::kv::KvService;
 
-/// Whether a message is compressed, and its length.
+/// The gRPC message prefix: a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const OK: HeaderValue = HeaderValue::from_static("0");
@@ -26,17 +26,17 @@ const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_ENCODING: &str = "grpc-encoding";
 const GRPC_TIMEOUT: &str = "grpc-timeout";
 
-/// Answers the calls of a connection; clones share everything.
+/// The hyper service for a connection's gRPC calls. Clones share their state.
 #[derive(Clone)]
 pub(super) struct Dispatcher {
     pub(super) kv: KvService,
-    /// All services, that of keys too.
+    /// All services, including KV.
     pub(super) routes: Routes,
-    /// Largest message that is taken, in bytes.
+    /// Maximum size of a request message.
     pub(super) request_bytes_max: usize,
 }
 
-/// A message and the trailers. Its length is not told, which spares both sides a header.
+/// One message and the trailers. It has no size hint, which saves the `content-length` header.
 type UnaryBody = StreamBody<Iter<array::IntoIter<Result<Frame<Bytes>, Infallible>, 2>>>;
 type Body = Either<UnaryBody, tonic::body::Body>;
 
@@ -85,7 +85,7 @@ impl Dispatcher {
     }
 }
 
-/// Does a call that has one message each way.
+/// Serves a unary call.
 fn unary<Q, A, F>(
     request: Request<Incoming>,
     bytes_max: usize,
@@ -153,8 +153,7 @@ fn error_response(status: Status) -> Response<Body> {
     status.into_http().map(Either::Right)
 }
 
-/// The time that a client gives a call: up to eight digits and a unit, by gRPC's protocol. What is
-/// written otherwise is no bound.
+/// Parses `grpc-timeout`: up to eight digits and a unit. A malformed value means no timeout.
 fn parse_timeout(value: &HeaderValue) -> Option<Duration> {
     let value = value.to_str().ok()?;
     let (digits, unit) = value.split_at_checked(value.len().checked_sub(1)?)?;

@@ -1,5 +1,5 @@
-//! The service Cluster. etcd knows peers by URLs, this store by `host:port`: the scheme is
-//! put on and taken off here.
+//! The `Cluster` service. etcd addresses peers by URL and this store by `host:port`, so the scheme is added
+//! and stripped here.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ impl ClusterService {
             true => self.node.client_urls.to_vec(),
             false => info.client_urls,
         };
-        // A member without a name counts as one that was never started.
+        // Clients treat a member without a name as unstarted.
         let name = if info.name.is_empty() && own { format!("{:x}", info.id) } else { info.name };
         let peer_ur_ls = match info.peer_address.is_empty() {
             true => Vec::new(),
@@ -47,19 +47,19 @@ impl ClusterService {
     }
 }
 
-/// How often a member that was added as a voter is promoted, until it is.
+/// Interval between attempts to promote a member that was added as a voter.
 const PROMOTE_RETRY: Duration = Duration::from_secs(1);
-/// How long that is tried; after it, whoever added the member has to promote it.
+/// How long promotion is retried. After that, the member must be promoted manually.
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// Lets a member vote as soon as it can.
+/// Promotes a learner as soon as it has caught up.
 async fn promote(node: EtcdMember, id: u64) {
     let attempts = async {
         loop {
             tokio::time::sleep(PROMOTE_RETRY).await;
             match node.store.member_promote(id).await {
                 Ok(()) => return,
-                // Somebody else did, or it was removed, or the store closes.
+                // Already promoted, or removed, or the store is closing.
                 Err(Error::NotLearner | Error::MemberNotFound | Error::Closed) => return,
                 Err(error) => tracing::debug!(member = id, %error, "not promoted yet"),
             }
@@ -90,8 +90,8 @@ fn peer_address(urls: &[String]) -> Result<&str, Error> {
 
 #[async_trait]
 impl Service for ClusterService {
-    /// A voter is added as a learner and promoted once it caught up: a member that is not
-    /// there yet must not count for the quorum.
+    /// A voter is added as a learner and promoted once it has caught up, so that an unstarted member does not
+    /// count towards the quorum.
     async fn member_add(
         &self,
         request: Request<MemberAddRequest>,
@@ -136,7 +136,7 @@ impl Service for ClusterService {
     ) -> Result<Response<MemberListResponse>, Status> {
         self.node.check_leader(request.metadata())?;
         if request.into_inner().linearizable {
-            // A read that the leader agrees to has seen every change of membership before.
+            // After a linearizable read, all earlier membership changes are applied.
             let read = RangeRequest { count_only: true, ..RangeRequest::new(KeyRange::Key("\0".into())) };
             self.node.store.range(read).await.map_err(into_status)?;
         }

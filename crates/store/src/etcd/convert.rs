@@ -1,7 +1,6 @@
-//! Between etcd's messages and the types of [`crate::kv`]: requests to what the store
-//! understands (for the server), and the other way round (for the client of an external
-//! etcd), and answers likewise. Pure functions; the only refusals are of what the store's
-//! types cannot say.
+//! Conversions between etcd's protobuf messages and the types of [`crate::kv`], in both directions: for the
+//! server, and for the client of an external etcd. Pure functions that reject only what the store's types
+//! cannot represent.
 
 use bytes::{Bytes, BytesMut};
 
@@ -15,10 +14,10 @@ use crate::kv::{
     TxnResponse, WatchFilters, WatchRequest,
 };
 
-/// What a range end of one zero byte means: no end.
+/// A `range_end` of one zero byte means that the range is unbounded.
 const NO_END: &[u8] = b"\0";
 
-/// The keys that `key` and `range_end` speak of.
+/// Converts etcd's `key` and `range_end` to a range.
 #[must_use]
 pub fn key_range(key: Bytes, range_end: Bytes) -> KeyRange {
     match range_end.as_ref() {
@@ -28,15 +27,15 @@ pub fn key_range(key: Bytes, range_end: Bytes) -> KeyRange {
     }
 }
 
-/// `key` and `range_end` of a range. etcd has no empty key: what begins there begins at the
-/// first key that there can be.
+/// Converts a range to etcd's `key` and `range_end`. etcd has no empty key, so an empty start becomes the
+/// smallest valid key.
 #[must_use]
 pub fn key_and_end(range: &KeyRange) -> (Bytes, Bytes) {
     let first = |key: &Bytes| if key.is_empty() { Bytes::from_static(NO_END) } else { key.clone() };
     match range {
         KeyRange::Key(key) => (key.clone(), Bytes::new()),
-        // An empty end would mean a single key and a zero byte no end, so what is empty
-        // stays empty.
+        // Keep an empty range empty: to etcd, an empty end means a single key and a zero byte means
+        // unbounded.
         KeyRange::Range(begin, end) if end.as_ref() <= NO_END => (first(begin), first(begin)),
         KeyRange::Range(begin, end) => (first(begin), end.clone()),
         KeyRange::From(begin) => (first(begin), Bytes::from_static(NO_END)),
@@ -47,7 +46,7 @@ fn require_key(key: &Bytes) -> Result<(), Error> {
     if key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
 }
 
-/// A read, as the store understands it.
+/// Converts a range request from protobuf.
 ///
 /// # Errors
 /// [`Error::EmptyKey`].
@@ -69,8 +68,7 @@ pub fn range_from_pb(request: pb::RangeRequest) -> Result<RangeRequest, Error> {
     })
 }
 
-/// Ascending order by key is how the store answers anyway; any other target without an
-/// order means ascending.
+/// Returns `None` for ascending by key, the store's natural order. A target without an order means ascending.
 fn sort_from_pb(order: pb::range_request::SortOrder, target: pb::range_request::SortTarget) -> Option<Sort> {
     use pb::range_request::{SortOrder as Order, SortTarget as Target};
     let target = match target {
@@ -88,7 +86,7 @@ fn sort_from_pb(order: pb::range_request::SortOrder, target: pb::range_request::
     (!natural).then_some(Sort { target, order })
 }
 
-/// A read, as etcd understands it.
+/// Converts a range request to protobuf.
 #[must_use]
 pub fn range_to_pb(request: &RangeRequest) -> pb::RangeRequest {
     use pb::range_request::{SortOrder as Order, SortTarget as Target};
@@ -121,9 +119,8 @@ pub fn range_to_pb(request: &RangeRequest) -> pb::RangeRequest {
     }
 }
 
-/// A write, as the store understands it. Key and value are copied into one allocation of
-/// their size: as slices of the connection's buffers they would keep those alive for as
-/// long as the store holds them.
+/// Converts a put request from protobuf. Key and value are copied into one exact allocation: as slices they
+/// would keep the connection's buffers alive for as long as the store holds them.
 #[must_use]
 pub fn put_from_pb(request: pb::PutRequest) -> PutRequest {
     let mut both = BytesMut::with_capacity(request.key.len() + request.value.len());
@@ -141,7 +138,7 @@ pub fn put_from_pb(request: pb::PutRequest) -> PutRequest {
     }
 }
 
-/// A write, as etcd understands it.
+/// Converts a put request to protobuf.
 #[must_use]
 pub fn put_to_pb(request: &PutRequest) -> pb::PutRequest {
     pb::PutRequest {
@@ -154,7 +151,7 @@ pub fn put_to_pb(request: &PutRequest) -> pb::PutRequest {
     }
 }
 
-/// A deletion, as the store understands it.
+/// Converts a delete request from protobuf.
 ///
 /// # Errors
 /// [`Error::EmptyKey`].
@@ -164,19 +161,18 @@ pub fn delete_from_pb(request: pb::DeleteRangeRequest) -> Result<DeleteRequest, 
     Ok(DeleteRequest { range, prev_kv: request.prev_kv })
 }
 
-/// A deletion, as etcd understands it.
+/// Converts a delete request to protobuf.
 #[must_use]
 pub fn delete_to_pb(request: &DeleteRequest) -> pb::DeleteRangeRequest {
     let (key, range_end) = key_and_end(&request.range);
     pb::DeleteRangeRequest { key, range_end, prev_kv: request.prev_kv }
 }
 
-/// A transaction, as the store understands it. Nesting is as deep as the message, which
-/// decoding bounds.
+/// Converts a transaction from protobuf. The protobuf decoder bounds the nesting depth.
 ///
 /// # Errors
-/// [`Error::TooManyOps`] where one list is too long, then [`Error::EmptyKey`]; an operation
-/// that says nothing is [`Error::KeyNotFound`], as in etcd.
+/// [`Error::TooManyOps`] if a list is too long, otherwise [`Error::EmptyKey`]. An empty operation yields
+/// [`Error::KeyNotFound`], as in etcd.
 pub fn txn_from_pb(request: pb::TxnRequest) -> Result<TxnRequest, Error> {
     let lists = [request.compare.len(), request.success.len(), request.failure.len()];
     if lists.into_iter().any(|n| n > crate::kv::TXN_OPS_MAX) {
@@ -199,7 +195,7 @@ fn op_from_pb(op: pb::RequestOp) -> Result<Op, Error> {
     })
 }
 
-/// A transaction, as etcd understands it.
+/// Converts a transaction to protobuf.
 #[must_use]
 pub fn txn_to_pb(request: &TxnRequest) -> pb::TxnRequest {
     pb::TxnRequest {
@@ -219,7 +215,7 @@ fn op_to_pb(op: &Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// An operand of another kind than the target counts as none: zero, or an empty value.
+/// An operand that does not match the target is treated as zero or empty.
 fn compare_from_pb(compare: pb::Compare) -> Result<Compare, Error> {
     use pb::compare::{CompareResult as Result_, CompareTarget as Target};
     require_key(&compare.key)?;
@@ -264,7 +260,7 @@ fn compare_to_pb(compare: &Compare) -> pb::Compare {
     pb::Compare { result: result.into(), target: target.into(), key, range_end, target_union: Some(operand) }
 }
 
-/// A key-value, as etcd writes it.
+/// Converts a key-value to protobuf.
 #[must_use]
 pub fn kv_to_pb(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
@@ -277,7 +273,7 @@ pub fn kv_to_pb(kv: KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-/// A key-value that etcd wrote.
+/// Converts a key-value from protobuf.
 #[must_use]
 pub fn kv_from_pb(kv: mvccpb::KeyValue) -> KeyValue {
     KeyValue {
@@ -290,7 +286,7 @@ pub fn kv_from_pb(kv: mvccpb::KeyValue) -> KeyValue {
     }
 }
 
-/// A change, as etcd writes it.
+/// Converts a watch event to protobuf.
 #[must_use]
 pub fn event_to_pb(event: Event) -> mvccpb::Event {
     let kind = match event.kind {
@@ -300,7 +296,7 @@ pub fn event_to_pb(event: Event) -> mvccpb::Event {
     mvccpb::Event { r#type: kind.into(), kv: Some(kv_to_pb(event.kv)), prev_kv: event.prev.map(kv_to_pb) }
 }
 
-/// A change that etcd wrote.
+/// Converts a watch event from protobuf.
 #[must_use]
 pub fn event_from_pb(event: mvccpb::Event) -> Event {
     let kind = match event.r#type() {
@@ -311,7 +307,7 @@ pub fn event_from_pb(event: mvccpb::Event) -> Event {
     Event { kind, kv, prev: event.prev_kv.map(kv_from_pb) }
 }
 
-/// An answer to a read. Answers within a transaction have a header with the revision only.
+/// Converts a range response to protobuf. Inside a transaction, the header has only the revision.
 #[must_use]
 pub fn range_response_to_pb(response: RangeResponse, header: pb::ResponseHeader) -> pb::RangeResponse {
     pb::RangeResponse {
@@ -322,7 +318,7 @@ pub fn range_response_to_pb(response: RangeResponse, header: pb::ResponseHeader)
     }
 }
 
-/// An answer to a read that etcd gave.
+/// Converts a range response from protobuf.
 #[must_use]
 pub fn range_response_from_pb(response: pb::RangeResponse) -> RangeResponse {
     RangeResponse {
@@ -337,7 +333,7 @@ fn revision_of(header: Option<&pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-/// An answer to a transaction.
+/// Converts a transaction response to protobuf.
 #[must_use]
 pub fn txn_response_to_pb(response: TxnResponse, header: pb::ResponseHeader) -> pb::TxnResponse {
     let inner = |revision| pb::ResponseHeader { revision, ..pb::ResponseHeader::default() };
@@ -367,10 +363,10 @@ pub fn txn_response_to_pb(response: TxnResponse, header: pb::ResponseHeader) -> 
     pb::TxnResponse { responses: responses.collect(), header: Some(header), succeeded: response.succeeded }
 }
 
-/// An answer to a transaction that etcd gave.
+/// Converts a transaction response from protobuf.
 ///
 /// # Errors
-/// [`Error::Io`] when an operation has no answer.
+/// [`Error::Io`] if an operation's response is missing.
 pub fn txn_response_from_pb(response: pb::TxnResponse) -> Result<TxnResponse, Error> {
     let revision = revision_of(response.header.as_ref());
     let responses = response.responses.into_iter().map(|response| {
@@ -388,7 +384,7 @@ pub fn txn_response_from_pb(response: pb::TxnResponse) -> Result<TxnResponse, Er
     Ok(TxnResponse { revision, succeeded: response.succeeded, responses })
 }
 
-/// What to watch, as the store understands it; an empty key is the first that there can be.
+/// Converts a watch request from protobuf. An empty key becomes the smallest valid key.
 #[must_use]
 pub fn watch_from_pb(request: pb::WatchCreateRequest, group: u64) -> WatchRequest {
     let mut filters = WatchFilters::default();
@@ -409,7 +405,7 @@ pub fn watch_from_pb(request: pb::WatchCreateRequest, group: u64) -> WatchReques
     }
 }
 
-/// What to watch, as etcd understands it.
+/// Converts a watch request to protobuf.
 #[must_use]
 pub fn watch_to_pb(request: &WatchRequest) -> pb::WatchCreateRequest {
     use pb::watch_create_request::FilterType;

@@ -1,4 +1,4 @@
-//! `GET /health` over HTTP/1.1 on the client port, by which probes and envtest wait for an etcd.
+//! `GET /health` over HTTP/1.1 on the client port, which probes and envtest poll.
 
 use std::convert::Infallible;
 
@@ -11,10 +11,10 @@ use tokio::net::TcpStream;
 
 use super::node::EtcdMember;
 
-/// Largest head of a request, in bytes; beyond it: 431.
+/// Maximum size of a request head. Larger ones get a 431.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
-/// Answers one request and closes the connection.
+/// Serves one request and closes the connection.
 pub(super) async fn serve(stream: TcpStream, member: EtcdMember) {
     let service = service_fn(|request: Request<Incoming>| {
         let response = health_response(request.uri().path(), member.store.leader().is_some());

@@ -1,4 +1,4 @@
-//! The service KV.
+//! The `KV` service.
 
 use tonic::{Request, Response, Status, async_trait, metadata::MetadataMap};
 
@@ -22,7 +22,7 @@ impl KvService {
         Self { node: node.clone() }
     }
 
-    /// Runs a transaction of one operation; answers the revision and what it answered.
+    /// Runs one operation as a transaction and returns the revision and the operation's response.
     async fn run_op(&self, op: Op) -> Result<(i64, OpResponse), Status> {
         let txn = kv::TxnRequest { success: vec![op], ..kv::TxnRequest::default() };
         let mut response = self.node.store.transact(txn).await.map_err(into_status)?;

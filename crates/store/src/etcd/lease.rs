@@ -1,4 +1,4 @@
-//! The service Lease.
+//! The `Lease` service.
 
 use futures::{StreamExt, stream::BoxStream};
 use tonic::{Request, Response, Status, Streaming, async_trait};
@@ -23,8 +23,7 @@ impl LeaseService {
     }
 }
 
-/// Renews one lease. One that is over has no time left, which is not an error of the
-/// stream.
+/// Renews a lease. An expired or unknown lease yields a TTL of 0, not a stream error.
 async fn keep_alive(node: &EtcdMember, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
     let ttl = match node.store.lease_keep_alive(id).await {
         Ok(lease) => lease.ttl_s,
@@ -34,7 +33,7 @@ async fn keep_alive(node: &EtcdMember, id: i64) -> Result<LeaseKeepAliveResponse
     Ok(LeaseKeepAliveResponse { header: Some(node.current_header()), id, ttl })
 }
 
-/// The next answer of a keep-alive stream, which waits for the next request.
+/// Waits for the next request on a keep-alive stream and returns its response.
 async fn next_keep_alive(
     (node, mut requests): (EtcdMember, Streaming<LeaseKeepAliveRequest>),
 ) -> Option<(Result<LeaseKeepAliveResponse, Status>, (EtcdMember, Streaming<LeaseKeepAliveRequest>))> {
@@ -97,7 +96,7 @@ impl Service for LeaseService {
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let (ttl, granted_ttl, keys) = match self.node.store.lease_time_to_live(id, keys).await {
             Ok(info) => (info.remaining_ttl_s, info.granted_ttl_s, info.keys),
-            // As etcd tells of a lease that is over.
+            // etcd reports an expired lease as a TTL of -1.
             Err(Error::LeaseNotFound) => (-1, 0, Vec::new()),
             Err(error) => return Err(into_status(error)),
         };

@@ -1,4 +1,4 @@
-//! The service Maintenance.
+//! The `Maintenance` service.
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::BoxStream};
@@ -31,8 +31,7 @@ impl MaintenanceService {
         Self { node: node.clone() }
     }
 
-    /// Raised alarms that a request asks for: of a member and a kind, each of which may be
-    /// left open.
+    /// The active alarms that match `member` and `kind`. Member 0 and `AlarmType::None` match any.
     fn active_alarms(&self, member: u64, kind: AlarmType) -> Vec<Alarm> {
         let mut alarms = self.node.store.alarms();
         alarms.retain(|alarm| {
@@ -185,7 +184,7 @@ impl Service for MaintenanceService {
             return Err(into_status(Error::NotLeader));
         }
         store.move_leader(request.into_inner().target_id).await.map_err(|error| match error {
-            // etcd does not tell a stranger from a member that cannot lead.
+            // etcd does not distinguish an unknown member from a non-voter here.
             Error::MemberNotFound => into_status(Error::BadLeaderTransferee),
             other => into_status(other),
         })?;

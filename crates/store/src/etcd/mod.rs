@@ -1,11 +1,9 @@
-//! etcd's v3 API over gRPC: what it says on the wire, and a server of it over the embedded
-//! engine.
+//! etcd's v3 gRPC API: the wire types, and a server on top of the embedded engine.
 //!
 //! - [`pb`] is generated from `proto/etcd`.
-//! - [`convert`] is the translation between those messages and the types of
-//!   [`Kv`](crate::Kv), both ways; [`status`] that of errors.
-//! - [`Server`] listens and serves; each service has a file of its own, which translates and
-//!   calls the store, and holds nothing but streams.
+//! - [`convert`] maps those messages to and from the types of [`Kv`](crate::Kv); [`status`] maps errors.
+//! - [`Server`] listens and serves. Each service has its own module, which converts requests and calls the
+//!   store, and keeps no state except streams.
 
 mod auth;
 mod authority;

@@ -1,5 +1,4 @@
-//! What every service knows: the store, who this member is, and what each answer's header
-//! says.
+//! State shared by all services: the store, this member's identity, and response headers.
 
 use std::sync::{
     Arc,
@@ -12,11 +11,10 @@ use tonic::{Status, metadata::MetadataMap};
 use super::{pb::etcdserverpb::ResponseHeader, status::to_status};
 use crate::{embedded::Embedded, kv::Error};
 
-/// The version of etcd's API that is spoken. Clients choose what they use by it, so it is a
-/// version of etcd.
+/// The reported server version. It is an etcd version, because clients detect features by it.
 pub(super) const API_VERSION: &str = "3.6.0";
 
-/// Metadata by which a client says that it wants no answer of a member without a leader.
+/// The metadata key with which a client requires the member to have a leader.
 const REQUIRE_LEADER: &str = "hasleader";
 
 /// Cheap to clone; all clones are the same member.
@@ -37,13 +35,13 @@ impl EtcdMember {
             store,
             client_urls: client_urls.into(),
             stopping: CancellationToken::new(),
-            // The low numbers are for callers of the trait.
+            // Lower ids are reserved for direct callers of `Kv`.
             next_group: Arc::new(AtomicU64::new(1 << 63)),
             cluster_id: Arc::default(),
         }
     }
 
-    /// The header of an answer that was given at `revision`.
+    /// A response header for `revision`.
     pub(super) fn header(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.cluster_id(),
@@ -63,17 +61,17 @@ impl EtcdMember {
         id
     }
 
-    /// The header of an answer that is given now.
+    /// A response header for the current revision.
     pub(super) fn current_header(&self) -> ResponseHeader {
         self.header(self.store.store.revision())
     }
 
-    /// A number for the watches of a stream.
+    /// Allocates the watch group id for a stream.
     pub(super) fn new_watch_group(&self) -> u64 {
         self.next_group.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Refuses who wants a leader while there is none.
+    /// Rejects a request that requires a leader if there is none.
     pub(super) fn check_leader(&self, metadata: &MetadataMap) -> Result<(), Status> {
         if requires_leader(metadata) && self.store.leader().is_none() {
             return Err(to_status(&Error::NoLeader));
@@ -82,12 +80,12 @@ impl EtcdMember {
     }
 }
 
-/// Whether a client wants no answer of a member without a leader.
+/// Whether the request must fail if the member has no leader.
 pub(super) fn requires_leader(metadata: &MetadataMap) -> bool {
     metadata.get(REQUIRE_LEADER).is_some_and(|value| value == "true")
 }
 
-/// An error as a client is told it.
+/// `to_status` by value, for `map_err`.
 pub(super) fn into_status(error: Error) -> Status {
     to_status(&error)
 }

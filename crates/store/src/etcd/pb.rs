@@ -18,5 +18,5 @@ pub mod etcdserverpb {
     tonic::include_proto!("etcdserverpb");
 }
 
-/// The descriptors of all of it, for reflection.
+/// The encoded file descriptor set, for gRPC reflection.
 pub(crate) const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/etcd.bin"));

@@ -1,5 +1,5 @@
-//! The listener: accepts connections, checks that they may be here, and serves etcd's
-//! services, gRPC health and reflection on them; without TLS also `GET /health`.
+//! The listener: accepts and authenticates connections, and serves etcd's services, gRPC health and
+//! reflection. Without TLS it also serves `GET /health`.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -38,27 +38,26 @@ use super::{
 };
 use crate::{embedded::Embedded, kv::REQUEST_BYTES_MAX};
 
-/// Most connections at the same time; more wait in the kernel's queue.
+/// Maximum number of concurrent connections. Further ones wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 8_192;
-/// Most calls and streams at the same time on one connection; a client that wants more
-/// waits.
+/// Maximum number of concurrent HTTP/2 streams per connection. Further calls wait.
 const STREAMS_PER_CONNECTION_MAX: u32 = 8_192;
-/// Longest time that a client may take to prove who it is.
+/// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection that says nothing for so long is asked whether it is still there.
+/// Idle time after which a connection is pinged.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
-/// How long it may take to answer that.
+/// Timeout for the ping's acknowledgement.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Room for what surrounds keys and values: larger messages are refused unread (etcd's
-/// allowance).
+/// Allowance for encoding overhead on top of keys and values, as in etcd. Larger messages are rejected
+/// unread.
 const ENVELOPE_BYTES: usize = 512 * 1024;
-/// Largest headers of a call, in bytes.
+/// Maximum size of a call's headers.
 const HEADERS_BYTES_MAX: u32 = 16 * 1024;
-/// How long to wait after the system refused to accept a connection.
+/// Delay after a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// How often health is looked at.
+/// How often the gRPC health status is updated.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest time that a stop waits for calls under way; streams are ended at once.
+/// How long shutdown waits for in-flight calls. Streams are ended at once.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where and how the API is served.
@@ -66,33 +65,33 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Config {
     /// Where to listen; port 0 lets the system choose.
     pub listen: SocketAddr,
-    /// How to prove who we are, and to ask clients who they are: without a client
-    /// certificate nobody is served. `None` serves without TLS, on loopback only.
+    /// The mutual TLS configuration. Clients without a certificate are rejected. `None` serves without TLS,
+    /// on loopback only.
     pub tls: Option<Arc<ServerConfig>>,
-    /// Where clients reach this member, for member lists; if empty, it is made of `listen`.
+    /// The client URLs advertised in member lists. If empty, derived from `listen`.
     pub client_urls: Vec<String>,
 }
 
-/// Why the API cannot be served. The texts say what to do.
+/// An error starting the server. The messages tell the user what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// Plain text outside this machine.
+    /// Serving without TLS was requested on a non-loopback address.
     #[error("{0} is not a loopback address: serving the etcd API there needs TLS with client certificates")]
     TlsRequired(SocketAddr),
-    /// The address cannot be had.
+    /// The address cannot be bound.
     #[error("cannot listen on {address}: {source}")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The API cannot describe itself.
+    /// The reflection service cannot be built.
     #[error("the etcd API has no description: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
-/// The API, ready to be served.
+/// An etcd API server with a bound listener.
 pub struct Server {
     listener: TcpListener,
     address: SocketAddr,
@@ -101,10 +100,10 @@ pub struct Server {
 }
 
 impl Server {
-    /// Begins to listen; nothing is served until [`Self::run`].
+    /// Binds the listener. Nothing is served until [`Self::run`].
     ///
     /// # Errors
-    /// [`ServeError::PlainOutside`], [`ServeError::Listen`].
+    /// [`ServeError::TlsRequired`], [`ServeError::Listen`].
     pub async fn new(store: Arc<Embedded>, config: Config) -> Result<Self, ServeError> {
         if config.tls.is_none() && !config.listen.ip().is_loopback() {
             return Err(ServeError::TlsRequired(config.listen));
@@ -119,7 +118,7 @@ impl Server {
             config.client_urls
         };
         let tls = config.tls.map(|tls| {
-            // gRPC clients insist on it.
+            // gRPC clients require ALPN.
             let mut tls = ServerConfig::clone(&tls);
             tls.alpn_protocols = vec![b"h2".to_vec()];
             TlsAcceptor::from(Arc::new(tls))
@@ -127,18 +126,18 @@ impl Server {
         Ok(Self { listener, address, tls, node: EtcdMember::new(store, client_urls) })
     }
 
-    /// Where it listens.
+    /// The bound address.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.address
     }
 
-    /// Serves until told to stop; then ends streams, and lets calls under way finish.
+    /// Serves until `shutdown` is cancelled, then ends streams and drains in-flight calls.
     ///
     /// # Errors
     /// [`ServeError::Reflection`].
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), ServeError>> {
-        // Compiled here, not in each crate that awaits it.
+        // Boxed, so that the future is compiled here and not in every crate that awaits it.
         Box::pin(self.serve(shutdown))
     }
 
@@ -146,12 +145,12 @@ impl Server {
         let Self { listener, tls, node, .. } = self;
         let dispatcher = build_dispatcher(&node).await?;
         let connections = TaskTracker::new();
-        // Whoever is left when this returns is cut off.
+        // Abort the remaining connections on return.
         let abort = CancellationToken::new();
         let _abort = abort.clone().drop_guard();
         let accept = accept(listener, tls, (dispatcher, &node), &connections, &shutdown, &abort);
         shutdown.run_until_cancelled(accept).await;
-        // Watches and other streams have no end of their own.
+        // Watches and other streams would never finish by themselves.
         node.stopping.cancel();
         connections.close();
         let _ = tokio::time::timeout(STOP_TIMEOUT, connections.wait()).await;
@@ -159,7 +158,7 @@ impl Server {
     }
 }
 
-/// As etcd's: a member serves while somebody leads.
+/// Reports `SERVING` while there is a leader, as etcd does.
 async fn report_health(health: &tonic_health::server::HealthReporter, node: &EtcdMember) {
     let status = match node.store.leader() {
         Some(_) => tonic_health::ServingStatus::Serving,
@@ -197,8 +196,8 @@ async fn build_dispatcher(node: &EtcdMember) -> Result<Dispatcher, ServeError> {
     Ok(Dispatcher { kv, routes: routes.prepare(), request_bytes_max })
 }
 
-/// Accepts connections, and serves those that may be here. Handshakes run beside
-/// each other; one that takes long holds up nobody.
+/// Accepts, authenticates and serves connections. Handshakes run concurrently, so a slow one does not block
+/// others.
 async fn accept(
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
@@ -218,7 +217,7 @@ async fn accept(
                 continue;
             }
         };
-        // Requests are small and answers awaited.
+        // Requests are small and latency-sensitive.
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "no TCP_NODELAY");
         }
@@ -238,8 +237,8 @@ async fn accept(
     }
 }
 
-/// Serves a connection until its client leaves, or until told to stop: then it takes no more calls, and
-/// finishes those under way.
+/// Serves a connection until the client closes it. On shutdown, stops accepting calls and finishes those in
+/// flight.
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     dispatcher: Dispatcher,
@@ -287,7 +286,7 @@ async fn handshake(stream: TcpStream, tls: Option<TlsAcceptor>) -> Option<Io> {
     }
 }
 
-/// A connection that may be here.
+/// An accepted connection after its handshake.
 enum Io {
     Plain(TcpStream),
     Http1(TcpStream),

@@ -1,11 +1,10 @@
-//! Errors as gRPC says them: etcd's codes, and its messages word for word, since clients
-//! match them.
+//! Maps errors to and from gRPC statuses. Uses etcd's codes and exact messages, since clients match on them.
 
 use tonic::{Code, Status};
 
 use crate::kv::Error;
 
-/// Errors whose message alone says all, with their codes.
+/// The errors that are identified by their message alone, with their codes.
 const ERRORS: &[(Code, Error)] = &[
     (Code::OutOfRange, Error::FutureRevision),
     (Code::NotFound, Error::LeaseNotFound),
@@ -40,12 +39,12 @@ const ERRORS: &[(Code, Error)] = &[
     (Code::FailedPrecondition, Error::TooManyLearners),
 ];
 
-/// What etcd says when it shuts down.
+/// etcd's error message during shutdown.
 const STOPPED: &str = "etcdserver: server stopped";
-/// How etcd's messages about waiting in vain begin; more may follow.
+/// The common prefix of etcd's timeout messages.
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
-/// What a client is told.
+/// Converts an error to the status sent to the client.
 #[must_use]
 pub fn to_status(error: &Error) -> Status {
     let code = match error {
@@ -59,9 +58,9 @@ pub fn to_status(error: &Error) -> Status {
     Status::new(code, error.to_string())
 }
 
-/// What an etcd told us. A compacted revision has no number there: 0 stands for it. What it
-/// says of its own accord is [`Error::Io`]; when it stops or the connection is lost, the request
-/// may or may not have happened, which is what [`Error::LeaderChanged`] says.
+/// Converts a status from etcd to an error. The status carries no compact revision, so it is set to 0.
+/// Unrecognised errors become [`Error::Io`]. A stopped server or lost connection becomes
+/// [`Error::LeaderChanged`], because the request's outcome is unknown.
 #[must_use]
 pub fn from_status(status: &Status) -> Error {
     let message = status.message();

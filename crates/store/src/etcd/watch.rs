@@ -1,9 +1,8 @@
-//! The service Watch: one task per stream, which holds the stream's watches.
+//! The `Watch` service: one task per stream, which owns the stream's watches.
 //!
-//! What waits for a client is bounded per watch and per stream. A watch that falls behind
-//! is taken off the live feed and reads history from the file, one step at a time, until it
-//! meets the present again; so a slow client costs disk reads, not memory, and only its own
-//! stream waits for it.
+//! Queues are bounded per watch and per stream. A watch that falls behind is taken off the live feed and
+//! reads history from the state file in batches until it has caught up. A slow client therefore costs disk
+//! reads instead of memory, and delays only its own stream.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -44,25 +43,25 @@ use crate::{
     watcher::{QueueBudget, QueueLimits, apply_filters, message_bytes},
 };
 
-/// Most watches of one stream; another is refused.
+/// Maximum number of watches per stream. Further ones are rejected.
 const WATCHES_PER_STREAM_MAX: usize = 16_384;
-/// Most messages that wait for one watch before it reads history instead.
+/// Maximum messages queued for one watch before it falls back to history.
 const QUEUE_MESSAGES: usize = 256;
-/// Most bytes that wait for one watch before it reads history instead.
+/// Maximum bytes queued for one watch before it falls back to history.
 const QUEUE_BYTES: usize = 4 * 1024 * 1024;
-/// Most bytes that wait for all watches of a stream before they read history instead.
+/// Maximum bytes queued for all watches of a stream before they fall back to history.
 const STREAM_QUEUE_BYTES: usize = 16 * 1024 * 1024;
-/// Responses that wait for the connection.
+/// Capacity of the response channel to the connection.
 const RESPONSES_MAX: usize = 4;
-/// Revisions are gathered into one response up to about so many bytes.
+/// Revisions are batched into one response up to about this size.
 const RESPONSE_BYTES: usize = 512 * 1024;
-/// How often progress is asked for again while some watch is not up to date, and how often
-/// a stream that requires a leader looks whether there is one.
+/// How often progress is requested again while a watch is behind, and how often a stream that requires a
+/// leader checks for one.
 const TICK: Duration = Duration::from_millis(100);
 
-/// The id of what concerns no watch, or all of them.
+/// The watch id of responses that apply to no watch, or to all.
 const NO_WATCH: i64 = -1;
-/// Reasons that etcd gives, word for word.
+/// etcd's exact cancel reasons.
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 
@@ -97,7 +96,7 @@ struct Watch {
     /// First revision that was not delivered yet.
     next_revision: i64,
     budget: Arc<QueueBudget>,
-    /// Ends the wait for its next message, while it is live.
+    /// Aborts the pending receive while the watch is on the live feed.
     live: Option<AbortHandle>,
 }
 
@@ -110,7 +109,7 @@ impl Drop for Watch {
     }
 }
 
-/// The next message of a live watch.
+/// A future for the next message of a live watch.
 struct NextMessage {
     id: i64,
     stream: Option<WatchStream>,
@@ -134,13 +133,13 @@ impl Future for NextMessage {
     }
 }
 
-/// A request for progress that is not answered yet.
+/// A progress request that has not been answered yet.
 struct PendingProgress {
     waiting: BTreeSet<i64>,
     revision: i64,
 }
 
-/// Why a session ends: its client is gone, or is told the status.
+/// The end of a session: the status to send, or `None` if the client is gone.
 struct SessionEnd(Option<Status>);
 
 impl From<Status> for SessionEnd {
@@ -158,7 +157,7 @@ struct Session {
     queued: Arc<AtomicUsize>,
     watches: BTreeMap<i64, Watch>,
     live: FuturesUnordered<Abortable<NextMessage>>,
-    /// Watches that read history, in turn.
+    /// The watches that are catching up from history, served round-robin.
     unsynced: VecDeque<i64>,
     pending_progress: Option<PendingProgress>,
     tick: Interval,
@@ -192,13 +191,13 @@ impl Session {
             () = stopping.cancelled() => into_status(Error::Closed).into(),
         };
         if let Some(status) = status {
-            // A client that takes nothing is not waited for.
+            // Do not wait for a client that is not reading.
             let _ = out.try_send(Err(status));
         }
     }
 
     async fn serve(&mut self, requests: &mut Streaming<Asked>) -> SessionEnd {
-        // A client may say that it asks no more, and go on listening.
+        // A client may half-close the stream and keep receiving.
         let mut requests_open = true;
         loop {
             let (is_behind, is_live) = (!self.unsynced.is_empty(), !self.live.is_empty());
@@ -210,12 +209,12 @@ impl Session {
                         requests_open = false;
                         Ok(())
                     }
-                    // The connection is gone, or speaks nonsense.
+                    // A lost connection or a protocol error.
                     Err(status) => Err(status.into()),
                 },
                 Some(received) = self.live.next(), if is_live => match received {
                     Ok(received) => self.deliver(received).await,
-                    // It was cancelled.
+                    // The watch was cancelled.
                     Err(_) => Ok(()),
                 },
                 () = std::future::ready(()), if is_behind => self.read_history().await,
@@ -280,7 +279,7 @@ impl Session {
         if next_revision > newest { self.go_live(id).await } else { self.mark_unsynced(id) }
     }
 
-    /// Why a watch cannot be.
+    /// The cancel reason if the watch cannot be created.
     fn rejection_reason(&self, requested_id: i64, request: &WatchRequest) -> Option<String> {
         if self.watches.len() >= WATCHES_PER_STREAM_MAX {
             return Some(Error::TooManyRequests.to_string());
@@ -303,7 +302,7 @@ impl Session {
         id
     }
 
-    /// Ends a watch; answers whether there was one.
+    /// Removes a watch and returns whether it existed.
     fn remove_watch(&mut self, id: i64) -> bool {
         self.unsynced.retain(|behind| *behind != id);
         if let Some(pending) = &mut self.pending_progress {
@@ -341,8 +340,7 @@ impl Session {
         self.live.push(Abortable::new(NextMessage { id, stream: Some(stream) }, registration));
     }
 
-    /// Delivers a message of the live feed, and those that wait behind it as far as one
-    /// response goes.
+    /// Delivers a live message, batched with as many queued ones as fit into a response.
     async fn deliver(&mut self, (id, first, mut stream): Received) -> Result<(), SessionEnd> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(()) };
         watch.live = None;
@@ -388,7 +386,7 @@ impl Session {
         }
     }
 
-    /// One step of history for the watch whose turn it is.
+    /// Sends one batch of history to the next unsynced watch.
     async fn read_history(&mut self) -> Result<(), SessionEnd> {
         let Some(id) = self.unsynced.pop_front() else { return Ok(()) };
         let Some(watch) = self.watches.get(&id) else { return Ok(()) };
@@ -411,12 +409,12 @@ impl Session {
             }
         }
         self.send_events(id, events, next).await?;
-        // A long history must not keep a thread from others.
+        // Yield, so that a long history does not starve other tasks.
         tokio::task::yield_now().await;
         if history.is_complete { self.go_live(id).await } else { self.mark_unsynced(id) }
     }
 
-    /// Sends a watch's events, if there are any; everything before `next` is delivered then.
+    /// Sends a watch's events, if any, and marks all revisions before `next` as delivered.
     async fn send_events(&mut self, id: i64, events: Vec<Event>, next: i64) -> Result<(), SessionEnd> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(()) };
         watch.next_revision = next;
@@ -434,7 +432,7 @@ impl Session {
         Ok(())
     }
 
-    /// A watch has everything up to `revision`.
+    /// Handles a progress message: the watch has received all events up to `revision`.
     async fn progress(&mut self, id: i64, revision: i64) -> Result<(), SessionEnd> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(()) };
         watch.next_revision = watch.next_revision.max(revision + 1);
@@ -451,7 +449,7 @@ impl Session {
         self.send(WatchResponse { header, watch_id: id, ..WatchResponse::default() }).await
     }
 
-    /// Answers a request for progress once all watches have it.
+    /// Responds to the pending progress request once all watches have reported progress.
     async fn finish_progress(&mut self) -> Result<(), SessionEnd> {
         let Some(pending) = self.pending_progress.take_if(|pending| pending.waiting.is_empty()) else {
             return Ok(());
@@ -470,7 +468,7 @@ impl Session {
         Ok(())
     }
 
-    /// Tells why a watch ends; a store that closes ends the stream.
+    /// Cancels a watch with `error` as the reason. If the store is closed, ends the whole stream.
     async fn end_watch(&mut self, id: i64, error: Error) -> Result<(), SessionEnd> {
         if error == Error::Closed {
             return Err(into_status(error).into());
@@ -493,8 +491,7 @@ impl Session {
     }
 }
 
-/// Splits a response that is larger than `most` bytes between events; all parts but the last
-/// say that more follows.
+/// Splits a response larger than `bytes_max` at event boundaries. All parts but the last have `fragment` set.
 fn fragments(mut response: WatchResponse, bytes_max: usize) -> Vec<WatchResponse> {
     let size = |event: &mvccpb::Event| event.encoded_len() + 8;
     if bytes_max == usize::MAX || response.events.iter().map(size).sum::<usize>() <= bytes_max {

@@ -1,22 +1,21 @@
-//! From what etcd sends on a watch to the messages of a [`WatchStream`](crate::WatchStream):
-//! one message per revision, each revision once and in order, over any number of broken
-//! connections. A pure state machine.
+//! Reassembles etcd's watch responses into [`WatchStream`](crate::WatchStream) messages: one per revision,
+//! exactly once and in order, across reconnects. A pure state machine.
 
 use crate::kv::{Event, KeyValue, WatchMessage};
 
-/// Most bytes of keys and values in one revision. A larger one ends the watch as lagging.
+/// Maximum size of the keys and values in one revision. A larger one ends the watch as lagging.
 const REVISION_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// One revision held more than a watcher may take up.
+/// A revision exceeded `REVISION_BYTES_MAX`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct TooLarge;
 
-/// What a watch has told and what it is about to tell.
+/// Tracks a watch's position and buffers its incomplete revision.
 #[derive(Debug)]
 pub(super) struct Assembler {
-    /// First revision that was not told; 0 until etcd says what "from now on" is.
+    /// The first undelivered revision. For a watch from now on, 0 until etcd has created it.
     next_revision: i64,
-    /// Changes of one revision, of which more may come.
+    /// The events of a revision that may still be incomplete.
     pending: Vec<Event>,
     pending_bytes: usize,
 }
@@ -27,22 +26,22 @@ impl Assembler {
         Self { next_revision: start_revision.max(0), pending: Vec::new(), pending_bytes: 0 }
     }
 
-    /// Where a new connection has to go on. What came in parts is forgotten and comes again.
+    /// Returns the start revision for a new connection. Discards buffered events, which are resent.
     pub(super) fn resume(&mut self) -> i64 {
         self.pending.clear();
         self.pending_bytes = 0;
         self.next_revision
     }
 
-    /// etcd has created the watch, at this revision.
+    /// Records that etcd created the watch at `revision`.
     pub(super) fn created(&mut self, revision: i64) {
         if self.next_revision == 0 {
             self.next_revision = revision + 1;
         }
     }
 
-    /// Takes changes. etcd tells a revision in one response, or in consecutive fragments of
-    /// one: `complete` says whether this is the last fragment.
+    /// Adds events and appends completed revisions to `messages`. etcd sends a revision in one response or in
+    /// consecutive fragments; `complete` marks the last fragment.
     pub(super) fn push_events(
         &mut self,
         events: Vec<Event>,
@@ -54,7 +53,7 @@ impl Assembler {
             if self.revision().is_some_and(|pending| pending != revision) {
                 self.flush(messages);
             }
-            // Some versions repeat old changes to a watch that begins in the future.
+            // Some etcd versions send older events to a watch that starts at a future revision.
             if revision < self.next_revision {
                 continue;
             }
@@ -70,7 +69,7 @@ impl Assembler {
         Ok(())
     }
 
-    /// etcd says that everything up to `revision` was sent; answers whether that is news.
+    /// Handles a progress notification. Returns `false` if it is ignored as stale or premature.
     pub(super) fn progress(&mut self, revision: i64) -> bool {
         let is_valid =
             self.pending.is_empty() && self.next_revision > 0 && revision + 1 >= self.next_revision;

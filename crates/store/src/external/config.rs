@@ -1,4 +1,4 @@
-//! How to reach an etcd cluster, and why one cannot be used. Values only.
+//! Configuration and connection errors of the external etcd client.
 
 use std::time::Duration;
 
@@ -10,25 +10,25 @@ use crate::kv::Error;
 pub struct ExternalConfig {
     /// Client URLs of its members, `http://host:port` or `https://host:port`.
     pub endpoints: Vec<String>,
-    /// Authority of the members' certificates, PEM; needed for `https://`.
+    /// The CA certificate for verifying the members, as PEM. Required for `https://`.
     pub ca_pem: Option<String>,
-    /// Certificate to show, PEM.
+    /// The client certificate, as PEM.
     pub cert_pem: Option<String>,
-    /// Its key, PEM.
+    /// The client's private key, as PEM.
     pub key_pem: Option<String>,
-    /// Longest time for a connection to come about, TLS included.
+    /// Timeout for connecting, including the TLS handshake.
     pub dial_timeout: Duration,
-    /// Longest time of a request, with all its attempts. Beyond it: [`Error::Timeout`], or
-    /// why the last attempt failed.
+    /// Timeout for a request, including retries. It then fails with [`Error::Timeout`] or the last attempt's
+    /// error.
     pub request_timeout: Duration,
-    /// How often a connection in use is probed. etcd allows no less than 5 s.
+    /// Interval of keep-alive pings on active connections. etcd requires at least 5 s.
     pub keepalive_interval: Duration,
-    /// How long such a probe may take before the connection counts as lost.
+    /// Timeout for a ping, after which the connection is considered lost.
     pub keepalive_timeout: Duration,
 }
 
 impl ExternalConfig {
-    /// Without TLS, with times that suit a data centre.
+    /// A configuration without TLS and with timeouts suited to a data centre.
     #[must_use]
     pub fn new(endpoints: Vec<String>) -> Self {
         Self {
@@ -54,35 +54,35 @@ impl std::fmt::Debug for ExternalConfig {
 /// Why an external etcd cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ExternalError {
-    /// Nowhere to connect to.
+    /// No endpoints are configured.
     #[error("no endpoint of etcd is given")]
     NoEndpoints,
-    /// An endpoint that cannot be one.
+    /// An endpoint URL is invalid.
     #[error("{endpoint:?} is no endpoint of etcd: {reason}")]
     BadEndpoint {
-        /// As it was given.
+        /// The configured URL.
         endpoint: String,
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// TLS without a way to know the server.
+    /// An `https://` endpoint is configured without a CA certificate.
     #[error("{0} needs the certificate of its authority (--datastore-cafile)")]
     NoCa(String),
-    /// Certificates or keys that cannot be used.
+    /// A certificate or key is invalid.
     #[error("TLS to etcd: {0}")]
     Tls(String),
     /// No endpoint answered.
     #[error("etcd cannot be reached: {}", .0.join("; "))]
     Unreachable(Vec<String>),
-    /// An etcd without what is needed.
+    /// The etcd version is unsupported.
     #[error("etcd at {endpoint} has version {version}; 3.4 or newer is needed")]
     TooOld {
-        /// Where it was found.
+        /// The member's URL.
         endpoint: String,
-        /// What it says of itself.
+        /// The version it reports.
         version: String,
     },
-    /// Endpoints that do not belong together.
+    /// Two endpoints belong to different clusters.
     #[error("{0} and {1} are of different etcd clusters")]
     DifferentClusters(String, String),
 }

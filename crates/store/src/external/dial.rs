@@ -29,14 +29,14 @@ use tonic::{
 
 use super::{ExternalConfig, ExternalError};
 
-/// Port of an endpoint that names none.
+/// The default port of an endpoint.
 const CLIENT_PORT: u16 = 2379;
-/// Bytes that etcd may send ahead on one stream.
+/// The HTTP/2 flow-control window per stream.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// Bytes that etcd may send ahead on one connection.
+/// The HTTP/2 flow-control window per connection.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
-/// Prepares a connection to every endpoint; each is made at its first use and again when lost.
+/// Creates a channel per endpoint. Each connects on first use and reconnects when needed.
 pub(super) fn channels(config: &ExternalConfig) -> Result<Vec<(String, Channel)>, ExternalError> {
     if config.endpoints.is_empty() {
         return Err(ExternalError::NoEndpoints);
@@ -81,7 +81,7 @@ fn channel(url: &str, config: &ExternalConfig, tls: &Option<TlsConnector>) -> Re
     Ok(endpoint.connect_with_connector_lazy(dialer))
 }
 
-/// TLS settings, if an authority is given.
+/// Builds the TLS connector, or `None` if no CA is configured.
 fn tls_connector(config: &ExternalConfig) -> Result<Option<TlsConnector>, ExternalError> {
     let Some(ca_pem) = &config.ca_pem else {
         if config.cert_pem.is_some() || config.key_pem.is_some() {
@@ -125,7 +125,7 @@ fn tls_connector(config: &ExternalConfig) -> Result<Option<TlsConnector>, Extern
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// Makes connections to one endpoint.
+/// The connector for one endpoint.
 #[derive(Clone)]
 struct Dialer {
     url: Arc<str>,

@@ -1,7 +1,7 @@
-//! What a gRPC status of etcd says about the request: whether it happened, and why not.
+//! Classifies etcd's gRPC statuses by whether the request was executed.
 //!
-//! What the error is, [`status`](crate::etcd::status) says; here it is about repeating. A
-//! pure function of the status.
+//! [`status`](crate::etcd::status) maps the error itself; this module decides whether a retry is safe. A pure
+//! function of the status.
 
 use tonic::{Code, ConnectError, Status};
 
@@ -10,16 +10,16 @@ use crate::{etcd::status::from_status, kv::Error};
 /// How a request failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// etcd refused it; nothing happened, and asking again gives the same answer.
+    /// etcd rejected the request. It had no effect, and a retry would fail the same way.
     Rejected(Error),
-    /// Nothing happened; another member, or a later moment, may serve it.
+    /// The request was not executed. It may succeed later or on another member.
     NotExecuted(Error),
-    /// It may or may not have happened.
+    /// The request may or may not have been executed.
     Unknown(Error),
 }
 
 impl Failure {
-    /// The error alone.
+    /// Discards the classification.
     pub(super) fn into_error(self) -> Error {
         match self {
             Self::Rejected(error) | Self::NotExecuted(error) | Self::Unknown(error) => error,
@@ -27,15 +27,14 @@ impl Failure {
     }
 }
 
-/// Classifies a status. [`Error::Compacted`] comes without its revision, which etcd does
-/// not tell here.
+/// Classifies a status. [`Error::Compacted`] lacks its revision, which the status does not carry.
 pub(super) fn classify(status: &Status) -> Failure {
     if let Some(refused) = connect_error(status) {
         return Failure::NotExecuted(Error::Unavailable(refused));
     }
     let message = status.message();
     match from_status(status) {
-        // Only said before a request is proposed.
+        // These are only returned before a request is proposed.
         error @ (Error::NoLeader | Error::NotLeader | Error::TooManyRequests) => Failure::NotExecuted(error),
         error @ (Error::LeaderChanged | Error::Timeout | Error::Unhealthy) => Failure::Unknown(error),
         // grpc-go's own limit, before etcd sees the request.
@@ -48,12 +47,12 @@ pub(super) fn classify(status: &Status) -> Failure {
     }
 }
 
-/// Codes of requests whose connection, or whose server, came to an end.
+/// Whether `code` can result from a lost connection or a stopped server.
 fn is_interrupted(code: Code) -> bool {
     matches!(code, Code::Unknown | Code::Internal | Code::Cancelled | Code::Aborted | Code::ResourceExhausted)
 }
 
-/// Why no connection came about, if that is what failed.
+/// The error message, if the status comes from a failure to connect.
 fn connect_error(status: &Status) -> Option<String> {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
@@ -65,7 +64,7 @@ fn connect_error(status: &Status) -> Option<String> {
     None
 }
 
-/// The error of a cancelled watch, by the reason that etcd gives.
+/// Classifies a watch's `cancel_reason`.
 pub(super) fn classify_cancellation(reason: &str) -> Failure {
     // Some versions put the whole gRPC error into it.
     let message = reason.rsplit("desc = ").next().unwrap_or(reason);

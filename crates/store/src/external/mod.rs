@@ -13,7 +13,7 @@
 //! | which version can do what | `version` |
 //! | a watch over broken connections | `watch`, `assemble`, `outbox` |
 //!
-//! It must never repeat a write of which it does not know whether it happened.
+//! It must never retry a write whose outcome is unknown.
 
 mod assemble;
 mod config;
@@ -48,20 +48,20 @@ use crate::{
 
 /// A client of an etcd cluster.
 ///
-/// A watch that would begin at the very revision of a compaction is refused as compacted,
-/// since older versions of etcd lose deletions of that revision.
+/// A watch that starts exactly at the compact revision is rejected as compacted, because older etcd versions
+/// lose the deletions of that revision.
 pub struct External {
     shared: Arc<Shared>,
 }
 
 impl External {
-    /// Connects, and makes sure that at least one endpoint answers and all that do are
-    /// members of one cluster, new enough.
+    /// Connects, and verifies that at least one endpoint responds and that all that do belong to one cluster
+    /// and run a supported version.
     ///
     /// # Errors
     /// See [`ExternalError`].
     pub fn connect(config: ExternalConfig) -> BoxFuture<'static, Result<Arc<Self>, ExternalError>> {
-        // Compiled here, not in each crate that awaits it.
+        // Boxed, so that the future is compiled here and not in every crate that awaits it.
         Box::pin(Self::connect_inner(config))
     }
 
@@ -95,12 +95,12 @@ impl External {
         for failure in &failures {
             tracing::warn!("an endpoint of etcd does not answer: {failure}");
         }
-        // Several clients of one cluster spread over its members.
+        // Pick a random member to spread clients over the cluster.
         shared.pool.set_current(reachable[rand::random_range(0..reachable.len())]);
         Ok(Arc::new(Self { shared: Arc::new(shared) }))
     }
 
-    /// Ends all watches with [`Error::Closed`] and refuses what comes later.
+    /// Ends all watches with [`Error::Closed`] and rejects further requests.
     pub fn shutdown(&self) {
         self.shared.stop.cancel();
     }
@@ -110,7 +110,7 @@ impl External {
     }
 }
 
-/// A failure of an endpoint, which is named once.
+/// Formats an endpoint's error, prefixed with its URL unless it already is.
 fn endpoint_error(url: &str, status: &Status) -> String {
     let error = failure::classify(status).into_error();
     let text = if let Error::Unavailable(reason) = error { reason } else { status.message().to_owned() };

@@ -1,4 +1,4 @@
-//! The queue of one watcher: bounded in messages and bytes, never waited for.
+//! A watcher's queue, bounded in messages and bytes. Sending never blocks.
 
 use std::collections::VecDeque;
 
@@ -12,29 +12,29 @@ use crate::{
 /// The sending end of a [`WatchStream`].
 pub(super) struct Outbox {
     sender: mpsc::Sender<Result<WatchMessage, Error>>,
-    /// Sizes of the messages that wait, oldest first.
+    /// Sizes of the queued messages, oldest first.
     queued: VecDeque<usize>,
     queued_bytes: usize,
 }
 
 impl Outbox {
-    /// A queue of [`QUEUE_MESSAGES_MAX`] messages, and a place for the reason of its end.
+    /// Creates a queue for [`QUEUE_MESSAGES_MAX`] messages, plus one slot for the final error.
     pub(super) fn new() -> (Self, WatchStream) {
         let (sender, receiver) = mpsc::channel(QUEUE_MESSAGES_MAX + 1);
         (Self { sender, queued: VecDeque::new(), queued_bytes: 0 }, receiver)
     }
 
-    /// Waits until nobody listens any more.
+    /// Waits until the receiver is dropped.
     pub(super) async fn closed(&self) {
         self.sender.closed().await;
     }
 
-    /// Whether nobody listens any more.
+    /// Whether the receiver was dropped.
     pub(super) fn is_closed(&self) -> bool {
         self.sender.is_closed()
     }
 
-    /// Queues a message; answers whether the watch goes on. A full queue ends it with
+    /// Queues a message and returns whether the watch continues. A full queue ends it with
     /// [`Error::WatchLagging`].
     pub(super) fn send(&mut self, message: WatchMessage) -> bool {
         let free = self.sender.capacity();
@@ -52,9 +52,9 @@ impl Outbox {
         !matches!(self.sender.try_send(Ok(message)), Err(TrySendError::Closed(_)))
     }
 
-    /// Says why the watch ends.
+    /// Sends the error that ends the watch.
     pub(super) fn end(&self, error: Error) {
-        // Whoever watched may be gone.
+        // The receiver may be gone.
         let _ = self.sender.try_send(Err(error));
     }
 }

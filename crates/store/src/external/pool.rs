@@ -1,7 +1,6 @@
-//! The members of the cluster, of which one is used until it fails: then the next.
+//! Failover between cluster members: one is used until it fails, then the next.
 //!
-//! What may have happened is not asked again: only reads, and requests of which it is
-//! certain that nothing came of them, are repeated, until their time is up.
+//! Only idempotent requests and those known not to have been executed are retried, until their deadline.
 
 use std::{
     future::Future,
@@ -15,19 +14,19 @@ use tonic::{Request, Response, Status, metadata::MetadataValue, transport::Chann
 use super::failure::{self, Failure};
 use crate::kv::Error;
 
-/// How long one member may take to answer what another could answer too.
+/// Timeout per attempt if the request can be retried on another member.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause after every member failed, before the first is asked again; it doubles each time.
+/// Initial backoff after all members have failed. It doubles each round.
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// Longest such pause.
+/// Maximum backoff.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Which requests may be sent again.
+/// When a request may be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RetryPolicy {
-    /// Those that change nothing, or the same twice as once.
+    /// Even if the outcome is unknown: for reads and other idempotent requests.
     Always,
-    /// All others: only when nothing came of it.
+    /// Only if the request is known not to have been executed.
     IfNotExecuted,
 }
 
@@ -37,7 +36,7 @@ pub(super) struct Member {
     pub(super) channel: Channel,
 }
 
-/// All members.
+/// The cluster's members, and which one is in use.
 pub(super) struct Pool {
     members: Vec<Member>,
     current: AtomicUsize,
@@ -45,7 +44,7 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    /// At least one member, by URL and channel.
+    /// Creates a pool from pairs of URL and channel. There must be at least one.
     pub(super) fn new(channels: Vec<(String, Channel)>, request_timeout: Duration) -> Self {
         let members = channels.into_iter().map(|(url, channel)| Member { url, channel }).collect();
         Self { members, current: AtomicUsize::new(0), request_timeout }
@@ -56,18 +55,18 @@ impl Pool {
         &self.members
     }
 
-    /// The member in use, and its number.
+    /// The member in use, with its index.
     pub(super) fn current(&self) -> (usize, &Member) {
         let index = self.current.load(Ordering::Relaxed) % self.members.len();
         (index, &self.members[index])
     }
 
-    /// Uses a member from now on.
+    /// Switches to the member at `index`.
     pub(super) fn set_current(&self, index: usize) {
         self.current.store(index, Ordering::Relaxed);
     }
 
-    /// A member failed: unless somebody did so already, uses the next one.
+    /// Switches from the failed member at `index` to the next, unless another caller already has.
     pub(super) fn fail_over(&self, index: usize) {
         let next = (index + 1) % self.members.len();
         if self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed).is_ok()
@@ -81,12 +80,12 @@ impl Pool {
         }
     }
 
-    /// Longest time of a request, all attempts together.
+    /// The timeout for a request, including retries.
     pub(super) fn request_timeout(&self) -> Duration {
         self.request_timeout
     }
 
-    /// Makes a request, of the next member too if the one in use fails and `repeat` allows it.
+    /// Sends a request, failing over to the next member as far as `retry` allows.
     pub(super) async fn call<T, F>(&self, retry: RetryPolicy, send: impl Fn(Channel) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -121,7 +120,7 @@ impl Pool {
     }
 }
 
-/// Pauses that double from [`PAUSE_MIN`] to [`PAUSE_MAX`].
+/// Exponential backoff from [`BACKOFF_MIN`] to [`BACKOFF_MAX`].
 #[derive(Debug)]
 pub(super) struct Backoff(Duration);
 
@@ -132,19 +131,18 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// Length of the next pause.
     pub(super) fn next_delay(&self) -> Duration {
         self.0
     }
 
-    /// Pauses.
+    /// Sleeps, and doubles the next delay.
     pub(super) async fn sleep(&mut self) {
         let delay = self.0;
         self.0 = (delay * 2).min(BACKOFF_MAX);
         sleep(delay).await;
     }
 
-    /// Pauses, unless it would be past `deadline` then.
+    /// Sleeps and returns `true`, unless the delay would reach `deadline`.
     async fn sleep_before(&mut self, deadline: Instant) -> bool {
         let in_time = Instant::now() + self.0 < deadline;
         if in_time {
@@ -154,8 +152,8 @@ impl Backoff {
     }
 }
 
-/// A request that a member without a leader shall refuse at once, rather than keep waiting
-/// or, for a watch, silent.
+/// Builds a request that a member without a leader rejects at once, instead of blocking it or leaving a watch
+/// silent.
 pub(super) fn require_leader<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
@@ -176,8 +174,8 @@ mod tests {
         Pool::new((0..members).map(channel).collect(), Duration::from_secs(10))
     }
 
-    /// Makes a request that is answered by `answers` in turn, the last one for ever. Gives the
-    /// outcome and which members were asked.
+    /// Sends a request whose attempts get `responses` in order, repeating the last. Returns the result and
+    /// the members that were tried.
     async fn outcome(
         pool: &Pool,
         retry: RetryPolicy,

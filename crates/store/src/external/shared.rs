@@ -1,5 +1,5 @@
-//! What the requests and watches of one client share: the members, what is known of the
-//! cluster, and who is to be asked for progress.
+//! State shared by a client's requests and watches: the member pool, cached cluster information, and watch
+//! groups.
 
 use std::sync::{
     Arc, Weak,
@@ -31,29 +31,28 @@ use crate::{
     kv::{Error, KeyRange, RangeRequest, RangeResponse, WatchRequest},
 };
 
-/// Largest answer that is accepted, in bytes, as by etcd's own clients; a larger one is an
-/// error.
+/// Maximum response size, as in etcd's own clients. A larger response is an error.
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
-/// A key that is never written, for questions about revisions. It lies below the prefix of
-/// the API server, so that a user who may read only that can ask.
+/// A key that is never written, used to probe revisions. It is under the API server's prefix, so that a user
+/// restricted to that prefix can read it.
 const PROBE_KEY: &[u8] = b"/coracle/none";
 
-/// What requests and watches share.
+/// State shared by requests and watches.
 pub(super) struct Shared {
     pub(super) pool: Pool,
     /// The cluster that all members must belong to.
     pub(super) cluster_id: AtomicU64,
-    /// Revision of the newest compaction known of.
+    /// The highest known compact revision.
     pub(super) compacted: AtomicI64,
-    /// Whether a member was met whose progress cannot be relied on.
+    /// Whether any member seen so far has unreliable progress notifications.
     pub(super) unreliable_progress: AtomicBool,
-    /// Who to ask for progress, by group.
+    /// Each watch's group, and the handle that makes it request progress.
     pub(super) groups: Mutex<Vec<(u64, Weak<Notify>)>>,
     pub(super) stop: CancellationToken,
 }
 
 impl Shared {
-    /// Nothing known yet.
+    /// Creates the state before any member has been contacted.
     pub(super) fn new(pool: Pool) -> Self {
         Self {
             pool,
@@ -65,7 +64,7 @@ impl Shared {
         }
     }
 
-    /// Records what a member says of itself.
+    /// Validates and records a member's version and cluster id.
     pub(super) fn check_status(
         &self,
         url: &str,
@@ -88,8 +87,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Asks a member who it is before it is trusted with a watch: it may have been down at
-    /// the start, or replaced since.
+    /// Checks a member's status before opening a watch on it: it may have been down at startup, or replaced
+    /// since.
     pub(super) async fn verify_member(&self, member: usize) -> Result<(), Failure> {
         let member = &self.pool.members()[member];
         match member_status(member.channel.clone()).await {
@@ -98,7 +97,7 @@ impl Shared {
                 .map_err(|error| Failure::NotExecuted(Error::Unavailable(error.to_string()))),
             Err(status) => match failure::classify(&status) {
                 Failure::Rejected(_) => {
-                    // Its version is not ours to know.
+                    // The status call was denied, so the version is unknown.
                     self.unreliable_progress.store(true, Ordering::Relaxed);
                     Ok(())
                 }
@@ -113,7 +112,7 @@ impl Shared {
         groups.push((group, Arc::downgrade(progress_requested)));
     }
 
-    /// Remembers a compaction.
+    /// Records a compact revision.
     pub(super) fn record_compaction(&self, revision: i64) {
         self.compacted.fetch_max(revision, Ordering::Relaxed);
     }
@@ -129,8 +128,7 @@ impl Shared {
         Ok(convert::range_response_from_pb(response.await?))
     }
 
-    /// The revision of the newest compaction, which etcd tells nobody who does not run
-    /// into it.
+    /// Probes for the compact revision, which etcd reveals only to requests for compacted history.
     pub(super) async fn compact_revision(&self) -> Result<i64, Error> {
         let known = self.compacted.load(Ordering::Relaxed);
         let mut read = RangeRequest::new(KeyRange::Key(Bytes::from_static(PROBE_KEY)));
@@ -146,7 +144,7 @@ impl Shared {
         }
     }
 
-    /// Completes an error about compacted history with the revision.
+    /// Fills in the missing revision of a `Compacted` error.
     pub(super) async fn fill_compact_revision(&self, error: Error) -> Error {
         match error {
             Error::Compacted { compact_revision: 0 } => match self.compact_revision().await {

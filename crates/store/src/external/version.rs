@@ -1,4 +1,4 @@
-//! Which etcd can do what, by the version that a member says it has. Pure.
+//! Feature detection by the etcd version that a member reports. Pure.
 
 /// A version of etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -7,13 +7,12 @@ pub(super) struct Version(u32, u32, u32);
 impl Version {
     /// The oldest one that is supported.
     const OLDEST: Self = Self(3, 4, 0);
-    /// From these patch releases on, an answer to a question for progress on a watch comes
-    /// after everything that it speaks of. kube-apiserver asks for the same ones before it
-    /// serves consistent reads from its cache.
+    /// From these patch releases on, a progress response never overtakes the events it covers. kube-apiserver
+    /// requires the same releases to serve consistent reads from its cache.
     const PROGRESS_FIX_3_4: Self = Self(3, 4, 31);
     const PROGRESS_FIX_3_5: Self = Self(3, 5, 13);
 
-    /// Reads `major.minor.patch`; what follows, such as `-rc.1`, is left out.
+    /// Parses `major.minor.patch`, ignoring a suffix such as `-rc.1`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut numbers = text.split(['.', '-', '+']).map(|part| part.parse().ok());
         Some(Self(numbers.next()??, numbers.next()??, numbers.next()??))

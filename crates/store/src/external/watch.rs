@@ -1,8 +1,8 @@
-//! One watch over as many connections as it takes.
+//! A watch that resumes across reconnects.
 //!
-//! Each watch has a gRPC stream of its own, so that a slow one cannot delay others inside
-//! etcd. A stream that breaks is opened again, at another member if there is one, after the
-//! last revision that was told; only compaction, a refusal or a slow reader ends a watch.
+//! Each watch has its own gRPC stream, so that a slow one cannot delay others inside etcd. A broken stream is
+//! reopened, on another member if there is one, after the last delivered revision. Only compaction, a
+//! rejection or a slow reader ends a watch.
 
 use std::sync::Arc;
 
@@ -27,11 +27,11 @@ use crate::{
     kv::{Error, KeyRange, RangeRequest, WatchMessage, WatchRequest, WatchStream},
 };
 
-/// Requests that may wait on one watch stream; a further question for progress is dropped,
-/// since those before it will be answered.
+/// Capacity of a stream's request queue. Further progress requests are dropped, since the queued ones will be
+/// answered.
 const REQUESTS_MAX: usize = 4;
 
-/// Opens a watch and answers when etcd has created it.
+/// Opens a watch and returns once etcd has created it.
 pub(super) async fn open(shared: Arc<Shared>, request: WatchRequest) -> Result<WatchStream, Error> {
     let (outbox, stream) = Outbox::new();
     let progress_requested = Arc::new(Notify::new());
@@ -46,7 +46,7 @@ pub(super) async fn open(shared: Arc<Shared>, request: WatchRequest) -> Result<W
         shared,
     };
     if wire::is_empty(&watch.request.range) {
-        // etcd refuses to watch nothing; here it is a watch that has nothing to tell.
+        // etcd rejects an empty range; here it is a watch that never yields events.
         tokio::spawn(async move { watch.idle().await });
         return Ok(stream);
     }
@@ -60,7 +60,7 @@ struct Watch {
     request: WatchRequest,
     assembler: Assembler,
     outbox: Outbox,
-    /// Somebody wants to know how far the watch is.
+    /// Notified to send a progress request.
     progress_requested: Arc<Notify>,
 }
 
@@ -72,12 +72,12 @@ struct Connection {
     responses: Streaming<pb::WatchResponse>,
 }
 
-/// What a response means for the watch.
+/// What to do after handling a response.
 enum Step {
     Continue,
-    /// It is over, for a reason unless nobody listens.
+    /// End the watch, sending the error if there is one.
     End(Option<Error>),
-    /// This connection is over.
+    /// The connection failed.
     Reconnect(Error),
 }
 
@@ -101,7 +101,7 @@ impl Watch {
         }
     }
 
-    /// Opens a stream at the member in use, after what was told already.
+    /// Opens a stream on the current member, resuming after the last delivered revision.
     async fn connect(&mut self) -> Result<Connection, Failure> {
         let (member, target) = self.shared.pool.current();
         let connected = self.connect_to(member, target.channel.clone()).await;
@@ -136,10 +136,9 @@ impl Watch {
         Ok(Connection { member, requests, responses })
     }
 
-    /// Finds out whether changes from `from` on may be compacted away. etcd creates such a
-    /// watch and cancels it later; but of a watch from the very revision of a compaction, many
-    /// versions lose deletions, so this is refused too. What is asked is whether the state
-    /// before `from` can be read, of the member that watches.
+    /// Checks whether events from `from` on may have been compacted, by reading the previous revision on the
+    /// same member. etcd would create such a watch and cancel it later. A watch from exactly the compact
+    /// revision is rejected too, because many versions lose its deletions.
     async fn check_start(&self, from: i64, channel: Channel) -> Result<(), Failure> {
         if from <= 1 {
             return Ok(());
@@ -154,7 +153,7 @@ impl Watch {
                 Err(Failure::Rejected(Error::Compacted { compact_revision }))
             }
             Err(failure @ (Failure::NotExecuted(_) | Failure::Unknown(_))) => Err(failure),
-            // A refusal for another reason is the watch's to tell.
+            // Other rejections are left for the watch itself to report.
             Ok(_) | Err(Failure::Rejected(_)) => Ok(()),
         }
     }
@@ -166,7 +165,7 @@ impl Watch {
                 () = self.outbox.closed() => return,
                 () = stop.cancelled() => Step::End(Some(Error::Closed)),
                 () = self.progress_requested.notified() => {
-                    // A full queue holds the same question.
+                    // A full queue already holds a progress request.
                     let _ = connection.requests.try_send(wire::progress_request());
                     Step::Continue
                 }
@@ -192,7 +191,7 @@ impl Watch {
         }
     }
 
-    /// Connects again, for as long as it takes.
+    /// Reconnects with backoff and no deadline. Returns `None` if the watch has ended.
     async fn reconnect(&mut self) -> Option<Connection> {
         let shared = self.shared.clone();
         let mut backoff = Backoff::default();
@@ -222,7 +221,7 @@ impl Watch {
         }
     }
 
-    /// Waits for the end of a watch of nothing.
+    /// Keeps a watch on an empty range open until it is dropped or the client shuts down.
     async fn idle(&mut self) {
         tokio::select! {
             () = self.outbox.closed() => {}
@@ -269,7 +268,7 @@ impl Watch {
     }
 }
 
-/// What a failed stream means: a refusal is final, all else is tried again.
+/// A rejection ends the watch; any other failure reconnects.
 fn on_failure(failure: Failure) -> Step {
     match failure {
         Failure::Rejected(error) => Step::End(Some(error)),

@@ -1,5 +1,4 @@
-//! What a client of etcd says and reads beyond the plain translation of
-//! [`convert`]. Pure.
+//! Client-side message helpers beyond the plain conversions of [`convert`]. Pure.
 
 use crate::{
     etcd::{
@@ -18,8 +17,8 @@ pub(super) fn is_empty(range: &KeyRange) -> bool {
     }
 }
 
-/// A watch from `start_revision` on, in fragments and with progress: the first bounds
-/// messages, the second lets a watch of quiet keys resume after others' compactions.
+/// Builds a watch request from `start_revision`. Fragmentation bounds the message size, and progress
+/// notifications let a watch of idle keys resume after a compaction.
 pub(super) fn watch(request: &WatchRequest, start_revision: i64) -> pb::WatchRequest {
     let create = pb::WatchCreateRequest {
         start_revision,
@@ -30,17 +29,17 @@ pub(super) fn watch(request: &WatchRequest, start_revision: i64) -> pb::WatchReq
     pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
-/// Asks a watch stream how far it is.
+/// Builds a progress request for a watch stream.
 pub(super) fn progress_request() -> pb::WatchRequest {
     pb::WatchRequest { request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})) }
 }
 
-/// The revision that a header tells.
+/// The header's revision, or 0 without a header.
 pub(super) fn revision(header: Option<&pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
-/// What is left of a lease; etcd says a negative time of one that it does not know.
+/// Converts a time-to-live response. etcd reports an unknown lease as a negative TTL.
 pub(super) fn lease_info(response: pb::LeaseTimeToLiveResponse) -> Result<LeaseInfo, Error> {
     if response.ttl < 0 {
         return Err(Error::LeaseNotFound);

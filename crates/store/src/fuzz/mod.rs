@@ -1,6 +1,5 @@
-//! What arrives from outside, thrown at the code that reads it: for cargo-fuzz, and for the
-//! ordinary tests over a kept corpus. Nothing here may panic, whatever the bytes; what is
-//! accepted must survive being written and read again.
+//! Fuzz entry points for the code that parses untrusted input, used by cargo-fuzz and by the corpus tests. No
+//! input may cause a panic, and accepted input must round-trip.
 #![allow(clippy::missing_panics_doc, reason = "panicking is how a fuzz function tells what it found")]
 
 #[cfg(test)]
@@ -31,8 +30,8 @@ use crate::{
     raft::{self, Entry, LogId, Payload, codec},
 };
 
-/// A request as a client may send it: the first byte says of which kind, the rest is the
-/// message. What the checks let pass is run by a store.
+/// Fuzzes client requests: the first byte selects the type, the rest is the protobuf message. Requests that
+/// pass validation are applied to a store.
 pub fn request(data: &[u8]) {
     let Some((kind, message)) = data.split_first() else { return };
     let message = Bytes::copy_from_slice(message);
@@ -51,7 +50,7 @@ pub fn request(data: &[u8]) {
         4 => {
             if let Ok(watch) = pb::WatchCreateRequest::decode(message) {
                 let request = convert::watch_from_pb(watch, 1);
-                // Either answer is fine.
+                // Any result is fine.
                 let _ = check::key_range(&request.range);
                 let _ = convert::watch_to_pb(&request);
             }
@@ -67,14 +66,14 @@ pub fn request(data: &[u8]) {
     if let Some(Ok(txn)) = txn
         && check::txn(&txn).is_ok()
     {
-        // As it arrives at another etcd.
+        // Round-trip through protobuf, as if sent to an external etcd.
         let again = convert::txn_from_pb(convert::txn_to_pb(&txn));
         assert!(again.is_ok_and(|again| check::txn(&again).is_ok()));
         run(vec![Command::Txn(txn)]);
     }
 }
 
-/// Runs commands on a store with a few keys and a lease, as they come out of the log.
+/// Encodes and decodes commands as the log would, and applies them to a store with a few keys and a lease.
 fn run(commands: Vec<Command>) {
     let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
     let disk = Disk::open(Source::memory(), 1 << 20);
@@ -111,8 +110,8 @@ fn round_trip(command: Command) -> Command {
     }
 }
 
-/// A record as the disk may give it back: the first byte says of which kind, the rest is
-/// the record. What is accepted is the same once it was written again.
+/// Fuzzes on-disk records: the first byte selects the type, the rest is the record. Accepted records must
+/// round-trip.
 pub fn record(data: &[u8]) {
     let Some((kind, record)) = data.split_first() else { return };
     match kind % 9 {
@@ -155,7 +154,7 @@ pub fn record(data: &[u8]) {
             }
         }
         6 => {
-            // Only that it does not panic: it is written with other rows.
+            // Only check for panics: `Meta` is written together with other rows.
             let _ = Meta::decode(record);
             let _ = Meta::decode_alarms(record);
         }
@@ -164,7 +163,7 @@ pub fn record(data: &[u8]) {
             let each = |section, key: &[u8], value: &[u8]| summary.row(section, key, value);
             let _ = snapshot::read(record, record.len() as u64, each);
         }
-        // Either answer is fine.
+        // Any result is fine.
         _ => drop(raft::damaged_log(record)),
     }
 }

@@ -1,5 +1,5 @@
-//! The fuzz functions over the kept corpus, and over small damages of each of its files.
-//! `FUZZ_SECONDS=60 cargo test -p coracle-store --lib fuzz` goes on for a minute with each.
+//! Runs the fuzz functions on the checked-in corpus and on small mutations of it. `FUZZ_SECONDS=60 cargo test
+//! -p coracle-store --lib fuzz` runs each for a minute.
 
 use coracle_corpus::Random;
 

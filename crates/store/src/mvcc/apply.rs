@@ -1,8 +1,7 @@
-//! What a command does to the state. Deterministic: every member that applies the same
-//! commands in the same order gets the same state, revisions included.
+//! Applies commands to the state. Deterministic: members that apply the same commands in the same order get
+//! the same state, revisions included.
 //!
-//! Conditions and refusals are settled before the first change, so a refused transaction
-//! changes nothing.
+//! Comparisons and validation run before the first change, so a rejected transaction has no effect.
 
 use std::{cmp::Ordering, sync::Arc};
 
@@ -23,16 +22,16 @@ use crate::{
     lessor::{LeaseEffect, LeaseTtl},
 };
 
-/// What a command did, for those who are not its caller.
+/// A command's side effects, for the watchers and the lessor.
 #[derive(Default)]
 pub(crate) struct Effects {
     /// Changes of keys, all of one revision.
     pub(crate) changes: Vec<Arc<Record>>,
-    /// Leases that began or ended.
+    /// Leases that were granted or revoked.
     pub(crate) leases: Vec<LeaseEffect>,
 }
 
-/// Applies one command. `index` is its place in the log.
+/// Applies the command at log index `index`.
 pub(crate) fn apply(state: &mut State, index: u64, command: &Command) -> Result<(Reply, Effects), Fault> {
     let mut effects = Effects::default();
     let reply = match command {
@@ -60,7 +59,7 @@ pub(crate) fn apply(state: &mut State, index: u64, command: &Command) -> Result<
     Ok((reply, effects))
 }
 
-/// What no alarm allows: writing more. Deleting and compacting make room, so they go on.
+/// Fails if an alarm is active. Deletes and compactions skip this check, since they free space.
 fn check_alarms(state: &State) -> Result<(), Error> {
     match state.meta.alarms.iter().map(|(_, kind)| kind).max() {
         None => Ok(()),
@@ -94,8 +93,8 @@ fn grant(state: &mut State, index: u64, id: i64, ttl_s: i64, effects: &mut Effec
     Ok(Lease { id, ttl_s })
 }
 
-/// An id that no lease has, from the log index: the same on every member, never the same
-/// twice, and spread out so that it does not meet those that people choose.
+/// Derives an unused lease id from the log index, so that it is deterministic and not repeated. It is hashed
+/// to avoid collisions with client-chosen ids.
 fn choose_lease_id(state: &State, index: u64) -> i64 {
     let mut n = index;
     loop {
@@ -148,8 +147,8 @@ fn apply_txn(
     Ok(Ok(response))
 }
 
-/// A transaction that changes nothing, as far as it needs the state. The rest may take long,
-/// and is done by [`answer`](Self::answer) while others write.
+/// A read-only transaction, prepared under the state lock. The scans may be slow, so
+/// [`execute`](Self::execute) runs them without the lock.
 pub(crate) struct ReadTxn<'t> {
     revision: i64,
     succeeded: bool,
@@ -161,7 +160,7 @@ enum Read<'t> {
     Txn(ReadTxn<'t>),
 }
 
-/// Begins a transaction that changes nothing.
+/// Prepares a read-only transaction.
 pub(crate) fn read_txn<'t>(state: &State, txn: &'t TxnRequest) -> Result<Result<ReadTxn<'t>, Error>, Fault> {
     let mut branches = Vec::new();
     choose_branches(state, txn, &mut branches)?;
@@ -192,7 +191,7 @@ fn read_branch<'t, 'a>(
 }
 
 impl ReadTxn<'_> {
-    /// Reads what it asks for.
+    /// Runs the scans and builds the response.
     pub(crate) fn execute(self) -> Result<TxnResponse, Fault> {
         let Self { revision, succeeded, reads } = self;
         let responses = reads.into_iter().map(|read| match read {
@@ -203,8 +202,8 @@ impl ReadTxn<'_> {
     }
 }
 
-/// Settles which branch of each transaction runs, outermost first, in the order in which
-/// they will be run. All comparisons see the state before the transaction, as etcd's do.
+/// Evaluates the comparisons of a transaction and its nested ones, and records the branches taken in
+/// execution order. As in etcd, all comparisons see the state before the transaction.
 fn choose_branches(state: &State, txn: &TxnRequest, branches: &mut Vec<bool>) -> Result<(), Fault> {
     let mut holds = true;
     for compare in &txn.compare {
@@ -222,7 +221,7 @@ fn choose_branches(state: &State, txn: &TxnRequest, branches: &mut Vec<bool>) ->
     Ok(())
 }
 
-/// The operations that run, by what [`choose`] settled.
+/// Returns the next branch that [`choose_branches`] recorded, with its operations.
 fn branch<'t, 'a>(txn: &'t TxnRequest, branches: &mut impl Iterator<Item = &'a bool>) -> (bool, &'t [Op]) {
     let holds = branches.next().copied().unwrap_or_default();
     (holds, if holds { &txn.success } else { &txn.failure })
@@ -271,7 +270,7 @@ fn holds(result: CompareResult, ordering: Ordering) -> bool {
     }
 }
 
-/// What only the state can refuse.
+/// Validates the chosen branches against the current state.
 fn check_txn<'a>(
     state: &State,
     txn: &TxnRequest,
@@ -301,7 +300,7 @@ fn check_put(state: &State, put: &PutRequest) -> Result<Option<Error>, Fault> {
     Ok(None)
 }
 
-/// Makes changes, all of one revision, which is taken only if there are any.
+/// Writes the changes of one revision. The revision advances only if there are any.
 struct Writer<'s> {
     state: &'s mut State,
     revision: i64,

@@ -1,5 +1,4 @@
-//! Copies of the whole state: into a new file that takes the old one's place, into a
-//! snapshot, and from a snapshot into a new file.
+//! Copies the whole state, for defragmentation and for saving and restoring snapshots.
 
 use std::{
     fs::{self, File},
@@ -19,10 +18,10 @@ use crate::{
     fault::Fault,
 };
 
-/// Name of the copy until it takes the old file's place. One that is found was not finished.
+/// The temporary file of a defragmentation. A leftover one is incomplete.
 const COPY_FILE: &str = "state.redb.new";
 
-/// Which database is read, and those that are still read but were replaced.
+/// Tracks the readers of the current database, and of replaced ones that are still in use.
 #[derive(Default)]
 pub(crate) struct Generation {
     token: Arc<()>,
@@ -30,13 +29,12 @@ pub(crate) struct Generation {
 }
 
 impl Generation {
-    /// Whoever reads the database of now holds this while it does.
+    /// The token that a reader holds while it uses the current database.
     pub(super) fn token(&self) -> Arc<()> {
         self.token.clone()
     }
 
-    /// Keeps a database that was replaced until nobody reads it. Closes all if there is
-    /// none to keep.
+    /// Keeps a replaced database open until it has no readers. `None` closes all retired databases.
     pub(super) fn retire(&mut self, database: Option<Database>) {
         match database {
             Some(database) => self.retired.push((database, std::mem::take(&mut self.token))),
@@ -51,19 +49,19 @@ impl Generation {
 }
 
 impl Disk {
-    /// Copies everything into a new file, which takes the place of the old one. Nothing may
-    /// be written meanwhile; what reads goes on reading the old file.
+    /// Copies all rows into a new file that replaces the old one. There must be no concurrent writes;
+    /// existing readers keep using the old file.
     pub(super) fn defragment(&self) -> Result<(), Fault> {
         let Some(path) = self.db.path() else { return Ok(()) };
         let directory = path.parent().unwrap_or(Path::new("."));
         let new_path = directory.join(COPY_FILE);
         let io = |e: std::io::Error| Fault::from(redb::StorageError::Io(e));
-        // Nothing may fail once the copy has the old file's name.
+        // Open the directory now: nothing may fail after the rename.
         let dir_file = File::open(directory).map_err(io)?;
         remove_if_exists(&new_path).map_err(io)?;
         let copied = self.copy_to(&new_path);
         if copied.is_err() {
-            // The disk may be full; what was copied so far only makes that worse.
+            // The disk may be full, and a partial copy makes that worse.
             let _ = fs::remove_file(&new_path);
         }
         let new = copied?;
@@ -75,7 +73,7 @@ impl Disk {
         }
         generation.reap();
         drop(generation);
-        // Until this is done, a power loss brings the old file back: the log is not purged.
+        // Until this sync, a power loss brings back the old file, so the log is not purged before it.
         self.db.backend().with_retries(|| dir_file.sync_all()).map_err(io)
     }
 
@@ -101,7 +99,7 @@ fn remove_if_exists(path: &Path) -> std::io::Result<()> {
 }
 
 impl View {
-    /// Calls `each` for every row, as a snapshot has them, until it says that it is enough.
+    /// Calls `each` for every row in snapshot encoding, stopping at the first error.
     pub(crate) fn rows<E: From<Fault>>(
         &self,
         mut each: impl FnMut(Section, &[u8], &[u8]) -> Result<(), E>,
@@ -138,7 +136,7 @@ impl View {
     }
 }
 
-/// A state file that is being made of a snapshot's rows.
+/// Builds a new state file from a snapshot's rows.
 pub(crate) struct Restorer {
     db: Db,
     txn: redb::WriteTransaction,
@@ -146,14 +144,14 @@ pub(crate) struct Restorer {
 }
 
 impl Restorer {
-    /// Begins the file in a directory that has none.
+    /// Creates the state file in a directory that has none.
     pub(crate) fn new(directory: &Path, cache_bytes: usize) -> Result<Self, Fault> {
         let db = Db::open(Source::File(directory.join(STATE_FILE)), cache_bytes, u64::MAX)?;
         let txn = db.write()?;
         Ok(Self { db, txn, meta: None })
     }
 
-    /// Adds a row. Of what the old cluster was, only revisions are kept.
+    /// Adds a row. Of the old cluster's metadata, only the revisions are kept.
     pub(crate) fn row(&mut self, section: Section, key: &[u8], value: &[u8]) -> Result<(), ReadError> {
         let damaged = || ReadError::Damaged("a key has the wrong size");
         let done = match section {
@@ -184,14 +182,14 @@ impl Restorer {
         Ok(done.map_err(Fault::from)?)
     }
 
-    /// Ends the file: its revision is moved on by `bump`, and if that is not 0 everything
-    /// before counts as compacted, so that whoever saw a later state learns of it.
+    /// Commits the file and returns its revision, advanced by `bump`. A non-zero `bump` also marks all
+    /// earlier revisions compacted, so that clients that saw a later state notice the restore.
     pub(crate) fn finish(self, bump: i64) -> Result<i64, ReadError> {
         let old = self.meta.ok_or(ReadError::Damaged("it lacks its state record"))?;
         let revision = old.revision.saturating_add(bump.max(0));
         let compact_revision = if bump > 0 { revision } else { old.compact_revision };
         let meta = Meta { revision, compact_revision, compacted: old.compacted, ..Meta::default() };
-        // Tables that had no row must be there all the same.
+        // Create the tables that got no rows.
         self.txn.open_table(REVS).map_err(Fault::from)?;
         self.txn.open_table(KEYS).map_err(Fault::from)?;
         self.txn.open_table(LEASES).map_err(Fault::from)?;
@@ -203,7 +201,7 @@ impl Restorer {
     }
 }
 
-/// What a snapshot says of itself, gathered row by row.
+/// A snapshot's metadata and key count, accumulated row by row.
 #[derive(Default)]
 pub(crate) struct Summary {
     pub(crate) meta: Option<Meta>,

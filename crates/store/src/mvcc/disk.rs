@@ -1,9 +1,8 @@
-//! The state file: every revision's changes, the newest head of every key, leases, and one
-//! record that says up to where all of it goes.
+//! The state file: every revision's changes, the latest head of every key, the leases, and a metadata record
+//! with the applied log id.
 //!
-//! It is written only by [`Disk::write`], in commits of a whole memtable each, so what it
-//! holds is always the state at some log index. What is read goes through a [`View`], a
-//! snapshot that stays as it was while newer commits happen.
+//! Only [`Disk::write`] updates it, one whole memtable per commit, so it always holds the state at some log
+//! index. Reads go through a [`View`], a snapshot unaffected by later commits.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,11 +32,11 @@ use crate::{
     raft::{LogId, StoredMembership, codec as raft_codec},
 };
 
-/// Revision and position to record.
+/// Maps revision and sub-revision to a `Record`.
 pub(super) const REVS: TableDefinition<(u64, u32), &[u8]> = TableDefinition::new("revs");
-/// Key to newest head.
+/// Maps a key to its latest `Head`.
 pub(super) const KEYS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("keys");
-/// Lease id to its terms.
+/// Maps a lease id to its `LeaseTtl`.
 pub(super) const LEASES: TableDefinition<i64, &[u8]> = TableDefinition::new("leases");
 /// Lease id and key attached to it.
 pub(super) const LEASE_KEYS: TableDefinition<(i64, &[u8]), ()> = TableDefinition::new("lease_keys");
@@ -45,29 +44,29 @@ pub(super) const LEASE_KEYS: TableDefinition<(i64, &[u8]), ()> = TableDefinition
 pub(super) const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 /// Name of the [`Meta`] record.
 pub(super) const META_ROW: &str = "state";
-/// Name of the record of alarms; there is none while none is raised.
+/// Name of the alarms record, which is absent while no alarm is active.
 const ALARMS_ROW: &str = "alarms";
-/// Name of the record of how many bytes keys and values of the rows are.
+/// Name of the record with the total size of the rows' keys and values.
 const BYTES_ROW: &str = "bytes";
 
-/// Most records that one commit of a compaction looks at.
+/// Maximum number of records that compaction visits per commit.
 pub(crate) const COMPACT_RECORDS_MAX: usize = 2_048;
 
-/// Up to where the state goes.
+/// The state's metadata: revisions, applied log id, membership and alarms.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Meta {
     /// Newest revision; a new store is at 1, as etcd's.
     pub(crate) revision: i64,
     /// Oldest revision that can still be read.
     pub(crate) compact_revision: i64,
-    /// Changes up to this revision need no more compaction; behind `compact_revision`
-    /// while one is under way.
+    /// The revision up to which compaction has freed the space. Lags behind `compact_revision` while a
+    /// compaction is in progress.
     pub(crate) compacted: i64,
     /// Last applied log entry.
     pub(crate) applied: Option<LogId>,
     /// Last applied membership.
     pub(crate) membership: StoredMembership,
-    /// Alarms that are raised: of which member, and what.
+    /// The active alarms, as member id and type.
     pub(crate) alarms: BTreeSet<(u64, AlarmKind)>,
 }
 
@@ -156,7 +155,7 @@ impl LeaseTtl {
     }
 }
 
-/// The file.
+/// A handle to the state file.
 #[derive(Clone)]
 pub(crate) struct Disk {
     pub(super) db: Db,
@@ -175,7 +174,7 @@ impl Disk {
             Err(e) => return Err(e.into()),
         };
         if is_new {
-            // Nothing to repair in so small a file.
+            // A file this small does not need quick repair.
             let txn = disk.db.write()?;
             txn.open_table(REVS)?;
             txn.open_table(KEYS)?;
@@ -189,13 +188,13 @@ impl Disk {
         Ok(disk)
     }
 
-    /// Lets writes wait for the disk from now on, instead of failing.
+    /// From now on, retries failed writes until they succeed.
     pub(crate) fn enable_retries(&self, disk_health: &DiskHealth) {
         self.db.backend().enable_retries(disk_health.clone(), DiskFile::State);
     }
 
-    /// A durable write. Quick repair makes the commit a little more expensive and opening after a
-    /// crash independent of the file's size.
+    /// Begins a durable write transaction. Quick repair makes commits slightly slower, but crash recovery
+    /// independent of the file's size.
     pub(super) fn begin_write(&self) -> Result<WriteTransaction, Fault> {
         let mut txn = self.db.write()?;
         txn.set_quick_repair(true);
@@ -217,7 +216,7 @@ impl Disk {
         self.generation.lock().retire(None);
     }
 
-    /// After a failure: goes back to the last commit.
+    /// Reopens the file after a failure, rolling back to the last commit.
     pub(crate) fn reopen(&self) -> Result<(), Fault> {
         self.db.reopen()
     }
@@ -291,11 +290,10 @@ pub(super) fn copy<K: redb::Key, V: redb::Value>(
     Ok(())
 }
 
-/// Adds changes that come after all others. Returns the bytes of all rows, which were `bytes`
-/// before.
+/// Appends changes to `revs`. Takes the total row size in `bytes` and returns the new total.
 ///
-/// A cursor gathers rows and adds them by the megabyte. Inserted one by one, most would begin
-/// a page, and for every new page redb builds the branch above it anew.
+/// A cursor buffers rows and inserts them a megabyte at a time. Inserted one by one, most would start a new
+/// page, and redb rebuilds the parent branch for each new page.
 fn append(
     revs: &mut Table<'_, (u64, u32), &'static [u8]>,
     log: &[Arc<Record>],
@@ -303,7 +301,7 @@ fn append(
 ) -> Result<u64, Fault> {
     let Some(first) = log.first() else { return Ok(bytes) };
     let mut end = revs.lower_bound_mut(Bound::Included(first.head.change_id.row()))?;
-    // An attempt that failed may have come to the file all the same.
+    // Remove the rows of an earlier attempt that failed but still reached the file.
     while let Some((_, old)) = end.remove_next()? {
         bytes = bytes.saturating_sub(REV_BYTES + old.value().len() as u64);
     }
@@ -318,11 +316,10 @@ fn append(
     Ok(bytes)
 }
 
-/// One step of forgetting what revisions up to `target` overwrote: every change in
-/// `(done, target]` frees the change of the same key before it, and a deletion frees
-/// itself, unless it is of `target` itself, where a watch may still start. So the cost is
-/// that of the changes since the last compaction, not of the whole store. Returns up to
-/// where it came, and how many bytes it freed; it stops only between revisions.
+/// Runs one step of compaction up to `target`. Each change in `(done, target]` frees its key's previous
+/// version. A tombstone also frees itself, unless it is at `target`, where a watch may still start. The cost
+/// is thus proportional to the changes since the last compaction, not to the store's size. Stops only between
+/// revisions, and returns the revision reached and the bytes freed.
 fn compact(
     revs: &mut Table<'_, (u64, u32), &'static [u8]>,
     keys: &mut Table<'_, &'static [u8], &'static [u8]>,
@@ -374,7 +371,7 @@ fn decode_bytes(row: &[u8]) -> Result<u64, DecodeError> {
     Reader::new("count of bytes", Bytes::copy_from_slice(row)).varint()
 }
 
-/// Counts by looking at every row, once, in a file of a version that did not count.
+/// Computes the total row size with a full scan. Needed once for a file that lacks the count.
 fn count_bytes(
     revs: &Table<'_, (u64, u32), &'static [u8]>,
     keys: &Table<'_, &'static [u8], &'static [u8]>,
@@ -396,11 +393,11 @@ pub(crate) struct View {
     revs: ReadOnlyTable<(u64, u32), &'static [u8]>,
     keys: ReadOnlyTable<&'static [u8], &'static [u8]>,
     pub(crate) meta: Meta,
-    /// Bytes of all rows, as far as known.
+    /// The total row size, if it has been recorded.
     pub(crate) bytes_in_use: Option<u64>,
     /// Size of the file after that commit.
     pub(crate) file_bytes: u64,
-    /// Keeps the database open that it reads, even when another took its place.
+    /// Keeps the database open even after it has been replaced.
     _alive: Arc<()>,
 }
 
@@ -440,7 +437,7 @@ impl View {
         Ok(self.keys.get(key)?.map(|row| Head::decode(row.value())).transpose()?)
     }
 
-    /// The change at a place; `None` when it is compacted away.
+    /// Looks up a change; `None` if it has been compacted.
     pub(crate) fn record(&self, change_id: ChangeId) -> Result<Option<Record>, Fault> {
         Ok(self.revs.get(change_id.row())?.map(|row| Record::decode(row.value())).transpose()?)
     }

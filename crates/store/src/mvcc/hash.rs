@@ -1,7 +1,7 @@
-//! One number for what the keyspace holds, equal on every member that holds the same.
+//! Hashes the keyspace, to check that members hold the same data.
 //!
-//! It covers the state as of the compaction and every change since, up to a revision: what
-//! can be read, not how far a member is with freeing what cannot, nor where it keeps it.
+//! The hash covers the state at the compact revision and every later change up to a revision. It depends only
+//! on readable data, not on how far compaction or flushing has got.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::{
     kv::{Error, KeyRange},
 };
 
-/// What [`Store::hash_kv`] answers.
+/// The result of [`Store::hash_kv`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HashKv {
     /// The first four bytes of a sha256.
@@ -60,8 +60,8 @@ impl Hasher {
 }
 
 impl Store {
-    /// Hashes everything up to `revision`, or up to the newest if it is 0. Reads the whole
-    /// keyspace, without holding writers up.
+    /// Hashes everything up to `revision` (0 for the latest). Reads the whole keyspace without blocking
+    /// writers.
     pub(crate) fn hash_kv(&self, revision: i64) -> Result<HashKv, Error> {
         self.hash(revision, |_| {})
     }

@@ -1,6 +1,6 @@
-//! Who gets which changes, as they are applied: the watchers that are up to date.
+//! Fans out applied changes to the synced watchers.
 //!
-//! Publishing never waits. A watcher that does not keep up is dropped, and nobody else notices.
+//! Publishing never blocks. A watcher that falls behind is dropped without affecting the others.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -13,7 +13,7 @@ use crate::{
     watcher::Watcher,
 };
 
-/// Watchers that went away are looked for when this many were added.
+/// Minimum number of registrations between sweeps for closed watchers.
 const SWEEP_AFTER: usize = 64;
 
 /// All watchers that are up to date.
@@ -24,9 +24,9 @@ pub(crate) struct Hub {
 
 #[derive(Default)]
 struct Inner {
-    /// Newest revision that watchers were told of.
+    /// The latest published revision.
     published: i64,
-    /// Those that watch a single key.
+    /// The single-key watchers.
     by_key: HashMap<Bytes, Vec<Watcher>>,
     ranges: Vec<Watcher>,
     added: usize,
@@ -39,9 +39,9 @@ impl Hub {
         Self { inner: Mutex::new(Inner { published, ..Inner::default() }) }
     }
 
-    /// Lets a watcher that has everything before `from` have the rest as it happens. If
-    /// `from` was published already it is given back, to read it first. A `from` of 0
-    /// means what comes after `newest`, the newest revision that its caller can have seen.
+    /// Registers a watcher for live events from revision `from`. Returns the watcher if `from` was already
+    /// published, so that it can catch up first. A `from` of 0 means after `newest`, the latest revision that
+    /// the caller may have seen.
     pub(crate) fn register(&self, mut watcher: Watcher, from: i64, newest: i64) -> Option<Watcher> {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
@@ -66,8 +66,8 @@ impl Hub {
         None
     }
 
-    /// Tells the watchers of one revision's changes. `prev` finds what a change replaced; it
-    /// is asked once per change, however many watchers want to know.
+    /// Publishes one revision's changes. `prev` looks up a change's previous value, and is called at most
+    /// once per change.
     pub(crate) fn publish(&self, changes: &[Arc<Record>], prev: impl Fn(&Record) -> Option<KeyValue>) {
         let Some(revision) = changes.first().map(|record| record.head.change_id.revision) else { return };
         let mut inner = self.inner.lock();
@@ -105,7 +105,7 @@ impl Hub {
         }
     }
 
-    /// Tells the watchers of a group how far they are.
+    /// Sends a progress notification to the watchers of `group`.
     pub(crate) fn send_group_progress(&self, group: u64) {
         let mut inner = self.inner.lock();
         let revision = inner.published;
@@ -116,8 +116,7 @@ impl Hub {
         });
     }
 
-    /// Tells watchers that asked for it, and that heard nothing since the last call, how
-    /// far they are.
+    /// Sends a progress notification to watchers that requested them and were idle since the last call.
     pub(crate) fn send_progress(&self) {
         let mut inner = self.inner.lock();
         let revision = inner.published;
@@ -130,13 +129,13 @@ impl Hub {
         });
     }
 
-    /// Whether anybody asked for progress messages.
+    /// Whether any watcher requested progress notifications.
     pub(crate) fn wants_progress(&self) -> bool {
         self.inner.lock().progress_watchers > 0
     }
 
-    /// Ends all watches, for good or, when the state jumped, for those that begin later to
-    /// go on from `revision`.
+    /// Ends all watches with `error`. `Some(revision)` resumes publishing from there, after a snapshot was
+    /// installed; `None` closes the hub.
     pub(crate) fn end_all(&self, error: &Error, revision: Option<i64>) {
         let mut inner = self.inner.lock();
         inner.retain(|watcher| {
@@ -150,7 +149,7 @@ impl Hub {
     }
 }
 
-/// Marks a watcher as ended.
+/// The value of `from` that marks a watcher as ended.
 const ENDED: i64 = i64::MAX;
 
 fn send_or_end(watcher: &mut Watcher, message: WatchMessage) -> bool {

@@ -1,7 +1,7 @@
-//! The state file's contents as runs of rows, for a member that has none: read from a view
-//! step by step, and written beside the present state until everything is there.
+//! Raft snapshots: the state file's contents as batches of rows. The sender reads them incrementally from a
+//! view, and the receiver stages them beside its current state until all have arrived.
 //!
-//! A run is a table's number, then keys and values, each as bytes. Keys are big endian.
+//! A batch is a table number followed by length-prefixed keys and values. Keys are big-endian.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::{
     fault::Fault,
 };
 
-/// About how many bytes a run has; a larger value makes it larger.
+/// Target size of a batch. Its last row may exceed it.
 pub(crate) const ROWS_BYTES_MAX: usize = 1024 * 1024;
 
 const NEW_REVS: TableDefinition<(u64, u32), &[u8]> = TableDefinition::new("incoming_revs");
@@ -28,7 +28,7 @@ const NEW_META: TableDefinition<&str, &[u8]> = TableDefinition::new("incoming_me
 /// Numbers of tables, in the order in which they are sent.
 const TABLES: std::ops::Range<u8> = 0..5;
 
-/// Up to where a view was read.
+/// A read position in a view.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cursor {
     table: u8,
@@ -36,22 +36,22 @@ pub(crate) struct Cursor {
     after: Option<Vec<u8>>,
 }
 
-/// A whole state, for a member that is too far behind.
+/// A snapshot of the whole state, for a member that is too far behind.
 #[derive(Clone)]
 pub(crate) enum Image {
-    /// This member's own.
+    /// The local state.
     View {
         /// The file as of a commit.
         view: Arc<View>,
         /// Size of the file.
         bytes: u64,
     },
-    /// Another member's, which has arrived.
+    /// A snapshot received from another member.
     Received(Incoming),
 }
 
 impl View {
-    /// The next run of rows; `None` after the last.
+    /// Returns the next batch of rows, or `None` after the last.
     pub(crate) fn next_rows(&self, cursor: &mut Cursor) -> Result<Option<Vec<u8>>, Fault> {
         while TABLES.contains(&cursor.table) {
             let mut out = vec![cursor.table];
@@ -68,7 +68,7 @@ impl View {
         let after = cursor.after.take();
         let after = after.as_deref();
         let mut last = None;
-        // Each arm is a table with keys of another type.
+        // The arms differ in their tables' key types.
         match cursor.table {
             0 => {
                 let from = after.map_or(Bound::Unbounded, |key| Bound::Excluded(revs_key(key)));
@@ -130,7 +130,7 @@ impl View {
     }
 }
 
-/// Appends a row; answers whether another one may follow.
+/// Appends a row and returns whether the batch has room for more.
 fn push_row(out: &mut Vec<u8>, last: &mut Option<Vec<u8>>, key: Vec<u8>, value: &[u8]) -> bool {
     put_bytes(out, &key);
     put_bytes(out, value);
@@ -147,17 +147,17 @@ fn be_i64(key: &[u8]) -> i64 {
     key.get(..8).and_then(|bytes| bytes.try_into().ok()).map_or(0, i64::from_be_bytes)
 }
 
-/// A state that arrives. Another one that begins makes this one useless.
+/// A snapshot that is being received. Starting another one invalidates it.
 #[derive(Clone)]
 pub(crate) struct Incoming {
     disk: Disk,
-    /// Which of those that began it is, and which began last.
+    /// This transfer's generation. It is valid while that equals `newest`.
     generation: u64,
     newest: Arc<Mutex<u64>>,
 }
 
 impl Incoming {
-    /// Begins with nothing; what arrived before goes.
+    /// Starts a transfer, discarding any previously staged rows.
     pub(crate) fn begin(disk: &Disk, newest: &Arc<Mutex<u64>>) -> Result<Self, Fault> {
         let mut generation = newest.lock();
         *generation += 1;
@@ -172,7 +172,7 @@ impl Incoming {
         Ok(Self { disk: disk.clone(), generation: *generation, newest: newest.clone() })
     }
 
-    /// Adds runs of rows, in one commit.
+    /// Stages batches of rows in one commit.
     pub(crate) fn write(&self, batches: Vec<Bytes>) -> Result<(), Fault> {
         let generation = self.newest.lock();
         self.check(*generation)?;
@@ -184,7 +184,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Takes the place of the present state, in one commit.
+    /// Replaces the current state with the staged one, in one commit.
     pub(crate) fn install(&self) -> Result<(), Fault> {
         let generation = self.newest.lock();
         self.check(*generation)?;
@@ -215,7 +215,7 @@ impl Incoming {
     }
 }
 
-/// Forgets a state that did not arrive before the file was closed.
+/// Discards a snapshot that was still incomplete when the file was closed.
 pub(super) fn discard_incomplete(disk: &Disk) -> Result<(), Fault> {
     let tables: Vec<_> = disk.begin_read()?.list_tables()?.collect();
     if tables.iter().any(|table| table.name().starts_with("incoming_")) {

@@ -12,22 +12,22 @@ use bytes::Bytes;
 use super::record::{ChangeId, Record};
 use crate::{kv::KeyRange, lessor::LeaseTtl};
 
-/// A run of changes with what they leave behind.
+/// A sequence of changes, indexed by key.
 #[derive(Default)]
 pub(crate) struct Memtable {
     /// Every change, in order.
     log: Vec<Arc<Record>>,
     /// The newest change of each key.
     keys: BTreeMap<Bytes, Arc<Record>>,
-    /// Leases that changed; `None` for those that ended.
+    /// Changed leases; `None` if revoked.
     leases: BTreeMap<i64, Option<LeaseTtl>>,
-    /// Attachments that changed; `false` for those that ended.
+    /// Changed lease attachments; `false` if detached.
     lease_keys: BTreeMap<(i64, Bytes), bool>,
     bytes: usize,
 }
 
 impl Memtable {
-    /// About how much memory it holds.
+    /// Approximate size in memory.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -80,7 +80,7 @@ impl Memtable {
         self.keys.get(key)
     }
 
-    /// The change at a place.
+    /// Looks up a change by id.
     pub(crate) fn get(&self, change_id: ChangeId) -> Option<&Arc<Record>> {
         let at = self.log.binary_search_by_key(&change_id, |record| record.head.change_id).ok()?;
         self.log.get(at)

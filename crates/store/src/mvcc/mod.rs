@@ -1,11 +1,10 @@
-//! The keyspace: what the raft log's commands make of it, in memory and on disk.
+//! The MVCC keyspace that Raft commands are applied to, in memory and on disk.
 //!
-//! Commands are applied to a memtable ([`apply`], [`memtable`]); when it is large or old
-//! enough it is frozen and written to the state file in one durable commit ([`disk`],
-//! [`store`]), outside the path of writes. A read sees the memtables over the file
-//! ([`state`]). Old revisions are reached by following a key's changes back
-//! ([`record::Record::prev`]); the changes of a revision are found by number. So a put
-//! inserts in one place of the file in order, and overwrites one small row.
+//! Commands are applied to a memtable ([`apply`], [`memtable`]). When it is large or old enough, it is frozen
+//! and flushed to the state file in one durable commit ([`disk`], [`store`]), off the write path. Reads
+//! overlay the memtables on the file ([`state`]). Old versions of a key are linked by
+//! [`record::Record::prev`], and changes are indexed by revision. A put therefore costs one sequential insert
+//! and one overwrite of a small row.
 
 pub(crate) mod apply;
 pub(crate) mod copy;

@@ -1,5 +1,5 @@
-//! The keyspace against a model that keeps every revision whole, under random commands,
-//! flushes, compactions and restarts.
+//! Tests the keyspace against a model that keeps a full copy per revision, under random commands, flushes,
+//! compactions and restarts.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -49,7 +49,7 @@ impl Random {
 }
 
 type Keys = BTreeMap<Bytes, KeyValue>;
-/// What happened to a key, and what it was before.
+/// The event kind, the key and its previous value.
 type KeyChange = (EventKind, Bytes, Option<KeyValue>);
 
 /// Every revision's state and changes.
@@ -138,7 +138,7 @@ impl Harness<'_> {
         self.log.clear();
     }
 
-    /// As after a crash: the file is as of the last flush, the log has the rest.
+    /// Simulates a crash: reopens the file as of the last flush and replays the log.
     fn restart(&mut self) {
         self.store.disk_for_test().close();
         let _ = self.store.close();
@@ -248,7 +248,7 @@ impl Harness<'_> {
         }
         for (seen, expected) in seen.iter().zip(&expected) {
             assert_eq!((seen.0, seen.1, &seen.2), (expected.0, expected.1, &expected.2));
-            // What a change replaced may be compacted away, else it must be right.
+            // The previous value may have been compacted; otherwise it must match.
             if seen.3.is_some() || expected.3.as_ref().is_none_or(|kv| kv.mod_revision > self.model.compacted)
             {
                 assert_eq!(seen.3, expected.3);

@@ -10,7 +10,7 @@ use crate::{
 /// Format byte of records and of heads.
 const FORMAT: u8 = 1;
 
-/// Where a change is: its revision, and its position among that revision's changes.
+/// Identifies a change by its revision and its position within it (etcd's main and sub revision).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ChangeId {
     pub(crate) revision: i64,
@@ -24,12 +24,12 @@ impl ChangeId {
     }
 }
 
-/// What is known of a key after a change, without its value.
+/// A key's metadata after a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) change_id: ChangeId,
     pub(crate) create_revision: i64,
-    /// Writes since creation; 0 says that the key is deleted.
+    /// Writes since creation; 0 marks a tombstone.
     pub(crate) version: i64,
     pub(crate) lease: i64,
 }
@@ -67,7 +67,7 @@ impl Head {
     }
 }
 
-/// A change with everything that a reader or a watcher may ask of it.
+/// A complete change: metadata, key, value, and a link to the previous version.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) head: Head,
@@ -80,7 +80,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// About how much memory it holds.
+    /// Approximate size in memory.
     pub(crate) fn bytes(&self) -> usize {
         std::mem::size_of::<Self>() + self.key.len() + self.value.len()
     }

@@ -1,5 +1,5 @@
-//! Which of the keys that a scan finds are answered, in what order and how many: etcd's
-//! rules for bounds of revisions, order and limit, in that order. Owns nothing.
+//! Builds a range response from a scan by applying revision filters, sorting and the limit, in that order, as
+//! etcd does. Stateless.
 
 use std::cmp::Ordering;
 
@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl Scan {
-    /// Answers a range request; `revision` is the store's, for the answer's header.
+    /// Executes a range request. `revision` is the store's current one, for the response header.
     pub(crate) fn into_response(self, request: &RangeRequest, revision: i64) -> Result<RangeResponse, Fault> {
         let limit = if request.limit == 0 { usize::MAX } else { request.limit };
         let mut response = RangeResponse { revision, ..RangeResponse::default() };
@@ -50,7 +50,7 @@ impl Scan {
         })
     }
 
-    /// Values are read only of what is answered, unless they decide the order.
+    /// Reads values only for the returned keys, unless sorting by value.
     fn sorted(
         self,
         request: &RangeRequest,

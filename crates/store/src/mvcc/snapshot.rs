@@ -9,9 +9,8 @@
 //! | padding | zeros, up to a multiple of 512 |
 //! | checksum | sha256 of everything before |
 //!
-//! Keys and values are those of the state file's tables; numbers in keys are big-endian. The
-//! padding makes the size a multiple of 512 and 32 more, by which etcd's tools know that a
-//! snapshot has its checksum.
+//! Keys and values are those of the state file's tables; numbers in keys are big-endian. The padding makes
+//! the size 32 more than a multiple of 512, which is how etcd's tools detect the checksum.
 
 use std::io::{self, BufReader, Read};
 
@@ -28,7 +27,7 @@ const FORMAT: u8 = 1;
 const BLOCK: u64 = 512;
 /// Bytes of the checksum.
 pub(crate) const CHECKSUM_BYTES: u64 = 32;
-/// Largest key or value of a row that is read; larger ones are no snapshot of ours.
+/// Maximum size of a row's key or value. A larger one means that the snapshot is invalid.
 const FIELD_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The tables of a snapshot.
@@ -49,8 +48,7 @@ impl Section {
     }
 }
 
-/// Writes a snapshot in pieces of a given size. What takes the pieces says whether it wants
-/// more.
+/// Writes a snapshot in chunks to a sink, which can abort it.
 pub(crate) struct Writer<F> {
     sink: F,
     buffer: Vec<u8>,
@@ -59,7 +57,7 @@ pub(crate) struct Writer<F> {
     sha: Sha256,
 }
 
-/// Whoever took the pieces wants no more.
+/// The sink accepts no more chunks.
 #[derive(Debug)]
 pub(crate) struct Stopped;
 
@@ -89,7 +87,7 @@ impl<F: FnMut(Bytes) -> Result<(), Stopped>> Writer<F> {
         (self.sink)(Bytes::from(chunk))
     }
 
-    /// Writes the end; answers the size of the whole.
+    /// Writes the end marker, padding and checksum. Returns the total size.
     pub(crate) fn finish(mut self) -> Result<u64, Stopped> {
         self.buffer.push(0);
         let size = self.written + self.buffer.len() as u64;
@@ -102,18 +100,18 @@ impl<F: FnMut(Bytes) -> Result<(), Stopped>> Writer<F> {
     }
 }
 
-/// The size that [`Writer`] will write, from the sizes of rows.
+/// The size of [`Writer`]'s output, given the total encoded size of the rows.
 pub(crate) fn size(rows: u64) -> u64 {
     (MAGIC.len() as u64 + 1 + rows + 1).next_multiple_of(BLOCK) + CHECKSUM_BYTES
 }
 
-/// Bytes that a row takes.
+/// The encoded size of a row with these key and value lengths.
 pub(crate) fn row_size(key: usize, value: usize) -> u64 {
     let varint = |n: usize| u64::from((usize::BITS - (n | 1).leading_zeros()).div_ceil(7));
     1 + varint(key) + key as u64 + varint(value) + value as u64
 }
 
-/// Why a file is no snapshot.
+/// An error reading a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error(transparent)]
@@ -126,9 +124,8 @@ pub(crate) enum ReadError {
     Store(#[from] Fault),
 }
 
-/// Reads a snapshot of `size` bytes, calls `each` for every row, and checks the checksum at
-/// the end: until this returns, nothing that `each` was told is to be trusted. Answers the
-/// checksum.
+/// Reads a snapshot of `size` bytes, calls `each` for every row, and returns the checksum. It is verified at
+/// the end, so the rows must not be trusted until this returns `Ok`.
 pub(crate) fn read(
     source: impl Read,
     size: u64,
@@ -173,7 +170,7 @@ pub(crate) fn read(
     Ok(checksum)
 }
 
-/// Hashes what is read, which is at most the body.
+/// A reader that hashes the body and stops before the checksum.
 struct HashingReader<R> {
     source: R,
     left: u64,

@@ -1,5 +1,4 @@
-//! The replicated state as readers see it: the memtable being filled, the one being
-//! written, and the view of the file below them.
+//! The replicated state as readers see it: the active memtable, the frozen one, and a view of the state file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,19 +25,19 @@ pub(crate) struct GrantedLease {
     pub(crate) keys: BTreeSet<Bytes>,
 }
 
-/// Everything that commands change. It is behind one lock: applying takes it to write,
-/// readers take it to read, and leave it before they go to the file.
+/// All state that commands modify, behind one `RwLock`. Apply takes the write lock; readers release the read
+/// lock before they scan the file.
 pub(crate) struct State {
     pub(crate) meta: Meta,
     pub(crate) active: Memtable,
-    /// The memtable that is on its way to the file.
+    /// The memtable that is being flushed.
     pub(crate) frozen: Option<Arc<Memtable>>,
-    /// Up to where the state goes with that.
+    /// The metadata to flush with `frozen`.
     pub(crate) frozen_meta: Option<Meta>,
     pub(crate) view: Arc<View>,
     pub(crate) leases: BTreeMap<i64, GrantedLease>,
-    /// An entry was applied in part, since the file could not be read: nothing of this may be
-    /// read or written any more. The log has it all.
+    /// Set if a read error left an entry partially applied. The state must then no longer be read or flushed;
+    /// the log still has every entry.
     pub(crate) is_poisoned: bool,
 }
 
@@ -46,17 +45,17 @@ pub(crate) struct State {
 pub(crate) struct ScannedKey {
     pub(crate) key: Bytes,
     pub(crate) head: Head,
-    /// The change, when it was at hand.
+    /// The full record, if it is already loaded.
     pub(crate) record: Option<Arc<Record>>,
 }
 
-/// What memory knows of a key as of a revision.
+/// A key's version at a revision, as far as the memtables determine it.
 enum OverlayEntry {
-    /// This is its newest change by then.
+    /// The version is in memory.
     Record(Arc<Record>),
-    /// Its newest change by then is in the file, here or before.
+    /// The version is in the file, at or before this change.
     Before(ChangeId),
-    /// It did not exist.
+    /// The key did not exist.
     Absent,
 }
 
@@ -65,12 +64,12 @@ pub(crate) struct Scan {
     overlay: Vec<(Bytes, OverlayEntry)>,
     view: Arc<View>,
     range: KeyRange,
-    /// Revision to see.
+    /// The revision to read at.
     at: i64,
 }
 
 impl State {
-    /// The state of the file.
+    /// Loads the state from a view of the file.
     pub(crate) fn new(view: Arc<View>) -> Result<Self, Fault> {
         let leases = view.leases()?;
         let leases = leases.into_iter().map(|(id, (ttl, keys))| {
@@ -89,12 +88,12 @@ impl State {
         })
     }
 
-    /// Fails when an entry was applied in part.
+    /// Fails if an entry was partially applied.
     pub(crate) fn check_poisoned(&self) -> Result<(), Fault> {
         if self.is_poisoned { Err(Fault::corrupted("an entry was applied in part")) } else { Ok(()) }
     }
 
-    /// The revision that a read shall see: `revision`, or the newest if it is 0.
+    /// Validates and resolves a read's revision; 0 means the latest.
     pub(crate) fn resolve_revision(&self, revision: i64) -> Result<i64, Error> {
         if self.is_poisoned {
             return Err(Error::Io(
@@ -124,7 +123,7 @@ impl State {
         self.active.get(change_id).or_else(|| self.frozen.as_ref()?.get(change_id))
     }
 
-    /// The change at a place; `None` when it is compacted away.
+    /// Looks up a change; `None` if it has been compacted.
     pub(crate) fn record(&self, change_id: ChangeId) -> Result<Option<Arc<Record>>, Fault> {
         match self.in_memory(change_id) {
             Some(record) => Ok(Some(record.clone())),
@@ -132,8 +131,7 @@ impl State {
         }
     }
 
-    /// Begins a scan: takes from memory what concerns `range`, which is bounded by the
-    /// memtables' size.
+    /// Prepares a scan by copying the memtable entries in `range`. The memtables' size bounds the cost.
     pub(crate) fn scan(&self, range: &KeyRange, at: i64) -> Scan {
         let mut overlay = Vec::new();
         let mut active = self.active.range(range).peekable();
@@ -163,7 +161,7 @@ impl State {
         frozen.chain(self.active.log_from(from)).cloned().collect()
     }
 
-    /// The change of a key that a read at `at` sees, from its newest change in memory.
+    /// Walks back from a key's latest in-memory change to the version visible at `at`.
     fn overlay_entry(&self, newest: &Arc<Record>, at: i64) -> OverlayEntry {
         let mut record = newest;
         while record.head.change_id.revision > at {
@@ -180,7 +178,7 @@ impl State {
 }
 
 impl Scan {
-    /// Calls `each` for every key that is there, in order.
+    /// Calls `each` for every live key, in order.
     pub(crate) fn run(self, mut each: impl FnMut(ScannedKey) -> Result<(), Fault>) -> Result<(), Fault> {
         let mut disk = self.view.heads(&self.range)?;
         let mut row = next_head(&mut disk)?;
@@ -212,7 +210,7 @@ impl Scan {
         Ok(())
     }
 
-    /// The file below what is in memory.
+    /// The underlying view of the state file.
     pub(crate) fn view(&self) -> Arc<View> {
         self.view.clone()
     }
@@ -252,7 +250,7 @@ fn next_head(disk: &mut Heads) -> Result<Option<(Bytes, Head)>, Fault> {
     Ok(Some((Bytes::copy_from_slice(key.value()), Head::decode(head.value())?)))
 }
 
-/// A key of the file as of a revision, if it was there.
+/// Resolves a key in the file at revision `at`; `None` if it did not exist then.
 fn resolve_on_disk(view: &View, key: Bytes, head: Head, at: i64) -> Result<Option<ScannedKey>, Fault> {
     if head.change_id.revision <= at {
         return Ok(head.is_live().then_some(ScannedKey { key, head, record: None }));
@@ -261,7 +259,7 @@ fn resolve_on_disk(view: &View, key: Bytes, head: Head, at: i64) -> Result<Optio
     Ok(record.map(|record| ScannedKey { key, head: record.head, record: Some(record) }))
 }
 
-/// Follows a key's changes back, from a place in the file to what a read at `at` sees.
+/// Walks back from the change `from` in the file to the version visible at `at`.
 fn version_at(view: &View, from: ChangeId, at: i64) -> Result<Option<Arc<Record>>, Fault> {
     let mut change_id = from;
     loop {

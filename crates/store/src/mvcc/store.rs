@@ -1,5 +1,5 @@
-//! The keyspace as the rest of the crate uses it: applies entries, answers reads and
-//! history, and moves memtables to the file behind the writers' backs.
+//! The keyspace's interface to the rest of the crate: applies entries, serves reads and history, and flushes
+//! memtables in the background.
 
 use std::{
     io,
@@ -35,27 +35,26 @@ use crate::{
     raft::{Entry, LogId, Payload, StoredMembership, TypeConfig},
 };
 
-/// Changes in a memtable that make it go to the file. More would make that cheaper per
-/// change, and opening after a crash slower.
+/// The number of changes that triggers a flush. A higher value makes flushes cheaper per change, but crash
+/// recovery slower.
 const FLUSH_RECORDS: usize = 8_192;
-/// Bytes in a memtable that make it go to the file.
+/// The memtable size that triggers a flush.
 const FLUSH_BYTES: usize = 8 * 1024 * 1024;
-/// The same where file and log are in memory: the log's ring grows to several memtables and never shrinks, and
-/// whoever applies waits for the flush.
+/// The same for an in-memory store, where the log's ring grows to several memtables and never shrinks, and
+/// apply waits for the flush.
 const FLUSH_BYTES_EPHEMERAL: usize = 1024 * 1024;
-/// Longest time that a change waits for more before it goes to the file.
+/// Maximum time before a change triggers a flush.
 const FLUSH_AFTER: Duration = Duration::from_secs(5);
-/// How often a memtable is written anew when the file fails to be read.
+/// Maximum attempts at a flush that fails with read errors.
 const WRITE_ATTEMPTS: usize = 5;
-/// Bytes in the memtable being filled, while another is being written, beyond which
-/// applying waits.
+/// The size of the active memtable at which apply waits for a running flush.
 const MEMTABLE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Most records, and about how many bytes, that one step of reading history takes.
+/// Approximate limits on the records and bytes in one batch of history.
 const HISTORY_RECORDS_MAX: usize = 1_024;
 /// See [`HISTORY_RECORDS_MAX`].
 const HISTORY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// An entry and whoever waits for its reply.
+/// An entry to apply, with the responder if a client is waiting.
 pub(crate) type ApplyRequest = (Entry, Option<ApplyResponder<TypeConfig>>);
 
 /// The keyspace.
@@ -64,34 +63,34 @@ pub(crate) struct Store {
     disk: Disk,
     hub: Hub,
     lessor: Arc<Lessor>,
-    /// Last log id that is in the file for good.
+    /// The last log id that is durable in the state file.
     durable: watch::Sender<Option<LogId>>,
     flush: Mutex<FlushState>,
     wake: Condvar,
-    /// Told when a memtable reached the file.
+    /// Notified after each flush.
     flushed: Notify,
-    /// One flush at a time.
+    /// Serialises flushes.
     flushing: Mutex<()>,
-    /// Flushes wait for a defragmentation.
+    /// Set while a defragmentation blocks flushes.
     defragmenting: AtomicBool,
-    /// A read failed: the file has to be opened again.
+    /// Set after a read error.
     needs_reopen: AtomicBool,
     flush_mode: FlushMode,
-    /// Which of the states that arrived began last.
+    /// The generation of the latest incoming snapshot.
     incoming: Arc<Mutex<u64>>,
     disk_health: DiskHealth,
 }
 
-/// How memtables come to the file.
+/// How memtables are flushed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FlushMode {
-    /// By whoever applies, not by a thread.
+    /// Flush during apply instead of on a background thread.
     pub(crate) inline: bool,
-    /// What is in memory may be lost when the store is closed.
+    /// Skip the final flush on close.
     pub(crate) ephemeral: bool,
 }
 
-/// What the flushing thread waits for.
+/// The flush thread's control state.
 #[derive(Default)]
 struct FlushState {
     dirty_since: Option<Instant>,
@@ -101,18 +100,18 @@ struct FlushState {
     thread: Option<thread::JoinHandle<()>>,
 }
 
-/// A step of history.
+/// A batch of watch history.
 pub(crate) struct History {
-    /// In order, complete revisions.
+    /// Complete revisions, in order.
     pub(crate) messages: Vec<WatchMessage>,
     /// The first revision that it does not cover.
     pub(crate) next: i64,
-    /// Whether it goes up to the present.
+    /// Whether it reaches the current revision.
     pub(crate) is_complete: bool,
 }
 
 impl Store {
-    /// Begins from what the file holds.
+    /// Loads the store from the state file.
     pub(crate) fn new(
         disk: Disk,
         lessor: Arc<Lessor>,
@@ -159,7 +158,7 @@ impl Store {
         self.flush_mode.inline
     }
 
-    /// Whether the file takes no writes for now.
+    /// Whether writes to the state file are currently failing.
     pub(crate) fn has_disk_error(&self) -> bool {
         self.disk_health.has_error(DiskFile::State)
     }
@@ -174,7 +173,7 @@ impl Store {
         self.disk.bytes()
     }
 
-    /// Up to where the log may be purged, as it moves.
+    /// Subscribes to the last flushed log id, up to which the log may be purged.
     pub(crate) fn durable(&self) -> watch::Receiver<Option<LogId>> {
         self.durable.subscribe()
     }
@@ -193,13 +192,13 @@ impl Store {
         self.state.read().view.clone()
     }
 
-    /// Lets the lessor begin with all leases.
+    /// Promotes the lessor with all current leases.
     pub(crate) fn promote_lessor(&self) {
         let state = self.state.read();
         self.lessor.promote(state.leases.iter().map(|(id, lease)| (*id, lease.ttl)));
     }
 
-    /// Seconds noted at a lease's last checkpoint; 0 when there was none.
+    /// The remaining seconds at a lease's last checkpoint; 0 if there is none.
     pub(crate) fn lease_checkpoint(&self, id: i64) -> i64 {
         self.state.read().leases.get(&id).map_or(0, |lease| lease.ttl.remaining_s)
     }
@@ -217,17 +216,17 @@ impl Store {
         self.state.read().meta.revision
     }
 
-    /// Alarms that are raised.
+    /// The active alarms.
     pub(crate) fn alarms(&self) -> Vec<(u64, AlarmKind)> {
         self.state.read().meta.alarms.iter().copied().collect()
     }
 
-    /// Looks at the state; nothing is applied meanwhile, so not for long.
+    /// Runs `read` under the state's read lock. It blocks apply, so it must be quick.
     pub(crate) fn read_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         read(&self.state.read())
     }
 
-    /// All leases with the time to live that was granted.
+    /// The id and granted TTL of every lease.
     pub(crate) fn lease_ttls(&self) -> Vec<(i64, i64)> {
         self.state.read().leases.iter().map(|(id, lease)| (*id, lease.ttl.ttl_s)).collect()
     }
@@ -237,7 +236,7 @@ impl Store {
         self.state.read().leases.keys().copied().collect()
     }
 
-    /// Reads a range from the state as it is.
+    /// Reads a range from the local state.
     pub(crate) fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let (scan, revision) = {
             let state = self.state.read();
@@ -247,15 +246,15 @@ impl Store {
         scan.into_response(request, revision).map_err(|fault| self.read_failed(fault))
     }
 
-    /// Runs a transaction that changes nothing.
+    /// Runs a read-only transaction.
     pub(crate) fn read_txn(&self, txn: &TxnRequest) -> Result<TxnResponse, Error> {
         let begun = apply::read_txn(&self.state.read(), txn);
         let begun = begun.map_err(|fault| self.read_failed(fault))??;
         begun.execute().map_err(|fault| self.read_failed(fault))
     }
 
-    /// What a request is told about a file that cannot be read. Since the file refuses
-    /// everything from then on, it is opened again.
+    /// Converts a read fault to a client error. After an I/O error redb fails every operation, so this also
+    /// schedules a reopen.
     fn read_failed(&self, fault: Fault) -> Error {
         if fault.is_io() && !self.needs_reopen.swap(true, Ordering::AcqRel) && !self.flush_mode.inline {
             let mut flush = self.flush.lock();
@@ -266,7 +265,7 @@ impl Store {
         io_error(fault)
     }
 
-    /// Waits while there is no room for more changes.
+    /// Backpressure: waits while the active memtable is full and cannot be flushed yet.
     pub(crate) async fn wait_for_capacity(&self) {
         loop {
             let flushed = self.flushed.notified();
@@ -282,7 +281,7 @@ impl Store {
         }
     }
 
-    /// Applies entries in order, tells watchers, then answers whoever waits.
+    /// Applies entries in order, notifies watchers, then sends the replies.
     pub(crate) fn apply(&self, requests: Vec<ApplyRequest>) -> Result<(), Fault> {
         if let Some(reason) = &self.flush.lock().failed {
             return Err(redb::StorageError::Io(io::Error::other(reason.clone())).into());
@@ -312,7 +311,7 @@ impl Store {
         Ok(())
     }
 
-    /// What a change replaced, if it is still known.
+    /// The key-value before a change, if it is still available.
     fn prev_kv(&self, record: &Record) -> Option<KeyValue> {
         let old = self.state.read().record(record.prev?);
         let old = old.map_err(|fault| self.read_failed(fault));
@@ -321,7 +320,7 @@ impl Store {
         old.head.is_live().then(|| old.kv(false))
     }
 
-    /// Changes from `from` on, as far as one step goes.
+    /// Reads one batch of history, starting at revision `from`.
     pub(crate) fn history(&self, range: &KeyRange, from: i64, prev_kv: bool) -> Result<History, Error> {
         let (view, newest, recent) = {
             let state = self.state.read();
@@ -349,19 +348,18 @@ impl Store {
         Ok(History { messages, next: batch.next, is_complete: batch.is_complete })
     }
 
-    /// Begins to receive another member's state.
+    /// Starts receiving a snapshot from another member.
     pub(crate) fn receive_snapshot(&self) -> Result<Incoming, Fault> {
         let begun = Incoming::begin(&self.disk, &self.incoming);
         if begun.as_ref().is_err_and(Fault::is_io) {
-            // The sender tries again; then the file shall be usable.
+            // Reopen the file for the sender's retry.
             let _flushing = self.flushing.lock();
             self.reopen()?;
         }
         begun
     }
 
-    /// After a failure: opens the file again, as of its last commit, which is all that reads
-    /// need together with the memtables.
+    /// Reopens the file at its last commit after a failure. With the memtables, that is the full state.
     fn reopen(&self) -> Result<(), Fault> {
         self.needs_reopen.store(false, Ordering::Release);
         self.disk.reopen()?;
@@ -370,8 +368,7 @@ impl Store {
         Ok(())
     }
 
-    /// Replaces the state by another member's, which goes up to `applied`. Watchers have to
-    /// begin again.
+    /// Replaces the state with a snapshot. All watches end and must be restarted.
     pub(crate) fn install(&self, image: &Image) -> Result<(), Fault> {
         let incoming = match image {
             Image::Received(incoming) => incoming.clone(),
@@ -394,13 +391,13 @@ impl Store {
         Ok(())
     }
 
-    /// Notes that there is something to flush.
+    /// Schedules a flush, immediately if `urgent`.
     fn mark_dirty(&self, urgent: bool) -> Result<(), Fault> {
         let mut flush = self.flush.lock();
         if self.flush_mode.inline {
             drop(flush);
             return match self.flush_all_if(urgent) {
-                // It is tried again until it succeeds; see `leader_tasks::flush`.
+                // `leader_tasks::flush` retries until it succeeds.
                 Err(_) if self.disk_health.has_error(DiskFile::State) => Ok(()),
                 flushed => flushed,
             };
@@ -424,7 +421,7 @@ impl Store {
         }
     }
 
-    /// Waits until there is reason to flush; `false` when it is time to end.
+    /// Waits until a flush is due. Returns `false` when the store is closing.
     fn wait_for_work(&self) -> bool {
         let mut flush = self.flush.lock();
         loop {
@@ -450,7 +447,7 @@ impl Store {
         if urgent { self.flush_all() } else { Ok(()) }
     }
 
-    /// Writes what is in memory, and does what is left of a compaction.
+    /// Flushes the memtables and finishes any pending compaction.
     pub(crate) fn flush_all(&self) -> Result<(), Fault> {
         let _flushing = self.flushing.lock();
         if self.needs_reopen.load(Ordering::Acquire) {
@@ -460,7 +457,7 @@ impl Store {
             let (memtable, meta, is_left_over) = {
                 let mut state = self.state.write();
                 state.check_poisoned()?;
-                // What could not be written the last time comes first.
+                // First retry a memtable whose flush failed.
                 let left_over = state.frozen.clone().zip(state.frozen_meta.clone());
                 let compacted = state.meta.compacted >= state.meta.compact_revision;
                 match left_over {
@@ -487,7 +484,7 @@ impl Store {
         }
     }
 
-    /// Writes a memtable. Writing it twice is as good as once.
+    /// Flushes a memtable, recovering from I/O errors. Idempotent.
     fn persist(&self, memtable: &Memtable, meta: &Meta) -> Result<Meta, Fault> {
         if self.flush_mode.inline {
             return self.disk_health.try_once(
@@ -498,7 +495,7 @@ impl Store {
         }
         for _ in 1..WRITE_ATTEMPTS {
             match self.write(memtable, meta.clone()) {
-                // The disk is waited for where it is written, so somebody failed to read it.
+                // The backend retries failed writes, so this must have been a read error.
                 Err(fault) if fault.is_io() && !self.disk_health.is_shutting_down() => {
                     tracing::error!(%fault, "{STATE_FILE} is opened again");
                     self.reopen()?;
@@ -523,12 +520,12 @@ impl Store {
         Ok(written)
     }
 
-    /// Gives back the space that the file does not use, by copying what it holds into a new
-    /// one. Reads and writes go on; what is written waits in memory until it is done.
+    /// Releases unused space by copying the file's contents into a new file. Reads and writes continue;
+    /// writes stay in the memtable until it is done.
     pub(crate) fn defragment(&self) -> Result<(), Fault> {
         self.flush_all()?;
         let flushing = self.flushing.lock();
-        // A state that is arriving would be split over two files: it has to begin again.
+        // Invalidate any incoming snapshot, which would otherwise be split over two files.
         let mut incoming = self.incoming.lock();
         *incoming += 1;
         self.defragmenting.store(true, Ordering::Release);
@@ -540,7 +537,7 @@ impl Store {
         done
     }
 
-    /// Ends the thread, writes what is in memory, closes the file. Watches end.
+    /// Ends all watches, stops the flush thread, flushes, and closes the file.
     pub(crate) fn close(&self) -> Result<(), Fault> {
         self.hub.end_all(&Error::Closed, None);
         let thread = {
@@ -582,7 +579,7 @@ struct HistoryBatch {
     is_complete: bool,
 }
 
-/// Changes from `from` on that are in the file, as far as one step goes.
+/// Reads one batch of changes from the file, starting at revision `from`.
 fn read_history(view: &View, from: i64, newest: i64) -> Result<HistoryBatch, Fault> {
     let mut records: Vec<Arc<Record>> = Vec::new();
     let mut bytes = 0;
@@ -600,7 +597,7 @@ fn read_history(view: &View, from: i64, newest: i64) -> Result<HistoryBatch, Fau
     Ok(HistoryBatch { records, next, is_complete: next > newest })
 }
 
-/// What a request is told about a file that cannot be read.
+/// Converts a state file fault to a client error.
 pub(crate) fn io_error(fault: Fault) -> Error {
     match fault.into_inner() {
         redb::Error::DatabaseClosed => Error::Closed,

@@ -1,5 +1,5 @@
-//! What keeps the file in shape, tested: equal hashes whatever a member did with its file,
-//! space that is used again, space that is given back while others read.
+//! Maintenance tests: hashes do not depend on the file's layout, compacted space is reused, and
+//! defragmentation releases space during concurrent reads.
 
 use std::{
     ops::RangeInclusive,
@@ -88,7 +88,7 @@ fn hashes_are_equal_whatever_happened_to_the_file() {
     busy.close().unwrap();
 }
 
-/// Changes of which every fifth deletes a key for good, with values of up to two pages.
+/// Generates changes with values of up to two pages. Every fifth is a key's final tombstone.
 fn changes(revisions: RangeInclusive<i64>) -> Memtable {
     let mut memtable = Memtable::default();
     for revision in revisions {
@@ -177,7 +177,7 @@ fn defragmenting_gives_space_back_while_others_read_and_write() {
             }
         });
         scope.spawn(|| {
-            // No more than memory holds: nobody makes this writer wait.
+            // Keep this small: the writer bypasses backpressure.
             for index in 4_003..8_000 {
                 store.apply(vec![(entry(index, put("/w".into(), vec![])), None)]).unwrap();
             }

@@ -1,4 +1,4 @@
-//! The bytes of answers and errors on their way from the leader to who asked another member.
+//! The encoding of the leader's replies and errors for forwarded calls.
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ use crate::{
     kv::{Error, KeyValue, Lease, OpResponse, RangeResponse, TxnResponse},
 };
 
-/// Errors that are known by their place in this list, which only ever grows at its end.
+/// Errors that are encoded as their index in this list. It is append-only.
 const PLAIN: [Error; 32] = [
     Error::FutureRevision,
     Error::LeaseNotFound,
@@ -44,7 +44,7 @@ const PLAIN: [Error; 32] = [
     Error::BadMemberUrls,
 ];
 
-/// In place of an index into [`PLAIN`].
+/// Codes for the errors that are not in [`PLAIN`].
 const COMPACTED: u64 = 1 << 16;
 const KEY_TOO_LONG: u64 = COMPACTED + 1;
 const BAD_TRANSFEREE: u64 = COMPACTED + 2;

@@ -1,7 +1,7 @@
-//! Messages on a stream of bytes.
+//! Message framing for peer connections.
 //!
-//! A frame is a length (`u32`, big endian), then a kind (one byte; its highest bit says that
-//! the message goes on in the next frame), the request's number (varint), and bytes.
+//! A frame is a length (`u32`, big-endian), a kind (one byte, with the top bit set if the message continues
+//! in the next frame), the request id (varint), and the payload.
 
 use std::io;
 
@@ -13,16 +13,16 @@ use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 use super::{FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, PeerStream};
 use crate::codec::{Reader, put_varint};
 
-/// Marks a frame whose message goes on.
+/// Flag: the message continues in the next frame.
 const MORE: u8 = 0x80;
-/// Most bytes of kind and number.
+/// Maximum encoded size of kind and id.
 const HEAD_BYTES_MAX: usize = 11;
 
-/// What two members say to each other.
+/// A message between two members.
 #[derive(Debug, Clone)]
 pub(super) struct Message {
     pub(super) kind: u8,
-    /// Number of the request, or stream, that it belongs to.
+    /// The id of the request or stream that it belongs to.
     pub(super) id: u64,
     pub(super) payload: Bytes,
 }
@@ -37,7 +37,7 @@ fn codec() -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder().max_frame_length(FRAME_BYTES_MAX).new_codec()
 }
 
-/// Both directions of a stream.
+/// Splits a stream into framed read and write halves.
 pub(super) fn framed(stream: Box<dyn PeerStream>) -> (FrameReader, FrameWriter) {
     let (read, write) = tokio::io::split(stream);
     let reading = FrameReader { frames: FramedRead::new(read, codec()), partial: None };
@@ -47,12 +47,12 @@ pub(super) fn framed(stream: Box<dyn PeerStream>) -> (FrameReader, FrameWriter) 
 /// The receiving half of a connection.
 pub(super) struct FrameReader {
     frames: FramedRead<ReadHalf<Box<dyn PeerStream>>, LengthDelimitedCodec>,
-    /// The beginning of a message of several frames.
+    /// The kind, id and payload so far of an incomplete multi-frame message.
     partial: Option<(u8, u64, BytesMut)>,
 }
 
 impl FrameReader {
-    /// The next message; `None` when the other end closed. May be cancelled.
+    /// Reads the next message, or `None` at EOF. Cancel safe.
     pub(super) async fn next(&mut self) -> io::Result<Option<Message>> {
         loop {
             let Some(frame) = self.frames.next().await.transpose()? else { return Ok(None) };
@@ -100,7 +100,7 @@ pub(super) struct FrameWriter {
 }
 
 impl FrameWriter {
-    /// Puts a message into the buffer; writes when that is full.
+    /// Buffers a message, flushing if the buffer is full.
     pub(super) async fn feed(&mut self, message: &Message) -> io::Result<()> {
         let mut rest = message.payload.clone();
         loop {
@@ -118,18 +118,17 @@ impl FrameWriter {
         }
     }
 
-    /// Writes what is in the buffer.
     pub(super) async fn flush(&mut self) -> io::Result<()> {
         SinkExt::<Bytes>::flush(&mut self.frames).await
     }
 
-    /// Writes a message at once.
+    /// Writes a message and flushes.
     pub(super) async fn send(&mut self, message: &Message) -> io::Result<()> {
         self.feed(message).await?;
         self.flush().await
     }
 
-    /// Writes what is in the buffer and says that nothing else comes.
+    /// Flushes and shuts down the write half.
     pub(super) async fn close(&mut self) -> io::Result<()> {
         SinkExt::<Bytes>::close(&mut self.frames).await
     }

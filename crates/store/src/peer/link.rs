@@ -1,5 +1,5 @@
-//! One connection to a member that was dialled: numbered requests go out, answers come back
-//! in any order, and streams of appends have theirs in order.
+//! An outgoing connection to a member. Requests are multiplexed by id and may complete in any order; the
+//! responses of an append stream arrive in order.
 
 use std::{
     collections::BTreeMap,
@@ -24,16 +24,16 @@ use super::{
     wire,
 };
 
-/// Why a request has no answer.
+/// Why a request got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
-    /// It was not sent, or not looked at: trying again is safe.
+    /// The request was not sent or not processed, so it is safe to retry.
     #[error("{0}")]
     NotSent(String),
-    /// It was sent, and the connection broke: it may have been done.
+    /// The connection broke after sending. The request may have been executed.
     #[error("the connection broke")]
     Lost,
-    /// It took too long: it may have been done, or be done yet.
+    /// The request timed out. It may have been executed, or still be.
     #[error("no answer in time")]
     Timeout,
 }
@@ -47,7 +47,7 @@ enum Outcome {
 pub(crate) struct Link {
     out: mpsc::Sender<Message>,
     shared: Arc<Shared>,
-    /// Bytes that requests in flight may still take.
+    /// One permit per byte of in-flight requests.
     budget: Semaphore,
 }
 
@@ -61,13 +61,13 @@ struct Shared {
 struct Pending {
     requests: BTreeMap<u64, oneshot::Sender<Outcome>>,
     streams: BTreeMap<u64, mpsc::Sender<Bytes>>,
-    /// Since when the other end owes an answer and has said nothing.
+    /// Since when a response has been outstanding with nothing received.
     awaiting_since: Option<Instant>,
     ended: bool,
 }
 
 impl Link {
-    /// Begins to use a connection whose hellos were said.
+    /// Spawns the reader and writer tasks of a connection that has completed its handshake.
     pub(super) fn start(reader: FrameReader, writer: FrameWriter, closing: &CancellationToken) -> Arc<Self> {
         let (out, queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
         let closed = closing.child_token();
@@ -86,7 +86,7 @@ impl Link {
         self.shared.closed.is_cancelled()
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for its response.
     pub(super) async fn request(
         &self,
         kind: u8,
@@ -94,7 +94,7 @@ impl Link {
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         let exchange = async {
-            // What keeps a cluster together must not wait behind what clients want.
+            // Raft messages bypass the budget, so that they never wait behind client calls.
             let cost =
                 if kind >= wire::CALL { payload.len().min(REQUEST_BYTES_IN_FLIGHT_MAX) as u32 } else { 0 };
             let Ok(_budget) = self.budget.acquire_many(cost).await else { return Err(closed_error()) };
@@ -124,10 +124,10 @@ impl Link {
         Ok((id, receiver))
     }
 
-    /// Begins a stream of appends.
+    /// Opens an append stream.
     pub(crate) fn stream(&self) -> Result<AppendStream, CallError> {
         let id = self.shared.next_id.fetch_add(1, Ordering::Relaxed);
-        // There are at most as many answers as appends in flight.
+        // There are at most as many responses as appends in flight.
         let (sender, responses) = mpsc::channel(APPENDS_IN_FLIGHT_MAX + 1);
         let mut pending = self.shared.pending.lock();
         if pending.ended {
@@ -148,7 +148,7 @@ fn closed_error() -> CallError {
     CallError::NotSent("the connection is closed".into())
 }
 
-/// Forgets a request that nobody waits for any more.
+/// Unregisters a request on drop, so that cancelled ones do not leak.
 struct RequestGuard<'a> {
     shared: &'a Shared,
     id: u64,
@@ -168,7 +168,7 @@ pub(crate) struct AppendStream {
     responses: mpsc::Receiver<Bytes>,
 }
 
-/// The half of a stream that sends.
+/// The sending half of an append stream.
 pub(crate) struct AppendSender {
     id: u64,
     out: mpsc::Sender<Message>,
@@ -180,7 +180,7 @@ impl AppendStream {
         AppendSender { id: self.id, out: self.out.clone(), shared: self.shared.clone() }
     }
 
-    /// The next answer; `None` when the connection or the other end's stream is gone.
+    /// Receives the next response; `None` once the connection or the peer's stream is closed.
     pub(crate) async fn recv(&mut self) -> Option<Bytes> {
         self.responses.recv().await
     }
@@ -198,7 +198,7 @@ impl AppendSender {
 impl Drop for AppendStream {
     fn drop(&mut self) {
         self.shared.pending.lock().streams.remove(&self.id);
-        // When the queue is full the connection is in trouble, and ends its streams with it.
+        // A full queue means that the connection is failing, which ends its streams anyway.
         let _ = self.out.try_send(Message::new(wire::STREAM_END, self.id, Bytes::new()));
     }
 }
@@ -214,7 +214,7 @@ impl Shared {
         match message.kind {
             wire::RESPONSE => {
                 if let Some(sender) = pending.requests.remove(&message.id) {
-                    // Whoever asked may be gone.
+                    // The caller may be gone.
                     let _ = sender.send(Outcome::Response(message.payload));
                 }
                 if !pending.requests.is_empty() {
@@ -233,7 +233,8 @@ impl Shared {
         }
     }
 
-    /// Ends everything that waits; `unprocessed` if it is known not to have been looked at.
+    /// Fails all pending requests and streams. `unprocessed` means that the peer is known not to have
+    /// executed them.
     fn close(&self, unprocessed: bool) {
         let mut pending = self.pending.lock();
         pending.ended = true;

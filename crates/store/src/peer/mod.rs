@@ -1,13 +1,10 @@
-//! Speaking to the other masters: streams, frames, calls, and snapshots.
+//! The peer transport between masters: streams, frames, requests and snapshots.
 //!
-//! A member dials every other one it has something to say to, and is dialled by those who
-//! have something to say to it. Each connection is a [lane](wire::Lane) of its own, so that
-//! a large append cannot delay a heartbeat. It begins with a hello from both ends, which
-//! refuses members of other clusters, and then carries numbered requests and their answers
-//! in any order.
+//! A member dials each peer that it sends requests to. There is one connection per [lane](wire::Lane), so
+//! that a large append cannot delay a heartbeat. A connection starts with a hello from each side, which
+//! rejects members of other clusters, and then multiplexes requests and responses by id.
 //!
-//! Nothing here decides anything: what a request means is [`crate::raft`]'s and
-//! [`crate::embedded`]'s.
+//! This module only transports requests; [`crate::raft`] and [`crate::embedded`] interpret them.
 
 pub(crate) mod answer;
 mod frame;
@@ -25,37 +22,36 @@ use std::time::Duration;
 pub use net::{PeerNet, PeerStream};
 pub use tls::TlsPeerNet;
 
-/// Version of the protocol that this version speaks, and the only one.
+/// The peer protocol version. No other is supported.
 const PROTOCOL: u64 = 1;
-/// What commands this version understands; see `Embedded::command_level`. Whoever adds a
-/// command, or a field to one, raises it.
+/// The command level that this version supports; see `Embedded::command_level`. Raise it when adding a
+/// command or a command field.
 pub(crate) const COMMAND_LEVEL: u64 = crate::command::LEVEL;
 
-/// Largest frame, in bytes; messages beyond it travel in several. Larger frames end the
-/// connection.
+/// Maximum frame size. Larger messages are split; receiving a larger frame closes the connection.
 const FRAME_BYTES_MAX: usize = 1024 * 1024;
-/// Largest message, in bytes. Larger ones end the connection; an answer that would be
-/// larger is an error instead.
+/// Maximum message size. Receiving a larger one closes the connection; an oversized response is replaced by
+/// an error.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Messages that wait to be written to a connection; whoever adds one more waits.
+/// Capacity of a connection's send queue. Senders wait when it is full.
 const QUEUE_MESSAGES_MAX: usize = 256;
-/// Requests of one connection that are worked on at the same time; more wait unread.
+/// Maximum concurrently handled requests per connection. Further ones stay unread.
 const REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
-/// Bytes of requests on one connection that wait for their answers; more wait unsent.
+/// Maximum bytes of in-flight requests per connection. Further ones wait to be sent.
 const REQUEST_BYTES_IN_FLIGHT_MAX: usize = 64 * 1024 * 1024;
-/// Appends of one stream that wait for their answers; more wait unsent.
+/// Maximum in-flight appends per stream. Further ones wait to be sent.
 const APPENDS_IN_FLIGHT_MAX: usize = 64;
-/// Connections from members that are served at the same time; more are closed at once.
+/// Maximum number of incoming connections. Further ones are closed at once.
 const CONNECTIONS_MAX: usize = 256;
-/// Longest time that connecting and the hello take.
+/// Timeout for connecting and exchanging hellos.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait before dialling again after a failure: at first, and at most.
+/// Initial and maximum backoff after a failed dial.
 const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
-/// How long a connection may owe every answer before it is given up.
+/// A connection is closed if it receives nothing for this long while a response is outstanding.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// How long a connection rests before it is asked whether it is still there.
+/// Idle time after which a connection is pinged.
 const PING_AFTER: Duration = Duration::from_secs(5);
-/// How long a member that dialled may say nothing before it is taken for dead.
+/// An incoming connection that sends nothing for this long is considered dead.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest time that closing a connection waits for what is being worked on.
+/// How long a graceful close waits for requests in progress.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(2);

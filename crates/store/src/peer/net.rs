@@ -1,5 +1,5 @@
-//! How streams of bytes between masters come about. Who is at the other end was settled
-//! before a stream is handed over; everything above only reads and writes.
+//! Establishes byte streams between masters. A stream's peer is already authenticated when it is returned, so
+//! the layers above only read and write.
 
 use std::io;
 
@@ -11,22 +11,23 @@ pub trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + ?Sized> PeerStream for T {}
 
-/// Dials and accepts streams between masters. Encryption and the check of who is at the
-/// other end are inside, so the store never sees a certificate.
+/// Dials and accepts streams between masters. Implementations handle encryption and authentication, so the
+/// store never sees a certificate.
 pub trait PeerNet: Send + Sync + 'static {
     /// Connects to a member.
     ///
     /// # Errors
-    /// When it cannot be reached or is not who it should be.
+    /// If the member is unreachable or fails authentication.
     fn dial(&self, member: u64, address: &str) -> BoxFuture<'_, io::Result<Box<dyn PeerStream>>>;
 
     /// Waits for the next member that connects.
     ///
     /// # Errors
-    /// When nobody can connect any more; a single connection's failure is not one.
+    /// If the listener fails. A single connection's failure is not an error.
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn PeerStream>>>;
 
-    /// Stops listening, so that the address is free whoever still holds the store. Nobody accepts meanwhile.
+    /// Closes the listener, freeing the address even while the store is still referenced. Not called
+    /// concurrently with `accept`.
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }

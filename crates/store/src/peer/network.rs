@@ -1,5 +1,5 @@
-//! How openraft speaks to the other members: votes and heartbeats as single requests,
-//! appends as a pipelined stream, snapshots on connections of their own.
+//! openraft's network layer: votes and heartbeats are single requests, appends are a pipelined stream, and
+//! snapshots use their own connections.
 
 use std::{collections::VecDeque, future::Future, sync::Arc, time::Duration};
 
@@ -36,31 +36,31 @@ use crate::{
     raft::{Member, TypeConfig, Vote},
 };
 
-/// Bytes of appends to one member that wait for their answers; more wait unsent.
+/// Maximum bytes of in-flight appends per member. Further ones wait to be sent.
 const APPEND_BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
-/// Appends to one member that wait for their answers; more wait unsent.
+/// Maximum in-flight appends per member. Further ones wait to be sent.
 const APPENDS_IN_FLIGHT_MAX: usize = 48;
-/// Longest time that a member takes to answer a vote: it has to write it down.
+/// Timeout for a vote request, which the member must persist before it responds.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest time that a member takes until an append is on its disk; then it is sent again.
+/// Timeout for a member to persist an append, after which it is resent.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long replication rests after a member could not be reached.
+/// Replication backoff for an unreachable member.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Makes connections to members.
 pub(crate) struct Network {
-    /// Nobody, while there is no way to reach anybody.
+    /// `None` if peer networking is not configured.
     pub(crate) peers: Option<Peers>,
-    /// Read files in the caller.
+    /// Read files on the calling thread.
     pub(crate) inline: bool,
 }
 
-/// What openraft says to one member.
+/// openraft's RPC client for one member.
 pub(crate) struct Connection {
     target: u64,
     peers: Option<Peers>,
     inline: bool,
-    /// Only heartbeats, one at a time.
+    /// Whether this client sends only heartbeats, without pipelining.
     heartbeat: bool,
 }
 
@@ -105,7 +105,7 @@ impl Connection {
         self.peers.as_ref().ok_or_else(|| unreachable().into())
     }
 
-    /// Asks, and takes the answer apart into what it says or why it says nothing.
+    /// Sends a request, then checks and strips the response's status byte.
     async fn request(&self, kind: u8, payload: Vec<u8>, timeout: Duration) -> Rpc<Bytes> {
         let mut response =
             self.peers()?.request(self.target, kind, payload, timeout).await.map_err(|e| rpc_error(&e))?;
@@ -146,7 +146,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 let appended = self.append(&rpc, option.hard_ttl()).await;
                 return Ok(stream::once(std::future::ready(appended)).boxed());
             }
-            // openraft waits between attempts when it is asked what to send, so that comes first.
+            // Poll `input` before connecting: openraft applies its backoff there.
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
             let link = self.peers()?.link(self.target, Lane::Log).await.map_err(|e| rpc_error(&e))?;
             let appends = link.stream().map_err(|e| rpc_error(&e))?;
@@ -187,7 +187,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             sent = snapshot::send(&peers, self.target, vote, snapshot, self.inline) => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(e) => {
-                    // A member that is away is tried twenty times a second, for as long as it stays so.
+                    // Do not log an unreachable member: it is retried twenty times a second.
                     if e.kind() != std::io::ErrorKind::NotConnected {
                         tracing::warn!(member = self.target, error = %e, "a snapshot was not sent");
                     }
@@ -212,9 +212,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     }
 }
 
-/// Sends appends as they come, without waiting for the answers to those before; yields the
-/// answers, which come in the same order. Ends after the first that is no success, since
-/// what follows it was sent for nothing.
+/// Sends appends without waiting for earlier responses, and yields the responses in order. Ends after the
+/// first failure, which invalidates the appends behind it.
 fn pipeline<S>(mut input: S, stream: AppendStream) -> impl Stream<Item = AppendResult> + Send
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -242,7 +241,7 @@ where
     })
 }
 
-/// Appends that were sent and are not answered.
+/// Appends that were sent and not yet acknowledged.
 struct InFlight {
     bytes: Arc<Semaphore>,
     count: Arc<Semaphore>,

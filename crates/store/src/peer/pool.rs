@@ -1,5 +1,4 @@
-//! Every other member, as far as this one speaks to it: its address, its connections, and
-//! what it understands.
+//! Per-peer state: addresses, connections and command levels.
 
 use std::{
     collections::BTreeMap,
@@ -26,11 +25,11 @@ use super::{
     wire::{self, Hello, Lane},
 };
 
-/// Why a hello is refused; also a code on the wire.
+/// Wire codes for why a hello was refused.
 const REFUSED_OTHER: u8 = 0;
 const REFUSED_REMOVED: u8 = 1;
 
-/// The other members; clones are the same.
+/// The connection pool for the other members. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Peers(Arc<Shared>);
 
@@ -43,10 +42,10 @@ struct Shared {
     levels: RwLock<BTreeMap<u64, u64>>,
     slots: Mutex<BTreeMap<(u64, Lane), Slot>>,
     removed: watch::Sender<bool>,
-    /// Connections from members; they say goodbye when this is cancelled.
+    /// When cancelled, incoming connections drain and send `GOODBYE`.
     draining: CancellationToken,
     connections: TaskTracker,
-    /// Cuts every connection.
+    /// When cancelled, all connections are aborted.
     closing: CancellationToken,
 }
 
@@ -99,12 +98,12 @@ impl Peers {
         self.0.cluster.load(Ordering::Acquire)
     }
 
-    /// Notes the cluster that this member belongs to.
+    /// Sets the id of this member's cluster.
     pub(crate) fn set_cluster(&self, cluster: u64) {
         self.0.cluster.store(cluster, Ordering::Release);
     }
 
-    /// Notes where a member is. A new address ends connections to the old one.
+    /// Sets a member's address. A changed address drops the connections to the old one.
     pub(crate) fn set_address(&self, member: u64, address: &str) {
         let mut addresses = self.0.addresses.write();
         if addresses.get(&member).is_some_and(|known| known == address) {
@@ -117,7 +116,7 @@ impl Peers {
         }
     }
 
-    /// What a member understands, if it is known.
+    /// A member's command level, if known.
     pub(crate) fn level(&self, member: u64) -> Option<u64> {
         if member == self.0.own_id {
             return Some(COMMAND_LEVEL);
@@ -129,7 +128,7 @@ impl Peers {
         self.0.levels.write().insert(member, level);
     }
 
-    /// Whether the cluster said that this member is not part of it any more.
+    /// Subscribes to whether this member has been removed from the cluster.
     pub(crate) fn removed(&self) -> watch::Receiver<bool> {
         self.0.removed.subscribe()
     }
@@ -144,8 +143,7 @@ impl Peers {
         }
     }
 
-    /// Lets connections from members end by themselves, so that whoever asked something
-    /// knows whether it was looked at; then cuts what is left.
+    /// Drains incoming connections, so that peers learn which requests were processed, then aborts the rest.
     pub(crate) async fn drain(&self) {
         self.0.draining.cancel();
         self.0.connections.close();
@@ -155,13 +153,13 @@ impl Peers {
         self.close();
     }
 
-    /// Cuts every connection, as a crash would.
+    /// Aborts every connection, as a crash would.
     pub(crate) fn close(&self) {
         self.0.closing.cancel();
         self.0.slots.lock().clear();
     }
 
-    /// Asks a member.
+    /// Sends a request to a member on the control lane and waits for the response.
     pub(crate) async fn request(
         &self,
         member: u64,
@@ -173,8 +171,7 @@ impl Peers {
         link.request(kind, payload.into(), timeout).await
     }
 
-    /// The connection to a member; dials it if there is none. Dialling goes on when the
-    /// caller does not wait for it.
+    /// Returns the connection to a member, dialling if needed. The dial continues if the caller is cancelled.
     pub(crate) async fn link(&self, member: u64, lane: Lane) -> Result<Arc<Link>, CallError> {
         let mut state = self.slot(member, lane)?;
         let state = state.wait_for(|state| !matches!(state, State::Dialling)).await;
@@ -214,7 +211,7 @@ impl Peers {
                     State::Down(format!("member {member} cannot be reached: {e}"))
                 }
             };
-            // Nobody may wait any more; the slot still has the receiver.
+            // The caller may be gone, but the slot keeps a receiver.
             sender.send_replace(state);
         });
         Ok(receiver)
@@ -228,7 +225,7 @@ impl Peers {
         }
     }
 
-    /// Connects to a member and says hello.
+    /// Connects to a member and exchanges hellos.
     pub(super) async fn dial(&self, member: u64, lane: Lane) -> io::Result<(FrameReader, FrameWriter)> {
         let address = self.0.addresses.read().get(&member).cloned().unwrap_or_default();
         if address.is_empty() {
@@ -270,8 +267,8 @@ impl Peers {
         }
     }
 
-    /// Answers a hello, if it comes from somebody with whom this member has to do. `outsider`
-    /// says who is known to be none.
+    /// Validates a hello and returns the reply, or the refusal as `Err`. `is_non_member` returns whether an
+    /// id is known not to be in the cluster.
     pub(super) fn accept_hello(
         &self,
         hello: &Hello,
@@ -300,7 +297,7 @@ impl Peers {
             return Err(refuse(REFUSED_REMOVED, why));
         }
         if mine == 0 {
-            // Whoever waits to be added belongs to whom first adds it.
+            // A member that is waiting to be added joins the first cluster that contacts it.
             self.set_cluster(hello.cluster);
         }
         self.set_level(hello.from, hello.level);

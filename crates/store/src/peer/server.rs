@@ -1,5 +1,5 @@
-//! Connections from other members: what they ask is answered, in any order; what they
-//! stream is appended in order; what they send whole is installed.
+//! Serves connections from other members: handles requests concurrently, appends streamed entries in order,
+//! and installs snapshots.
 
 use std::{
     collections::BTreeMap,
@@ -26,30 +26,30 @@ use super::{
 };
 use crate::{mvcc::store::Store, state_machine::RaftHandle};
 
-/// How long to wait after connections could not be accepted.
+/// Delay after a failed `accept`.
 const ACCEPT_RETRY: Duration = Duration::from_secs(1);
 
 type Append = openraft::raft::AppendEntriesRequest<crate::raft::TypeConfig>;
 
 /// The member that others connect to; etcd's `rafthttp` calls it `Raft`.
 pub(crate) trait RaftNode: Send + Sync + 'static {
-    /// Consensus, which takes streamed appends and snapshots.
+    /// The Raft node, which receives streamed appends and snapshots.
     fn raft(&self) -> &RaftHandle;
 
     /// The keyspace that snapshots are received into.
     fn store(&self) -> &Arc<Store>;
 
-    /// Whether a member is known not to be one.
+    /// Whether `id` is known not to be in the cluster.
     fn is_non_member(&self, id: u64) -> bool;
 
-    /// Answers a request of another member.
+    /// Handles a request from another member and returns the encoded response.
     fn handle_request(&self, from: u64, kind: u8, payload: Bytes) -> impl Future<Output = Vec<u8>> + Send;
 
-    /// Notes how much of a snapshot has arrived.
+    /// Reports how much of a snapshot has been received.
     fn report_snapshot_progress(&self, bytes: u64, total: u64);
 }
 
-/// Accepts connections for as long as it runs.
+/// Accepts connections until the future is dropped.
 pub(crate) async fn serve(peers: Peers, node: Weak<impl RaftNode>) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
@@ -118,7 +118,7 @@ async fn serve_connection(
         () = writer_done.cancelled() => return Ok(()),
         result = session.run(reader, peers.draining().clone()) => result?,
     }
-    // The writer ends when everything that has an answer to give is gone.
+    // The writer exits once all response senders are dropped.
     writer.await.map_err(std::io::Error::other)
 }
 
@@ -151,7 +151,7 @@ async fn write_loop(
     writer_done.cancel();
 }
 
-/// One connection after the hellos.
+/// An incoming connection after its handshake.
 struct Session<N> {
     node: Weak<N>,
     from: u64,
@@ -172,8 +172,8 @@ impl<N: RaftNode> Session<N> {
             let Some(message) = message else { return Ok(()) };
             self.dispatch(message).await?;
         }
-        // What is being worked on gets its answer before the goodbye, so that whoever has
-        // none by then knows that nothing was done.
+        // Finish the requests in progress before sending `GOODBYE`, so that the peer knows that unanswered
+        // ones were not executed.
         self.streams.clear();
         self.handlers.close();
         if timeout(GOODBYE_TIMEOUT, self.handlers.wait()).await.is_ok() {
@@ -221,7 +221,7 @@ impl<N: RaftNode> Session<N> {
     }
 }
 
-/// Hands appends to consensus as they come, and its answers back.
+/// Feeds appends to Raft as they arrive and sends back the results.
 async fn append_stream(
     raft: RaftHandle,
     id: u64,

@@ -1,8 +1,8 @@
-//! A whole state on its way to a member that is too far behind for the log.
+//! Snapshot transfer to a member that is too far behind to catch up from the log.
 //!
-//! It travels on a connection of its own, as runs of rows read from a view of the state
-//! file, so neither end holds more than a few runs in memory. The receiver writes them
-//! beside its own state and changes over in one commit when everything has arrived.
+//! A snapshot uses its own connection and is sent as batches of rows from a view of the state file, so
+//! neither side holds more than a few batches in memory. The receiver stages them beside its own state and
+//! switches over in one commit at the end.
 
 use std::{io, sync::Weak, time::Duration};
 
@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-/// Longest time that the receiver takes to install a snapshot that has arrived.
+/// Timeout for the receiver to install a fully transferred snapshot.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Bytes of rows that the receiver collects before it commits them.
 const COMMIT_BYTES: usize = 4 * ROWS_BYTES_MAX;
@@ -35,7 +35,7 @@ const COMMIT_BYTES: usize = 4 * ROWS_BYTES_MAX;
 struct Header {
     vote: Vote,
     meta: SnapshotMetaOf<TypeConfig>,
-    /// Size of the sender's file, which is about what comes.
+    /// The size of the sender's file, as an estimate of the transfer size.
     bytes: u64,
 }
 
@@ -60,8 +60,8 @@ impl Header {
     }
 }
 
-/// Sends a snapshot and waits until it is installed; answers with the receiver's vote.
-/// The error is `NotConnected` where the member cannot be reached at all.
+/// Sends a snapshot, waits until it is installed, and returns the receiver's vote. Fails with `NotConnected`
+/// if the member is unreachable.
 pub(crate) async fn send(
     peers: &Peers,
     member: u64,

@@ -1,4 +1,4 @@
-//! Streams between masters over TCP and TLS, with certificates on both ends.
+//! Peer streams over TCP with mutual TLS.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -13,17 +13,17 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{PeerNet, PeerStream};
 
-/// Most handshakes with members at the same time; more connections wait in the kernel.
+/// Maximum number of concurrent handshakes. Further connections wait in the listen backlog.
 const HANDSHAKES_MAX: usize = 64;
-/// Longest time that a handshake takes before its connection is closed.
+/// Timeout for a handshake, after which the connection is closed.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Handshake = BoxFuture<'static, io::Result<Box<dyn PeerStream>>>;
 
 /// A [`PeerNet`] over TCP and TLS.
 ///
-/// The server's configuration must demand client certificates; whoever it lets in is a
-/// member. Servers are known by the host of the address at which they are dialled.
+/// The server configuration must require client certificates: any client that it accepts is trusted as a
+/// member. Server certificates are verified against the dialled host.
 pub struct TlsPeerNet {
     acceptor: TlsAcceptor,
     connector: TlsConnector,

@@ -1,4 +1,4 @@
-//! The bytes of what masters say to each other about consensus.
+//! The wire encoding of peer messages and Raft RPCs.
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -15,21 +15,21 @@ use crate::{
     },
 };
 
-/// Begins a connection, from both ends.
+/// The handshake, sent first by both sides.
 pub(super) const HELLO: u8 = 1;
-/// Instead of a hello: why not.
+/// Rejects a hello, with a reason.
 pub(super) const REFUSED: u8 = 2;
-/// Asks whether the other end is there, and says so.
+/// A liveness probe, echoed by the receiver.
 pub(super) const PING: u8 = 3;
-/// Nothing that was not answered by now was or will be worked on.
+/// Graceful close: unanswered requests have not been processed, and will not be.
 pub(super) const GOODBYE: u8 = 4;
-/// The answer to a request.
+/// The response to a request.
 pub(super) const RESPONSE: u8 = 5;
-/// A step of a stream of appends, the answer to it, and its end.
+/// Append streams: an append, its response, and the end of the stream.
 pub(super) const STREAM_APPEND: u8 = 6;
 pub(super) const STREAM_RESPONSE: u8 = 7;
 pub(super) const STREAM_END: u8 = 8;
-/// A snapshot: its head, a run of rows, and its end.
+/// Snapshots: the header, a batch of rows, and the end.
 pub(super) const SNAPSHOT_BEGIN: u8 = 9;
 pub(super) const SNAPSHOT_ROWS: u8 = 10;
 pub(super) const SNAPSHOT_END: u8 = 11;
@@ -54,10 +54,10 @@ pub(crate) enum Lane {
     Snapshot,
 }
 
-/// What each end says first.
+/// The handshake message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Hello {
-    /// Cluster of who says it; 0 while it waits to be added to one.
+    /// The sender's cluster id; 0 while it waits to be added to one.
     pub(super) cluster: u64,
     pub(super) from: u64,
     pub(super) to: u64,
@@ -100,7 +100,7 @@ impl Hello {
             2 => Lane::Snapshot,
             _ => return Err(reader.error("unknown lane")),
         };
-        // Later versions may say more.
+        // Ignore trailing bytes: later versions may add fields.
         Ok(Self { cluster, from, to, level, lane })
     }
 }

@@ -1,4 +1,4 @@
-//! The bytes of votes, log ids, entries and membership (see the crate's documentation).
+//! The encoding of votes, log ids, entries and membership (see the crate's documentation).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ const FORMAT: u8 = 1;
 
 const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
-/// Membership as format 1 of the data directory knew it: members have only an address.
+/// A membership entry of data directory format 1, whose members have only an address.
 const MEMBERSHIP_V1: u8 = 2;
 const MEMBERSHIP: u8 = 3;
 /// Format byte of a stored membership whose members have only an address.
@@ -152,7 +152,7 @@ pub(crate) fn decode_stored_membership(bytes: &[u8]) -> Result<StoredMembership,
     Ok(StoredMembership::new(id, membership))
 }
 
-/// Appends an entry's bytes; its index is the row's key.
+/// Appends an encoded entry, without its index, which the caller stores separately.
 pub(crate) fn encode_entry(entry: &Entry, out: &mut Vec<u8>) {
     out.push(FORMAT);
     put_varint(out, *entry.log_id.leader_id);

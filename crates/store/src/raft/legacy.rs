@@ -1,5 +1,4 @@
-//! The log of format 1 of the data directory, which was a redb file: it is read once and
-//! written anew.
+//! Migrates the log of data directory format 1, a redb file, to the WAL.
 
 use std::{
     fs::{self, File},
@@ -27,8 +26,7 @@ const PAGE_CACHE_BYTES: usize = 4 * 1024 * 1024;
 /// Entries that are written with one sync.
 const ENTRIES_PER_COMMIT: usize = 1_000;
 
-/// Makes a log of this version of an older one's, if the directory has one. As long as that
-/// is there, the new one is not whole.
+/// Converts the old log, if it exists, and deletes it. While it exists, the new log is considered incomplete.
 pub(super) fn import(old: &Path, new: &Path) -> Result<(), Fault> {
     if !old.try_exists().map_err(io_fault)? {
         return Ok(());

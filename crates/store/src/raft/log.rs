@@ -1,10 +1,9 @@
-//! The raft log: what openraft reads and appends, over one file.
+//! openraft's log storage, on top of the WAL.
 //!
-//! An appended entry is readable at once, from memory; it is durable when openraft's
-//! callback was called. Memory holds the newest entries up to [`CACHE_BYTES_MAX`] (and
-//! whatever is not durable yet), older ones are read from the file. The file holds entries
-//! only until the state has them durably, so it stays small, and with it the time that it
-//! takes to read it at the next start.
+//! An appended entry is readable at once from memory, and durable once openraft's callback has been called.
+//! The cache holds the newest entries up to [`CACHE_BYTES_MAX`], plus all that are not durable yet; older
+//! ones are read from the file. Entries are purged once they are durable in the state file, which keeps the
+//! file small and replay at startup fast.
 
 use std::{
     collections::VecDeque,
@@ -31,26 +30,26 @@ use super::{
 };
 use crate::{datadir::LOG_FILE_FORMAT_1, db::Source, disk_health::DiskHealth, fault::Fault};
 
-/// Most bytes of durable entries that stay in memory.
+/// Maximum bytes of durable entries in the cache.
 const CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Entries that a member with peers keeps although the state file has them, so that those
-/// that lag a little get them one by one and not the whole state.
+/// The number of flushed entries that a member with peers retains, so that slightly lagging followers catch
+/// up without a snapshot.
 pub(crate) const LOG_ENTRIES_KEPT: u64 = 10_000;
 
-/// Most bytes of such entries; beyond it, fewer are kept.
+/// Size limit for the retained entries.
 const LOG_BYTES_KEPT: u64 = 64 * 1024 * 1024;
 
-/// How often, in bytes, the log notes how much it has.
+/// The cumulative log size is sampled once per this many bytes.
 const SIZE_SAMPLE_BYTES: u64 = 1024 * 1024;
 
-/// Bytes of entries that are read for one append; one entry may have more.
+/// Target size of one append request. Its last entry may exceed it.
 const APPEND_BYTES_MAX: usize = 1024 * 1024;
 
 /// Entries that are read at once for an append.
 const APPEND_STEP: u64 = 64;
 
-/// What an entry weighs beside its command.
+/// Overhead per entry, in addition to its command.
 const ENTRY_BYTES: usize = 64;
 
 /// The log; cloning shares it. Clones are openraft's readers.
@@ -76,7 +75,7 @@ struct State {
     /// The newest entries, without gap up to `last`.
     cache: VecDeque<Entry>,
     cache_bytes: usize,
-    /// Bytes that were ever appended, and at which index how many of them were.
+    /// Total bytes appended since opening. `size_samples` pairs log indices with earlier totals.
     appended_bytes: u64,
     size_samples: VecDeque<(u64, u64)>,
 }
@@ -102,7 +101,7 @@ impl State {
         self.cache.push_back(entry);
     }
 
-    /// Forgets durable entries beyond what may stay.
+    /// Evicts durable entries while the cache is over its limit.
     fn trim(&mut self, durable: u64) {
         while self.cache_bytes > CACHE_BYTES_MAX
             && let Some(front) = self.cache.front()
@@ -125,7 +124,7 @@ impl State {
     }
 }
 
-/// About how much an entry takes, in memory or in the file.
+/// Approximate size of an entry, in memory or in the file.
 pub(super) fn entry_bytes(entry: &Entry) -> usize {
     ENTRY_BYTES
         + match &entry.payload {
@@ -157,7 +156,7 @@ impl Log {
         self.shared.writer.close();
     }
 
-    /// Writes what the disk refused once more, where no thread does.
+    /// Retries failed writes in inline mode.
     pub(crate) fn retry(&self) {
         self.shared.writer.retry();
     }
@@ -165,12 +164,12 @@ impl Log {
     /// Whether nothing was ever written to it.
     pub(crate) fn is_new(&self) -> bool {
         let state = self.shared.state.read();
-        // A new cluster's first vote, of term 0, is written before its first entry: a power
-        // loss between the two leaves a store that has yet to begin.
+        // Bootstrap writes a term 0 vote before the first entry. After a power loss between the two, the
+        // store is still uninitialised.
         state.last.is_none() && state.vote.is_none_or(|vote| vote.leader_id.term == 0)
     }
 
-    /// Index up to which entries have to go for there not to be too many bytes of them.
+    /// The index to purge up to in order to meet `LOG_BYTES_KEPT`, if the log exceeds it.
     pub(crate) fn size_limit_purge_index(&self) -> Option<u64> {
         let state = self.shared.state.read();
         let beyond =
@@ -193,7 +192,7 @@ impl Log {
             if from >= to.min(cached_from) {
                 return Ok(cached);
             }
-            // Taken before the state is let go, so that both are of the same moment.
+            // Lock the index before releasing the state, so that the two are consistent.
             (from..to.min(cached_from), cached, self.shared.file.index.read())
         };
         let mut found = self.shared.file.read_with(&index, entries.start, entries.end)?;
@@ -221,7 +220,7 @@ fn load(wal: &Wal) -> Result<State, Fault> {
     })
 }
 
-/// Waits until the writer has done something.
+/// Waits for a writer job to complete.
 async fn await_job(receiver: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
     receiver.await.unwrap_or_else(|_| Err(io::Error::other("the log is closed")))
 }

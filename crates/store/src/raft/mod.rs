@@ -1,9 +1,8 @@
 //! Consensus: openraft behind types of our own. The rest of the crate sees [`Proposal`]s
 //! go in and [`Reply`]s come out; no openraft type leaves the crate.
 //!
-//! The log is [`log`], its file is [`wal`], and the bytes of votes, entries and membership are
-//! [`codec`]. What the log is applied to is [`crate::state_machine`], and peers are spoken to in
-//! [`crate::peer`].
+//! [`log`] is the log storage, [`wal`] its file, and [`codec`] encodes votes, entries and membership. Entries
+//! are applied to [`crate::state_machine`], and [`crate::peer`] is the transport.
 
 pub(crate) mod codec;
 pub(crate) mod legacy;
@@ -21,17 +20,17 @@ use openraft::type_config::alias::*;
 
 use crate::command::{Proposal, Reply};
 
-/// A master, as membership knows it.
+/// A member's attributes in the Raft membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Member {
     /// Where its peers reach it; empty while it is the only one.
     pub(crate) peer_address: String,
-    /// What people call it.
+    /// Its human-readable name.
     pub(crate) name: String,
     /// Where clients reach its etcd API.
     pub(crate) client_urls: Vec<String>,
-    /// Id of the cluster, the same for every member. 0 in what format 1 of the data
-    /// directory knew, which is given an id when it is opened.
+    /// The cluster id, the same for every member. 0 in data directory format 1, which is assigned an id when
+    /// opened.
     pub(crate) cluster: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Opening the log's file: which header counts, and which records after it.
+//! WAL recovery: picks the newest valid header and replays the records from its tail.
 
 use bytes::Bytes;
 use redb::StorageBackend;
@@ -31,10 +31,10 @@ struct Header {
     hard_state: HardState,
 }
 
-/// Opens a log that is there. A commit that was not finished is forgotten.
+/// Opens an existing log, discarding a torn write at its end.
 ///
 /// # Errors
-/// When something is missing that was committed: guessing would break promises to others.
+/// If committed records are missing: continuing would break guarantees made to clients and peers.
 pub(super) fn open(backend: SharedBackend, new_ring_bytes: u64) -> Result<Wal, Fault> {
     let headers = [read_header(&backend, 0)?, read_header(&backend, 1)?];
     let newest = headers.into_iter().flatten().max_by_key(|header| header.sequence);
@@ -50,7 +50,7 @@ pub(super) fn open(backend: SharedBackend, new_ring_bytes: u64) -> Result<Wal, F
     if wal.head < newest.head {
         return Err(missing_commit(wal.head));
     }
-    // What a process that was killed wrote may not be on the disk, and is acted on from now.
+    // A killed process may have left unsynced records. Sync them before acting on them.
     wal.backend().sync_data().map_err(io_fault)?;
     shrink(&mut wal, newest.ring, new_ring_bytes)?;
     Ok(wal)
@@ -65,7 +65,7 @@ fn read_header(backend: &SharedBackend, slot: u64) -> Result<Option<Header>, Fau
     backend.read(slot * HEADER_BYTES, &mut bytes).map_err(io_fault)?;
     let (head, rest) = bytes.split_at(HEADER_PREFIX_BYTES);
     let field = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
-    // A new file's first header is nothing but its first bytes.
+    // In a new file, the first header slot holds only the magic number.
     let body = rest.get(..field(8) as usize).filter(|body| !body.is_empty());
     let Some(body) = body else { return Ok(None) };
     if head[..8] != MAGIC || crc32fast::hash(body) != field(12) {
@@ -94,7 +94,7 @@ fn decode_header(body: &[u8]) -> Result<Header, Fault> {
     Ok(Header { sequence, ring, tail, chain, head, hard_state: HardState { vote, committed, purged } })
 }
 
-/// Reads a ring in large steps.
+/// A buffered reader over a ring.
 struct RingReader<'a> {
     backend: &'a SharedBackend,
     ring: Ring,
@@ -106,7 +106,7 @@ struct RingReader<'a> {
 }
 
 impl RingReader<'_> {
-    /// The bytes at a position, unless the ring has not as many.
+    /// Returns `bytes` bytes at position `at`, or `None` if they extend past `end`.
     fn get(&mut self, at: u64, bytes: usize) -> Result<Option<&[u8]>, Fault> {
         if self.end.saturating_sub(at) < bytes as u64 {
             return Ok(None);
@@ -122,7 +122,7 @@ impl RingReader<'_> {
         Ok(self.bytes.get(begin..begin + bytes))
     }
 
-    /// Checksum and payload of what may be a record.
+    /// Reads a record's checksum and payload without verifying them.
     fn record(&mut self, at: u64) -> Result<Option<(u32, &[u8])>, Fault> {
         let Some(head) = self.get(at, RECORD_HEAD)? else { return Ok(None) };
         let bytes = u32::from_le_bytes([head[0], head[1], head[2], head[3]]);
@@ -133,8 +133,7 @@ impl RingReader<'_> {
         Ok(self.get(at + RECORD_HEAD as u64, bytes as usize)?.map(|payload| (sum, payload)))
     }
 
-    /// Whether a commit begins at a position, or after other records there that go on from
-    /// `chain`.
+    /// Whether the valid records that continue `chain` at `at` include the start of a commit.
     fn has_commit(&mut self, mut at: u64, mut chain: u32) -> Result<bool, Fault> {
         while let Some((sum, payload)) = self.record(at)? {
             if checksum(chain, at, payload) != sum {
@@ -154,7 +153,7 @@ fn missing_commit(at: u64) -> Fault {
     Fault::corrupted(format!("what was committed at position {at} of the log is not there any more"))
 }
 
-/// Applies the records from the tail on, until one does not follow on the one before.
+/// Replays records from the tail until the checksum chain breaks.
 fn replay(wal: &mut Wal, ring: Ring) -> Result<(), Fault> {
     let backend = wal.backend().clone();
     let end = wal.tail + ring.bytes;
@@ -165,7 +164,7 @@ fn replay(wal: &mut Wal, ring: Ring) -> Result<(), Fault> {
         let (found, bytes) = (checksum(wal.chain, at, payload), payload.len() as u32);
         let next = at + RECORD_HEAD as u64 + u64::from(bytes);
         if found != sum {
-            // A write that was cut short is the last one.
+            // Only the last commit can be torn; a later one proves corruption.
             let is_last = !reader.has_commit(next, sum)? && !reader.has_commit(next, found)?;
             return if is_last { Ok(()) } else { Err(missing_commit(at)) };
         }
@@ -209,7 +208,7 @@ fn apply_record(wal: &mut Wal, payload: &[u8], position: LogPosition) -> Result<
     Ok(())
 }
 
-/// An entry's record: its index, and itself.
+/// Decodes an entry record into its index and entry.
 pub(super) fn decode_entry(payload: &[u8]) -> Result<(u64, Entry), DecodeError> {
     let mut reader = Reader::new("log entry", Bytes::copy_from_slice(payload));
     if reader.u8()? & !FIRST != ENTRY {
@@ -219,7 +218,7 @@ pub(super) fn decode_entry(payload: &[u8]) -> Result<(u64, Entry), DecodeError> 
     Ok((index, codec::decode_entry(index, &reader.rest())?))
 }
 
-/// Gives back the space that a burst of large writes needed.
+/// Shrinks a ring that a burst of large writes has grown.
 fn shrink(wal: &mut Wal, ring: Ring, new_ring_bytes: u64) -> Result<(), Fault> {
     let small = Ring { start: RINGS_BEGIN, bytes: new_ring_bytes };
     let first = wal.shared.index.read().positions.front().map(|position| (position.at, position.chain));
@@ -231,8 +230,8 @@ fn shrink(wal: &mut Wal, ring: Ring, new_ring_bytes: u64) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Opens a log that was damaged: of each three bytes, two say where and one what is there.
-/// What is accepted can be read, or says why not.
+/// Fuzzes recovery by corrupting a valid log. Each three bytes of `damage` are an offset and a new value.
+/// Opening and reading may fail, but must not panic.
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) fn damaged_log(damage: &[u8]) -> Result<(), Fault> {
     use super::{LogId, Payload, Vote};
@@ -252,7 +251,7 @@ pub(crate) fn damaged_log(damage: &[u8]) -> Result<(), Fault> {
         }
         batch.commit()?;
     }
-    // Only the beginning has anything to damage.
+    // Only the start of the file holds data to corrupt.
     let mut bytes = vec![0; RINGS_BEGIN as usize + whole.head as usize + RECORD_HEAD];
     let used = bytes.len();
     whole.backend().read(0, &mut bytes).map_err(io_fault)?;

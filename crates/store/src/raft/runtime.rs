@@ -1,14 +1,14 @@
-//! Where openraft runs: tokio, with randomness that a simulation can fix.
+//! openraft's async runtime: tokio, with randomness that simulations can seed.
 //!
-//! A task inherits a seed from the task that spawned it; where there is none, randomness is
-//! the thread's. Seeds split as tasks do, so what one task draws does not depend on others.
+//! A task derives its seed from the task that spawned it, so its random numbers do not depend on other tasks.
+//! Without a seed, the thread's generator is used.
 
 use std::{cell::Cell, fmt, future::Future, io, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use openraft::{AsyncRuntime, OptionalSend, rt::deterministic_rng::DeterministicRng};
 
-/// What openraft offers; not deprecated itself, only this way to name it.
+/// openraft's tokio runtime. Only this path to it is deprecated, not the type.
 type Tokio = openraft::impls::TokioRuntime;
 type Seeded = DeterministicRng<Tokio>;
 
@@ -34,12 +34,12 @@ fn next_seeded() -> Option<u64> {
     .ok()
 }
 
-/// A random number, or the next of the seed's.
+/// A random number, from the task's seeded sequence if it has one.
 pub(crate) fn random() -> u64 {
     next_seeded().unwrap_or_else(rand::random)
 }
 
-/// See the module.
+/// tokio with seedable randomness.
 pub(crate) struct Runtime(Tokio);
 
 impl fmt::Debug for Runtime {
@@ -66,7 +66,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        // In a box, so that tokio's part of a task is compiled once for each output, not for each future.
+        // Boxed, so that tokio's task code is instantiated per output type and not per future.
         let future: BoxFuture<'static, T::Output> = match next_seeded() {
             Some(seed) => Box::pin(SEED.scope(Cell::new(seed), future)),
             None => Box::pin(future),
@@ -101,7 +101,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        // The generator's type is openraft's; this is how one gets it from a seed.
+        // This is how to construct openraft's generator type from a seed.
         let generator = Seeded::scope(random(), async { Seeded::thread_rng() });
         generator.now_or_never().unwrap_or_else(|| unreachable!("nothing to wait for"))
     }

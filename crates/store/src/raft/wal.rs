@@ -1,14 +1,13 @@
-//! The file of the raft log: records one after the other in a ring, so that a commit is one
-//! write and one sync, whatever it holds. The crate's documentation has the bytes.
+//! The write-ahead log: records in a ring buffer, so that any commit is one write and one sync. The crate
+//! documentation describes the format.
 //!
-//! A record is checked with the one before it, so what an earlier lap or a torn write left
-//! in the ring ends the log and is never taken for a part of it. That a record is damaged,
-//! and not the end, is known by what follows: a header names a later position, or a later
-//! commit is there. Space is used again only when a header that says so is on the disk. A
-//! ring that is too small is copied into a larger one behind it, which a header then names.
+//! Checksums are chained, so stale data from an earlier lap or a torn write ends the log and is never
+//! mistaken for part of it. A bad record is corruption, and not the end, if a header records a later position
+//! or a later commit follows. Space is reused only once a header that frees it is durable. A full ring is
+//! copied to a larger one after it in the file, and a new header points there.
 //!
-//! A commit that failed has changed nothing that a later one does not write again, so it may
-//! be repeated. Nothing else may be written before.
+//! A failed commit may be retried, because the retry overwrites everything that it wrote. Nothing else may be
+//! written in between.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -22,29 +21,28 @@ use crate::{
     fault::Fault,
 };
 
-/// First bytes of each header. None is zero: a file whose first byte is zero was not
-/// finished.
+/// The start of each header. It has no zero byte: a file that starts with zero is uninitialised.
 pub(super) const MAGIC: [u8; 8] = *b"CORALOG1";
-/// Room of a header; there are two at the beginning of the file, written in turns.
+/// Size of a header slot. The file starts with two, which are written alternately.
 pub(super) const HEADER_BYTES: u64 = 4_096;
 /// Where the first ring begins.
 pub(super) const RINGS_BEGIN: u64 = 2 * HEADER_BYTES;
 /// Bytes before the payload of a record: its length and its checksum.
 pub(super) const RECORD_HEAD: usize = 8;
-/// Size of a file's first ring. It takes disk space as it is written.
+/// Initial ring size in a file. The file is sparse until written.
 const RING_BYTES: u64 = 16 * 1024 * 1024;
-/// The same where the log is not in a file, and may be in memory.
+/// Initial ring size for other backends, which may be in memory.
 const RING_BYTES_NON_FILE: u64 = 128 * 1024;
-/// Rings are multiples of this.
+/// Ring sizes are multiples of this.
 const RING_ALIGN: u64 = 4_096;
-/// A header is written along with a commit when it frees this part of the ring.
+/// A commit also writes a header if that frees at least `1 / RECLAIM_DIVISOR` of the ring.
 const RECLAIM_DIVISOR: u64 = 4;
 /// How much is copied at once into a larger ring.
 const COPY_BYTES: u64 = 1024 * 1024;
-/// How much of a ring that is not yet on the disk is written with zeros at once. A sync of what has its
-/// place there already is cheaper, by a quarter on ext4.
+/// How much of a new ring is preallocated with zeros at a time. Syncing already allocated blocks is cheaper,
+/// by a quarter on ext4.
 const PREALLOCATE_BYTES: u64 = 1024 * 1024;
-/// Space of a commit that is kept for the next one; a large one gives it back.
+/// Maximum capacity of a commit buffer that is kept for reuse.
 const BUFFER_BYTES_KEPT: usize = 1024 * 1024;
 
 pub(super) const ENTRY: u8 = 1;
@@ -55,13 +53,13 @@ pub(super) const COMMITTED: u8 = 5;
 /// Added to the kind of a commit's first record.
 pub(super) const FIRST: u8 = 0x80;
 
-/// What the log says beside its entries.
+/// The Raft state that is persisted besides the entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct HardState {
     pub(super) vote: Option<Vote>,
-    /// May be behind.
+    /// The commit index, which may be stale.
     pub(super) committed: Option<LogId>,
-    /// The last entry that was removed from the beginning.
+    /// The last purged entry.
     pub(super) purged: Option<LogId>,
 }
 
@@ -103,21 +101,21 @@ impl Ring {
     }
 }
 
-/// Where an entry is. Positions count all bytes ever written, and never go back.
+/// The location of a record. Positions count all bytes ever written and never decrease.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LogPosition {
     pub(super) at: u64,
-    /// Of the payload.
+    /// The payload's length.
     pub(super) bytes: u32,
     /// Checksum of the record before.
     pub(super) chain: u32,
 }
 
-/// Which entries the file has, and where: what readers need.
+/// The in-memory map from log indices to positions, used by readers.
 #[derive(Debug)]
 pub(super) struct Index {
     pub(super) ring: Ring,
-    /// Index of the first entry in `places`.
+    /// Index of the first entry in `positions`.
     pub(super) first: u64,
     pub(super) positions: VecDeque<LogPosition>,
 }
@@ -133,7 +131,7 @@ impl Index {
         self.positions.get(at).copied()
     }
 
-    /// Adds an entry. What it says of the ones before it is believed.
+    /// Adds an entry. If it does not follow the last one, all earlier entries are dropped.
     pub(super) fn push(&mut self, index: u64, position: LogPosition) {
         if self.positions.is_empty() || index != self.next() {
             self.positions.clear();
@@ -153,7 +151,7 @@ impl Index {
     }
 }
 
-/// The file as its readers see it.
+/// The part of the WAL that is shared with readers.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) backend: SharedBackend,
@@ -161,7 +159,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Reads the entries of a range, or those of its end where the log begins later.
+    /// Reads the entries in `from..to`, skipping those before the start of the log.
     ///
     /// # Errors
     /// When one is missing or damaged.
@@ -169,7 +167,7 @@ impl Shared {
         self.read_with(&self.index.read(), from, to)
     }
 
-    /// The same for whoever holds the index, so that nothing is written over what is read.
+    /// Like `read`, for a caller that holds the index lock, which keeps the records from being overwritten.
     pub(super) fn read_with(&self, index: &Index, from: u64, to: u64) -> Result<Vec<Entry>, Fault> {
         let mut found = Vec::new();
         let mut buffer = Vec::new();
@@ -188,7 +186,7 @@ impl Shared {
     }
 }
 
-/// The file, for whom writes it; there is one.
+/// The WAL's single write handle.
 #[derive(Debug)]
 pub(super) struct Wal {
     pub(super) shared: Arc<Shared>,
@@ -197,21 +195,21 @@ pub(super) struct Wal {
     pub(super) head: u64,
     /// Checksum of the last record.
     pub(super) chain: u32,
-    /// Where the first record that counts is, as the newest header says.
+    /// The position of the first live record, according to the newest header.
     pub(super) tail: u64,
     /// Checksum of the record before that.
     pub(super) tail_chain: u32,
-    /// Number of the newest header.
+    /// Sequence number of the newest header.
     pub(super) header_sequence: u64,
-    /// A larger ring that a header on the disk may name already, although moving there failed.
+    /// The target of a failed `grow`. A header on disk may already point to it.
     attempted: Option<Ring>,
-    /// Up to which position the ring has its place on the disk; none where that is not cared for.
+    /// The position up to which the ring is preallocated; `None` if preallocation is off.
     preallocated: Option<u64>,
-    /// Kept for its space.
+    /// Reused between commits.
     buffer: Vec<u8>,
 }
 
-/// What a commit changes.
+/// An index update to apply after a commit.
 enum WalChange {
     Entry(u64, LogPosition),
     Truncate(u64),
@@ -227,7 +225,7 @@ pub(super) struct Batch<'a> {
     chain: u32,
 }
 
-/// Checksum of a record: of the one before it, where it is, and what it holds.
+/// A record's checksum, over the previous checksum, its position and its payload.
 pub(super) fn checksum(chain: u32, at: u64, payload: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new_with_initial(chain);
     hasher.update(&at.to_le_bytes());
@@ -240,7 +238,7 @@ pub(super) fn io_fault(e: std::io::Error) -> Fault {
 }
 
 impl Wal {
-    /// Opens the log, or makes it. What a crash left of a commit is forgotten.
+    /// Opens or creates the log, discarding a torn write at its end.
     pub(super) fn open(source: Source) -> Result<Self, Fault> {
         let is_file = matches!(source, Source::File(_) | Source::Unsynced(_));
         let ring_bytes = if is_file { RING_BYTES } else { RING_BYTES_NON_FILE };
@@ -252,7 +250,7 @@ impl Wal {
         if let Some(staged) = staged {
             staged.finish().map_err(io_fault)?;
         }
-        // Later laps, and rings that took over from another, write where something was.
+        // Only the first lap of the first ring is preallocated.
         let is_first_lap = wal.shared.index.read().ring.start == RINGS_BEGIN && wal.head < ring_bytes;
         wal.preallocated = (is_file && is_first_lap).then_some(wal.head);
         Ok(wal)
@@ -281,7 +279,7 @@ impl Wal {
         let mut wal = Self::new(backend, ring, HardState::default());
         let header = wal.encode_header(ring, 0, 0);
         let at = (wal.header_sequence + 1) % 2 * HEADER_BYTES;
-        // The file's first bytes come last: only they tell that it is whole.
+        // Write the magic number last: it marks the file as initialised.
         wal.backend().write(at, &header).map_err(io_fault)?;
         wal.backend().sync_data().map_err(io_fault)?;
         wal.backend().write(0, &MAGIC).map_err(io_fault)?;
@@ -302,7 +300,7 @@ impl Wal {
         Batch { wal: self, buffer, changes: Vec::new(), hard_state, chain }
     }
 
-    /// The next header: everything that the records before `tail` said.
+    /// Encodes the next header. Its hard state supersedes the records before `tail`.
     fn encode_header(&self, ring: Ring, tail: u64, tail_chain: u32) -> Vec<u8> {
         let mut body = Vec::new();
         for n in [self.header_sequence + 1, ring.start, ring.bytes, tail] {
@@ -320,13 +318,13 @@ impl Wal {
         out
     }
 
-    /// Where the first record that is needed is, and the checksum of the one before it.
+    /// The position of the oldest live entry, and the checksum of the record before it.
     fn live_start(&self) -> (u64, u32) {
         let index = self.shared.index.read();
         index.positions.front().map_or((self.head, self.chain), |position| (position.at, position.chain))
     }
 
-    /// Writes the next header, not yet synced. Frees nothing before it is.
+    /// Writes the next header without syncing. No space is freed until it is durable.
     fn write_header(&self, ring: Ring, (tail, chain): (u64, u32)) -> Result<(), Fault> {
         let at = (self.header_sequence + 1) % 2 * HEADER_BYTES;
         self.backend().write(at, &self.encode_header(ring, tail, chain)).map_err(io_fault)
@@ -337,7 +335,7 @@ impl Wal {
         self.header_sequence += 1;
     }
 
-    /// Makes room for so many bytes.
+    /// Makes room for `bytes`, by reclaiming purged records or growing the ring.
     fn reserve(&mut self, bytes: u64) -> Result<(), Fault> {
         let ring = self.shared.index.read().ring;
         if self.head + bytes - self.tail <= ring.bytes {
@@ -353,12 +351,12 @@ impl Wal {
         Ok(())
     }
 
-    /// Goes on in a ring that has room for so many bytes more.
+    /// Moves to a larger ring with room for `bytes` more.
     fn grow(&mut self, old: Ring, from: (u64, u32), bytes: u64) -> Result<(), Fault> {
         let needed = self.head - from.0 + bytes;
         let larger = |start| Ring { start, bytes: (2 * needed.max(old.bytes)).next_multiple_of(RING_ALIGN) };
         let new = match self.attempted {
-            // What is there may be named already; the same is written once more.
+            // A header may already point to this ring, so rewrite the same data there.
             Some(ring) if needed <= ring.bytes => ring,
             Some(ring) => larger(ring.end()),
             None => larger(old.end()),
@@ -369,7 +367,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Copies what is needed into another ring, which must not overlap, and goes on there.
+    /// Copies the live records to `new`, which must not overlap `old`, and switches to it.
     pub(super) fn move_to(&mut self, old: Ring, new: Ring, from: (u64, u32)) -> Result<(), Fault> {
         if self.backend().len().map_err(io_fault)? < new.end() {
             self.backend().set_len(new.end()).map_err(io_fault)?;
@@ -382,7 +380,7 @@ impl Wal {
             new.write(self.backend(), at, &buffer)?;
             at += buffer.len() as u64;
         }
-        // The header must not be on the disk before what it names.
+        // The records must be durable before the header that points to them.
         self.backend().sync_data().map_err(io_fault)?;
         self.write_header(new, from)?;
         self.backend().sync_data().map_err(io_fault)?;
@@ -391,7 +389,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Gives the next part of a new ring its place on the disk, between two commits.
+    /// Preallocates the next part of a new ring. Called between commits.
     pub(super) fn preallocate(&mut self) {
         let Some(preallocated) = self.preallocated else { return };
         let ring = self.shared.index.read().ring;
@@ -400,14 +398,13 @@ impl Wal {
             self.preallocated = None;
         } else if from - self.head < PREALLOCATE_BYTES / 4 {
             let bytes = PREALLOCATE_BYTES.min(ring.bytes - from);
-            // Without it commits take longer, and that is all.
+            // Best effort: a failure only makes commits slower.
             let written = self.backend().try_write(ring.start + from, &vec![0; bytes as usize]);
             self.preallocated = written.then_some(from + bytes);
         }
     }
 
-    /// Gives back what is not needed and leaves little to read for the next start. Failing
-    /// at that loses nothing.
+    /// Advances the tail past purged records to shorten the next replay. A failure loses no data.
     pub(super) fn close(&mut self) {
         let (ring, from) = (self.shared.index.read().ring, self.live_start());
         if from.0 == self.tail {
@@ -469,7 +466,7 @@ impl Batch<'_> {
         self.changes.push(WalChange::Purge(upto.index));
     }
 
-    /// Makes it all durable, or fails and may be done again.
+    /// Writes and syncs the batch. After a failure, the same batch may be retried.
     pub(super) fn commit(self) -> Result<(), Fault> {
         let Self { wal, buffer, changes, hard_state, chain } = self;
         let done = wal.write(&buffer);

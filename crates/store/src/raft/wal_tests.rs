@@ -1,4 +1,4 @@
-//! The log's file against a model, on storage that loses power, refuses, wraps and grows.
+//! Tests the WAL against a model, with power losses, write failures, wrap-around and growth.
 
 use std::{io, sync::Arc};
 
@@ -17,7 +17,7 @@ use crate::{
     kv::{Op, PutRequest, TxnRequest},
 };
 
-/// Storage that keeps what was written since the last sync apart.
+/// Storage that tracks unsynced writes separately.
 #[derive(Debug, Clone, Default)]
 struct FaultyStorage(Arc<Mutex<Inner>>);
 
@@ -26,7 +26,7 @@ struct Inner {
     now: Vec<u8>,
     synced: Vec<u8>,
     pending: Vec<(u64, Vec<u8>)>,
-    /// Writes and syncs until they fail.
+    /// The number of writes and syncs left before they start to fail.
     left: Option<u32>,
 }
 
@@ -88,7 +88,7 @@ impl FaultyStorage {
         Wal::open(Source::Backend(Box::new(self.clone())))
     }
 
-    /// The power goes: of each unsynced write some sectors are there, or none, or all.
+    /// Simulates a power loss: all, some or none of each unsynced write's sectors survive.
     fn crash(&self, rng: &mut SmallRng) {
         let inner = &mut *self.0.lock();
         for (at, data) in inner.pending.drain(..) {
@@ -150,7 +150,7 @@ impl Model {
         }
     }
 
-    /// Steps of one commit, which make sense one after the other.
+    /// Generates a valid sequence of steps for one commit.
     fn steps(&self, rng: &mut SmallRng, term: u64) -> Vec<Step> {
         let mut model = self.clone();
         let count = rng.random_range(1..8);
@@ -210,7 +210,7 @@ fn held(wal: &Wal) -> Model {
     Model { marks: wal.hard_state.clone(), entries: entries.collect() }
 }
 
-/// One file through many commits, failures and power losses.
+/// Runs one file through many commits, failures and power losses.
 fn run_seed(seed: u64) {
     let rng = &mut SmallRng::seed_from_u64(seed);
     let storage = FaultyStorage::default();
@@ -226,7 +226,7 @@ fn run_seed(seed: u64) {
             }
             let mut done = commit(&mut wal, &steps);
             if done.is_err() && rng.random_bool(0.7) {
-                // The disk takes writes again; then it is done again, and nothing else before.
+                // The disk recovers, and the same commit is retried before any other.
                 storage.0.lock().left = None;
                 done = commit(&mut wal, &steps);
                 assert!(done.is_ok(), "seed {seed}");
@@ -243,7 +243,7 @@ fn run_seed(seed: u64) {
             wal.close();
         }
         storage.crash(rng);
-        // Of a commit that failed, a first part may be there.
+        // A prefix of a failed commit may have survived.
         let found = held(&storage.open().unwrap());
         while found != model && !doubt.is_empty() {
             model.apply(&doubt.remove(0));
@@ -307,7 +307,7 @@ fn damage_is_told_apart_from_an_unfinished_commit() {
     let mut torn = whole.clone();
     torn[last] ^= 1;
     assert_eq!(open(torn).unwrap(), 9, "the last commit is not there");
-    // Any other is missed.
+    // Corruption of any earlier commit is detected.
     let second = 8_192 + (last + 1 - 8_192) / 10;
     for at in [second + 10, second + 60, last - 200] {
         let mut damaged = whole.clone();

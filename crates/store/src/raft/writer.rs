@@ -1,10 +1,9 @@
-//! The thread that makes the log durable: it takes everything that was queued while the
-//! last commit was under way, and commits it with one fsync.
+//! The log's writer thread. It group-commits everything that was queued during its previous commit, with one
+//! fsync.
 //!
-//! The queue is bounded by what the store lets in (see `embedded::call`), so it has no bound
-//! of its own. While the disk is full or fails, the commit waits for it; nothing is
-//! acknowledged meanwhile. After any other error the log is read-only: later jobs fail with
-//! the same text, since a log with a hole must not go on.
+//! The queue has no limit of its own, because the store limits in-flight writes (see `embedded::call`). While
+//! the disk is full or failing, the commit is retried and nothing is acknowledged. Any other error makes the
+//! log read-only, since it must not have gaps: later jobs fail with the same message.
 
 use std::{
     collections::VecDeque,
@@ -27,7 +26,7 @@ use crate::{
     fault::Fault,
 };
 
-/// About how many bytes one commit takes from the queue, so that what it needs is bounded.
+/// Approximate size limit of one commit, which bounds the space it needs.
 const COMMIT_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// A change of the log.
@@ -36,8 +35,7 @@ pub(super) enum Job {
     Vote(Vote, oneshot::Sender<io::Result<()>>),
     /// Removes the entries from this index on.
     Truncate(u64, oneshot::Sender<io::Result<()>>),
-    /// Removes the entries up to this one. Nobody waits: an entry that comes back after a
-    /// crash does no harm.
+    /// Removes the entries up to this one. Not awaited: entries that reappear after a crash are harmless.
     Purge(LogId),
 }
 
@@ -54,18 +52,18 @@ pub(super) struct Shared {
     wake: Condvar,
 }
 
-/// Where jobs go: to the thread or straight into the file.
+/// Runs jobs on the writer thread or inline.
 pub(super) enum Writer {
     /// Joined by [`Writer::close`].
     Thread { shared: Arc<Shared>, thread: Mutex<Option<thread::JoinHandle<()>>> },
-    /// Each job is done when [`Writer::push`] returns, unless the disk refuses it for now.
+    /// Each job is done when [`Writer::push`] returns, unless the disk is currently failing.
     Inline(Mutex<Option<Box<Inline>>>),
 }
 
-/// A writer in its caller's thread, which must not wait.
+/// A writer on the calling thread, which must not block on retries.
 pub(super) struct Inline {
     committer: Committer,
-    /// What the disk refused, and what came after.
+    /// Jobs whose write failed, and those queued behind them.
     pending: VecDeque<Job>,
 }
 
@@ -75,7 +73,7 @@ pub(super) struct Committer {
     /// Index after the last entry in the file.
     durable: Arc<AtomicU64>,
     failed: Option<String>,
-    /// Where a full disk is told of.
+    /// Records disk errors.
     disk_health: DiskHealth,
 }
 
@@ -125,7 +123,7 @@ impl Writer {
         }
     }
 
-    /// Does once more what the disk refused.
+    /// Retries failed jobs in inline mode.
     pub(super) fn retry(&self) {
         if let Self::Inline(inline) = self
             && let Some(inline) = &mut *inline.lock()
@@ -134,14 +132,14 @@ impl Writer {
         }
     }
 
-    /// Notes the commit index, to be written when something else is.
+    /// Records the commit index, to be written with the next commit.
     pub(super) fn set_committed(&self, committed: Option<LogId>) {
         if let Self::Thread { shared, .. } = self {
             shared.queue.lock().committed = committed;
         }
     }
 
-    /// Does what is queued, ends the thread and closes the file.
+    /// Finishes the queued jobs, stops the thread and closes the file.
     pub(super) fn close(&self) {
         match self {
             Self::Thread { shared, thread } => {
@@ -173,14 +171,13 @@ impl Drop for Writer {
 }
 
 impl Shared {
-    /// Waits for jobs and takes them, or as many as one commit may hold; `None` when closed
-    /// and done.
+    /// Waits for jobs and takes as many as fit into one commit. Returns `None` once closed and drained.
     fn next_batch(&self) -> Option<(VecDeque<Job>, Option<LogId>)> {
         let mut queue = self.queue.lock();
         loop {
             if !queue.jobs.is_empty() {
-                // Where the processors are busy, whoever is about to write gets its turn first: one
-                // sync then does for all. Where they are not, this takes no time.
+                // On busy CPUs, yielding lets other writers enqueue first and share this sync. On idle ones
+                // it returns at once.
                 MutexGuard::unlocked(&mut queue, thread::yield_now);
                 let mut bytes = 0;
                 let taken = queue.jobs.iter().take_while(|job| {
@@ -209,7 +206,7 @@ impl Inline {
         }
     }
 
-    /// Does what waits, in one commit, if the disk allows it.
+    /// Tries to write all pending jobs in one commit.
     fn run(&mut self) {
         if self.pending.is_empty() {
             return;
@@ -233,7 +230,7 @@ impl Committer {
         self.finish(jobs, done);
     }
 
-    /// Tells whoever waits. Once a job failed, all that follow do.
+    /// Completes the jobs. After one failure, all later jobs fail too.
     fn finish(&mut self, jobs: VecDeque<Job>, done: Result<(), Fault>) {
         if let Err(fault) = done {
             tracing::error!(%fault, "the raft log cannot be written; the store stops");
@@ -247,7 +244,7 @@ impl Committer {
         }
     }
 
-    /// Writes jobs in one commit. Doing them twice is as good as once.
+    /// Writes jobs in one commit. Idempotent.
     fn write(&mut self, jobs: &VecDeque<Job>, committed: Option<LogId>) -> Result<(), Fault> {
         let mut batch = self.wal.batch();
         for job in jobs {
@@ -278,7 +275,7 @@ impl Committer {
 }
 
 impl Job {
-    /// About how much it adds to the file.
+    /// Approximate size in the file.
     fn bytes(&self) -> usize {
         match self {
             Self::Append(entries, _) => entries.iter().map(entry_bytes).sum(),
@@ -289,7 +286,7 @@ impl Job {
     fn finish(self, result: io::Result<()>) {
         match self {
             Self::Append(_, done) => done.io_completed(result),
-            // Whoever asked may have gone away.
+            // The caller may be gone.
             Self::Vote(_, done) | Self::Truncate(_, done) => drop(done.send(result)),
             Self::Purge(_) => {}
         }

@@ -1,4 +1,4 @@
-//! Masters in one process, over a network that can be cut or over TLS on loopback.
+//! An in-process cluster, over a partitionable in-memory network or over TLS on loopback.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,14 +20,14 @@ use tokio::{
     time::Instant,
 };
 
-/// Longest time that something expected takes.
+/// Timeout for anything that a test waits for.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 type Incoming = mpsc::Sender<Box<dyn PeerStream>>;
-/// Pairs of members that do not hear each other.
+/// Pairs of members that are partitioned from each other.
 type Cuts = BTreeSet<(u64, u64)>;
 
-/// A network in memory. What is sent over a cut waits until it heals, as TCP would have it.
+/// An in-memory network. Data sent across a partition is delayed until it heals, as with TCP.
 #[derive(Clone)]
 pub struct Fabric {
     listeners: Arc<Mutex<BTreeMap<String, (u64, Incoming)>>>,
@@ -109,7 +109,7 @@ impl PeerNet for MemoryNet {
     }
 }
 
-/// Certificates for 127.0.0.1, of one authority.
+/// Certificates for 127.0.0.1, issued by one CA.
 struct Tls {
     server: Arc<rustls::ServerConfig>,
     client: Arc<rustls::ClientConfig>,
@@ -154,14 +154,14 @@ impl Tls {
     }
 }
 
-/// Where members keep what they have.
+/// The members' storage.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Disk {
     Files,
     Memory,
 }
 
-/// A cluster. Members are known by small numbers.
+/// A test cluster whose members have small ids.
 pub struct Cluster {
     pub fabric: Fabric,
     pub clock: ManualClock,
@@ -195,7 +195,7 @@ impl Cluster {
         cluster
     }
 
-    /// Masters in memory whose elections are drawn from a seed.
+    /// Starts in-memory masters with seeded elections.
     pub async fn start_seeded(n: u64, seed: u64) -> Self {
         let mut cluster = Self { seed: Some(seed), ..Self::empty(Disk::Memory) };
         cluster.grow(n).await;
@@ -209,7 +209,7 @@ impl Cluster {
         cluster
     }
 
-    /// The same over TLS.
+    /// Like `start`, but over TLS.
     pub async fn start_tls(n: u64) -> Self {
         let mut cluster = Self::empty(Disk::Files);
         cluster.tls = Some(Tls::new());
@@ -257,7 +257,7 @@ impl Cluster {
         self.scratch.path().join(id.to_string())
     }
 
-    /// Opens a member that somebody else added, at the address that it was added with.
+    /// Opens a member that was already added with `address`.
     #[allow(dead_code, reason = "not every test program adds members in another way")]
     pub async fn open_added(&mut self, id: u64, address: &str) -> Arc<Embedded> {
         self.addresses.insert(id, address.to_owned());
@@ -303,10 +303,10 @@ impl Cluster {
         self.open(id, false).await
     }
 
-    /// Drops a member without any goodbye.
+    /// Drops a member without a graceful shutdown.
     pub async fn kill(&mut self, id: u64) {
         let member = self.members.remove(&id).unwrap();
-        // It may be answering somebody.
+        // A request handler may still hold a reference.
         until(async || Arc::strong_count(&member) == 1).await;
         drop(member);
     }
@@ -315,7 +315,7 @@ impl Cluster {
         self.members.values().next().unwrap().clone()
     }
 
-    /// Who leads, once all agree.
+    /// Waits until all members agree on a leader and returns it.
     pub async fn leader(&self) -> u64 {
         let mut leader = None;
         until(async || {

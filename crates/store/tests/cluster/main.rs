@@ -1,4 +1,4 @@
-//! Several masters: elections, forwarding, failures, and changes of who is one.
+//! Multi-master tests: elections, forwarding, failures and membership changes.
 #![allow(clippy::unwrap_used)]
 
 mod kit;
@@ -56,7 +56,7 @@ async fn three_masters_over_tls_are_one_store() {
     }
     let ids: Vec<_> = cluster.members.values().map(|member| member.cluster_id()).collect();
     assert!(ids[0] != 0 && ids.iter().all(|id| *id == ids[0]));
-    // Only who leads has heard from everybody.
+    // Only the leader knows every member's command level.
     let leader = cluster.leader().await;
     until(async || cluster.members[&leader].command_level() == 2).await;
     for member in cluster.members.values() {
@@ -75,7 +75,7 @@ async fn writes_resume_soon_after_the_leader_is_killed() {
         cluster.kill(leader).await;
         let killed = Instant::now();
         let writer = cluster.any();
-        // What was under way when the leader died may be in doubt; the next is not.
+        // A write in flight when the leader died may have an unknown outcome, so retry.
         while put(&writer, "/after", &round.to_string()).await.is_err() {}
         let took = killed.elapsed();
         println!("resumed after {took:?}");
@@ -160,7 +160,7 @@ async fn a_minority_refuses_and_rejoins() {
     assert_eq!(get(&majority, "/a").await.unwrap().unwrap(), "3");
     let term = majority.term();
     drop((alone, majority));
-    // A follower that was cut off does not disturb who leads when it comes back.
+    // A partitioned follower does not disrupt the leader when it rejoins.
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
     let rest: Vec<u64> = cluster.members.keys().copied().filter(|id| *id != follower).collect();
@@ -256,7 +256,7 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
             }
         }
         let revision = writer.status().await.unwrap().revision;
-        // As long as a connection may come back, the log is kept for it.
+        // The log is retained while the connection may still recover.
         tokio::time::sleep(Duration::from_secs(4)).await;
         let mut progress = cluster.members[&away].progress();
         let mut arriving =
@@ -274,7 +274,7 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
         assert_eq!(here, there);
         let mut stream = behind.watch(watch(revision - 20)).await.unwrap();
         expect_revisions(&mut stream, revision - 20, revision).await;
-        // It can lead with what it got.
+        // It can become the leader with the restored state.
         writer.move_leader(away).await.unwrap();
         put(&writer, "/after", "1").await.unwrap();
         writer.lease_revoke(lease).await.unwrap();
@@ -300,7 +300,7 @@ async fn members_come_and_go() {
     assert_eq!(first.member_promote(99).await, Err(Error::MemberNotFound));
     assert_eq!(first.member_remove(99).await, Err(Error::MemberNotFound));
 
-    // One that is not there yet is no voter.
+    // An unstarted member cannot be promoted.
     let added = first.member_add(None, "absent", "absent:1").await.unwrap();
     assert!(added.is_learner && added.id != 0);
     assert_eq!(first.member_promote(added.id).await, Err(Error::LearnerNotReady));
@@ -327,7 +327,7 @@ async fn members_come_and_go() {
     progress.wait_for(|progress| progress.role == Role::Voter).await.unwrap();
     drop((learner, progress));
 
-    // The leader can be taken out, and knows.
+    // The leader can be removed, and learns of it.
     let leader = cluster.leader().await;
     let gone = cluster.members[&leader].clone();
     gone.member_remove(leader).await.unwrap();
@@ -338,7 +338,7 @@ async fn members_come_and_go() {
     assert_eq!(cluster.any().members().len(), 2);
     gone.shutdown().await;
 
-    // Two need both.
+    // With two voters, the quorum is two.
     let follower = cluster.follower().await;
     let leader = cluster.leader().await;
     cluster.kill(follower).await;
@@ -348,7 +348,7 @@ async fn members_come_and_go() {
     cluster.stop().await;
 }
 
-/// Removing this one leaves nobody who is there.
+/// Tries to remove the last healthy member and returns the error.
 async fn until_refused(kv: &Embedded, id: u64) -> Error {
     tokio::time::sleep(Duration::from_secs(4)).await;
     kv.member_remove(id).await.unwrap_err()
@@ -419,11 +419,11 @@ async fn a_lease_forgets_little_when_the_leader_dies() {
     let leader = cluster.leader().await;
     let kv = cluster.members[&cluster.follower().await].clone();
     let lease = kv.lease_grant(0, 3_600).await.unwrap().id;
-    // Asked of the leader: a follower may not have applied even the grant yet.
+    // Query the leader: a follower may not have applied even the grant yet.
     let applied = async || cluster.members[&leader].status().await.unwrap().applied_index;
     let before = applied().await;
     cluster.clock.advance(Duration::from_secs(1_000));
-    // The leader notes what is left, in an entry of its own.
+    // The leader checkpoints the remaining TTL in a separate entry.
     until(async || applied().await > before).await;
     cluster.kill(leader).await;
     let (granted, left) = kv.lease_remaining(lease).await.unwrap();
@@ -432,7 +432,7 @@ async fn a_lease_forgets_little_when_the_leader_dies() {
     cluster.stop().await;
 }
 
-/// What happens, and when, in a time of its own.
+/// Runs a scenario in virtual time and returns a timed trace of its events.
 async fn run_scenario(seed: u64) -> Vec<String> {
     let begin = Instant::now();
     let mut trace = Vec::new();
@@ -453,7 +453,7 @@ async fn run_scenario(seed: u64) -> Vec<String> {
     trace
 }
 
-/// Simulations rest on this: one thread, a seed, and nothing else decides.
+/// Simulations rely on this: on one thread, the seed alone determines the run.
 #[test]
 fn a_seed_replays_exactly() {
     let run = |seed| {

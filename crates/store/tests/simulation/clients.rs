@@ -1,5 +1,5 @@
-//! Clients: processes that ask randomly chosen members for all that a store does, and note
-//! every answer. Each draws from a seed of its own.
+//! Simulated clients, which send all kinds of requests to random members and record every response. Each has
+//! its own seed.
 
 use std::{rc::Rc, time::Duration};
 
@@ -17,20 +17,19 @@ use crate::{
     world::{Phase, World},
 };
 
-/// How long a client waits for an answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// Places of keys that writers fight for.
+/// The number of key slots that writers contend for.
 const KEY_SLOTS: usize = 5;
-/// Calls after which a place gets a fresh key, so that checking stays cheap.
+/// The number of calls after which a slot gets a new key, to keep checking cheap.
 const CALLS_PER_KEY: usize = 40;
-/// Longest life of a lease, in seconds.
+/// Maximum lease TTL, in seconds.
 pub(crate) const TTL_S_MAX: i64 = 3;
 
 /// A client process.
 pub(crate) struct Client {
     world: Rc<World>,
     rng: SmallRng,
-    /// Sets its values and leases apart from others'.
+    /// Makes this client's values and lease ids unique.
     number: u64,
     made: u64,
 }
@@ -50,14 +49,14 @@ impl Client {
         self.unique().to_string()
     }
 
-    /// A key that others use, too.
+    /// Picks a contended key.
     fn key(&mut self) -> String {
         let slot = self.rng.random_range(0..KEY_SLOTS);
         let epoch = self.world.with_history(|history| history.calls.len()) / (KEY_SLOTS * CALLS_PER_KEY);
         format!("r/{slot}.{epoch}")
     }
 
-    /// A member that serves.
+    /// Picks a running member.
     fn pick(&mut self) -> Option<Rc<Node>> {
         let up: Vec<Rc<Node>> = self.world.nodes.iter().filter(|node| node.is_up()).cloned().collect();
         up.choose(&mut self.rng).cloned()
@@ -107,7 +106,7 @@ impl Client {
         }
     }
 
-    /// Expects what was seen last of the key, which is often still there.
+    /// A compare-and-swap against the key's last observed value, which is often still current.
     fn swap(&mut self) -> Act {
         let key = self.key();
         let expect = self.world.with_history(|history| {
@@ -119,7 +118,7 @@ impl Client {
         Act::Swap { key, expect, value: self.value() }
     }
 
-    /// Grants leases, keeps them alive for a while, and lets them go one way or the other.
+    /// Grants leases, renews them for a while, then revokes them or lets them expire.
     pub(crate) async fn lease(mut self) {
         while self.is_on() {
             let id = self.unique() as i64;
@@ -155,7 +154,7 @@ impl Client {
         }
     }
 
-    /// Watches this and that, from now on and from the past.
+    /// Watches random ranges, from the current and from past revisions.
     pub(crate) async fn watch(mut self) {
         while self.world.phase.get() < Phase::Done {
             if let Some(node) = self.pick() {
@@ -178,7 +177,7 @@ impl Client {
         }
     }
 
-    /// Follows one watch until it ends, until it told enough, or until the end of all.
+    /// Reads a watch until it ends, has delivered `messages`, or the run is over.
     async fn follow(&mut self, node: &Rc<Node>, range: KeyRange, start: i64, messages: u32) {
         let site = node.site();
         let opened = timeout(REQUEST_TIMEOUT, node.watch(range.clone(), start)).await;
@@ -206,8 +205,7 @@ fn read(range: KeyRange, revision: i64, serializable: bool) -> Act {
     Act::Read { range, revision, serializable }
 }
 
-/// The next message; `None` when the stream ended, or when the end of all has come and
-/// nothing is left in it.
+/// The next message; `None` if the stream has ended, or is drained after the run is over.
 async fn next(world: &World, stream: &mut WatchStream) -> Option<Result<WatchMessage, Error>> {
     loop {
         match timeout(Duration::from_millis(100), stream.recv()).await {
@@ -218,7 +216,7 @@ async fn next(world: &World, stream: &mut WatchStream) -> Option<Result<WatchMes
     }
 }
 
-/// Asks a member, and notes the answer.
+/// Performs an operation on a member and records it in the history.
 pub(crate) async fn invoke(world: &World, node: &Node, act: Act) -> Outcome {
     let call = world.begin(node.site(), act.clone());
     let is_read = matches!(act, Act::Read { .. });

@@ -11,7 +11,7 @@ use std::{
 use coracle_store::clock::Clock;
 use futures::future::BoxFuture;
 
-/// How often a sleeper looks whether its clock jumped.
+/// How often a sleeper checks whether its clock has jumped.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The simulation's own time, which it moves step by step.
@@ -30,7 +30,7 @@ impl TrueTime {
     }
 }
 
-/// A member's clock; clones are the same one. It survives restarts.
+/// A member's clock, shared by its clones. It survives restarts.
 #[derive(Debug, Clone)]
 pub(crate) struct SimClock {
     truth: TrueTime,
@@ -44,7 +44,7 @@ impl SimClock {
         Self { truth: truth.clone(), permille, ahead_ms: Arc::default() }
     }
 
-    /// Goes forward at once.
+    /// Jumps forward by `ms`.
     pub(crate) fn jump(&self, ms: u64) {
         self.ahead_ms.fetch_add(ms, Ordering::Relaxed);
     }

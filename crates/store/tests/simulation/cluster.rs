@@ -1,5 +1,4 @@
-//! Who is in the cluster: putting it together, changing it while things go wrong, and
-//! finding that it recovered.
+//! Cluster membership: bootstrap, changes during faults, and verifying recovery.
 
 use std::{rc::Rc, time::Duration};
 
@@ -17,11 +16,10 @@ use crate::{
     world::{Order, Phase, World},
 };
 
-/// How long one request about members may take.
+/// Timeout for one membership request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two tries.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long putting the cluster together may take, and every step of its recovery.
+/// Timeout for bootstrap, and for each step of recovery.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Makes a cluster of the first `masters` machines.
@@ -48,7 +46,7 @@ async fn add(world: &World, by: &Node, node: &Node, limit: Duration) -> bool {
         });
         let added = timeout(REQUEST_TIMEOUT, added).await.ok().flatten();
         world.note(format_args!("add {} by {}: {added:?}", node.host, by.host));
-        // An earlier try may have done it.
+        // An earlier attempt may have succeeded.
         if is_member(world, node.member.get()).await == Some(true) {
             return true;
         }
@@ -75,7 +73,7 @@ async fn promote(world: &World, by: &Node, node: &Node, limit: Duration) -> bool
     false
 }
 
-/// The members, as one knows them that has just made sure that it is up to date.
+/// The member list, from a member that has just done a linearizable read.
 async fn members(world: &World) -> Option<Vec<MemberInfo>> {
     for node in world.nodes.iter().filter(|node| node.is_up()) {
         let request = node.with_store(|store| {
@@ -100,8 +98,8 @@ async fn is_member(world: &World, id: u64) -> Option<bool> {
     Some(members(world).await?.iter().any(|member| member.id == id))
 }
 
-/// Replaces members, now and then, while things go wrong: removes one, and adds its machine
-/// again with empty disks as a new member.
+/// Occasionally replaces a member during faults: removes it, and re-adds its machine with empty disks as a
+/// new member.
 pub(crate) async fn replace_members(world: Rc<World>) {
     let mut rng = SmallRng::seed_from_u64(mix(world.seed ^ 0xadd));
     let mut fresh = 100;
@@ -122,7 +120,7 @@ pub(crate) async fn replace_members(world: Rc<World>) {
     }
 }
 
-/// Removes a member; `true` when it is certain that it is gone, `false` that it stays.
+/// Tries to remove a member. Returns whether it is confirmed to be removed.
 async fn remove(world: &World, rng: &mut SmallRng, id: u64) -> bool {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     let mut may_happen = false;
@@ -136,7 +134,7 @@ async fn remove(world: &World, rng: &mut SmallRng, id: u64) -> bool {
             let removed = by.with_store(move |store| Box::pin(async move { store.member_remove(id).await }));
             let removed = timeout(REQUEST_TIMEOUT, removed).await.ok().flatten();
             world.note(format_args!("remove {id} by {}: {removed:?}", by.host));
-            // Every other answer may be that of a removal which is still under way.
+            // After any other result, the removal may still take effect.
             may_happen |= !matches!(removed, Some(Err(Error::NotEnoughStarted)));
             if is_member(world, id).await == Some(false) {
                 return true;
@@ -165,8 +163,8 @@ async fn rejoin(world: &World, rng: &mut SmallRng, node: &Node) {
     world.fail(format!("{} does not become a member again", node.host));
 }
 
-/// After everything is mended: waits until every member serves, all leases are over, and
-/// all have everything; then notes what they hold.
+/// After all faults have healed, waits until every member serves, all leases have expired and all members
+/// have caught up. Then records their state.
 pub(crate) async fn recover(world: &Rc<World>) {
     for node in &world.nodes {
         if !serves(world, node).await {
@@ -195,7 +193,7 @@ pub(crate) async fn recover(world: &Rc<World>) {
     }
 }
 
-/// Waits until a member takes a write.
+/// Waits until a member accepts a write.
 async fn serves(world: &World, node: &Node) -> bool {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     let mut tries = 0;
@@ -213,7 +211,7 @@ async fn serves(world: &World, node: &Node) -> bool {
     false
 }
 
-/// Waits until no key is attached to a lease, and returns the revision of then.
+/// Waits until no key is attached to a lease, and returns the revision at that point.
 async fn await_lease_expiry(world: &World) -> Option<i64> {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     while Instant::now() < deadline {

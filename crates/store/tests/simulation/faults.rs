@@ -1,5 +1,4 @@
-//! What goes wrong, drawn from the seed: a run has a few kinds of faults, each of which
-//! comes and goes.
+//! Seeded fault injection: each run picks a few kinds of faults, which start and end repeatedly.
 
 use rand::{Rng, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 use turmoil::Sim;
@@ -17,17 +16,17 @@ pub(crate) enum FaultKind {
     Partition,
     /// Messages get lost, which breaks connections silently.
     Loss,
-    /// Messages take long.
+    /// Messages are delayed.
     Delay,
-    /// Messages wait, then all arrive.
+    /// Messages are held back, then delivered together.
     Hold,
     /// A machine loses its power.
     Crash,
     /// A machine loses its power in the middle of writing.
     CrashInWrite,
-    /// A member is stopped as it should be.
+    /// A member is shut down gracefully.
     Stop,
-    /// A clock goes forward.
+    /// A clock jumps forward.
     Jump,
     /// A disk is full or broken for a while.
     Disk,
@@ -45,9 +44,9 @@ pub(crate) const KINDS: [FaultKind; 9] = [
     FaultKind::Disk,
 ];
 
-/// Latency of messages, when nothing delays them.
+/// Normal message latency.
 pub(crate) const LATENCY_MS: (u64, u64) = (1, 15);
-/// Latency at most when something does.
+/// Maximum latency during a `Delay` fault.
 const DELAY_MS: u64 = 300;
 /// How long a fault lasts.
 const DURATION_MS: (u64, u64) = (100, 2_500);
@@ -72,7 +71,7 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    /// A choice of kinds, so that runs differ in more than order.
+    /// Picks a random subset of `kinds`, so that runs differ in more than order.
     pub(crate) fn new(seed: u64, kinds: &[FaultKind]) -> Self {
         let mut rng = SmallRng::seed_from_u64(mix(seed ^ 0xfa17));
         let count = rng.random_range(1..=kinds.len().min(4));
@@ -80,7 +79,7 @@ impl Faults {
         Self { rng, kinds, next_ms: 0, active: Vec::new() }
     }
 
-    /// Ends what is over and begins what is due.
+    /// Ends expired faults and starts those that are due.
     pub(crate) fn step(&mut self, sim: &mut Sim<'_>, world: &World) {
         let now = world.time.ms();
         self.orders(sim, world);
@@ -95,7 +94,7 @@ impl Faults {
         }
     }
 
-    /// What has to be looked after in every phase.
+    /// Handles orders and crashes and ends all faults, without starting new ones.
     pub(crate) fn heal(&mut self, sim: &mut Sim<'_>, world: &World) {
         self.orders(sim, world);
         self.notice_crashes(sim, world, world.time.ms());
@@ -112,7 +111,7 @@ impl Faults {
         }
     }
 
-    /// A machine whose power went by itself stays down for a while.
+    /// Keeps a machine that lost power by itself down for a while.
     fn notice_crashes(&mut self, sim: &mut Sim<'_>, world: &World, now: u64) {
         for node in &world.nodes {
             if node.power.is_off() && node.state.get() != State::Down {
@@ -164,13 +163,13 @@ impl Faults {
         }
     }
 
-    /// Mostly a majority stays; now and then everything may stop.
+    /// Usually preserves a quorum, but occasionally lets any member stop.
     fn may_stop(&mut self, world: &World) -> bool {
         let down = world.nodes.iter().filter(|node| !node.is_up()).count();
         down < (world.nodes.len() - 1) / 2 || self.rng.random_bool(0.15)
     }
 
-    /// Cuts links, or holds what is on them.
+    /// Partitions links, or holds back their messages.
     fn cut(&mut self, sim: &Sim<'_>, world: &World, kind: FaultKind, until: u64) {
         let hosts: Vec<&str> = world.nodes.iter().map(|node| node.host.as_str()).collect();
         let size = self.rng.random_range(1..hosts.len());
@@ -195,7 +194,7 @@ impl Faults {
 
     fn crash(&mut self, sim: &mut Sim<'_>, world: &World, node: &Node) {
         world.note(format_args!("{} crashes", node.host));
-        // First of all: what the members' destructors do must not reach the disks.
+        // Cut the power first, so that writes from destructors do not reach the disks.
         node.power.off();
         sim.crash(node.host.as_str());
         let disks = node.disks.borrow();
@@ -212,7 +211,7 @@ impl Faults {
         sim.bounce(node.host.as_str());
     }
 
-    /// Asks a member to shut down; the machine goes on when it is started again.
+    /// Shuts a member down gracefully until its machine is restarted.
     fn stop(&self, world: &World, node: &Node) {
         world.note(format_args!("{} is stopped", node.host));
         node.state.set(State::Closed);

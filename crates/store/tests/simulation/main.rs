@@ -1,11 +1,10 @@
-//! Several masters in a simulated world where everything goes wrong, from a seed: networks
-//! part, lose and delay messages, machines lose power, clocks jump, disks fill up, members
-//! come and go. What clients see must be explained by the store's promises (`support::check`).
+//! Deterministic simulation of several masters under seeded faults: partitions, lost and delayed messages,
+//! power losses, clock jumps, full disks and membership changes. The clients' history must satisfy the
+//! store's guarantees (`support::check`).
 //!
-//! `CORACLE_SIM_SEEDS=from..to` runs other seeds than the usual ones, `CORACLE_SIM_SEED=n`
-//! one of them, and `CORACLE_SIM_TRACE=1` shows every event. A seed that fails says how to
-//! run it again; it goes exactly as before, since nothing in a run depends on anything but
-//! the seed: there are no threads, and time and randomness are simulated.
+//! `CORACLE_SIM_SEEDS=from..to` selects other seeds, `CORACLE_SIM_SEED=n` a single one, and
+//! `CORACLE_SIM_TRACE=1` prints every event. A failing seed prints how to reproduce it. It replays exactly,
+//! because there are no threads, and time and randomness are simulated.
 #![allow(clippy::unwrap_used)]
 
 mod clients;

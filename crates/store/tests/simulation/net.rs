@@ -16,7 +16,7 @@ use crate::{clock::TrueTime, trace::Trace};
 /// Where every member listens on its host.
 pub(crate) const PORT: u16 = 2380;
 
-/// A member's way to the others.
+/// A member's `PeerNet` on the simulated network.
 pub(crate) struct SimNet {
     host: String,
     listener: TcpListener,

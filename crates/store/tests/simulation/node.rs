@@ -25,18 +25,18 @@ use crate::{
     world::World,
 };
 
-/// Pages that a member keeps in memory: few, so that reads reach the disk.
+/// A small page cache, so that reads reach the disk.
 const CACHE_BYTES: usize = 256 * 1024;
-/// Times of consensus: shorter than in earnest, so that a run sees more elections.
+/// Shorter Raft timing than in production, so that a run sees more elections.
 const HEARTBEAT: Duration = Duration::from_millis(50);
 const ELECTION_TIMEOUT: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(400));
-/// How long a watch of everything waits before it is opened again.
+/// Delay before the full-keyspace watch is reopened.
 const REWATCH_DELAY: Duration = Duration::from_millis(20);
 
-/// Something to be done with the store, on its machine.
+/// A closure to run with the store on its machine.
 type Job = Box<dyn FnOnce(Arc<Embedded>) -> LocalBoxFuture<'static, ()>>;
 
-/// What a machine does.
+/// A machine's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
     /// Off.
@@ -49,7 +49,7 @@ pub(crate) enum State {
     Closed,
 }
 
-/// See the module.
+/// A simulated machine.
 pub(crate) struct Node {
     pub(crate) index: usize,
     pub(crate) host: String,
@@ -60,7 +60,7 @@ pub(crate) struct Node {
     pub(crate) join: Cell<bool>,
     pub(crate) state: Cell<State>,
     start: Cell<u64>,
-    /// Newest revision that the watch of everything has seen here.
+    /// The latest revision that this node's full-keyspace watch has seen.
     seen: Cell<i64>,
     mailbox: RefCell<Option<mpsc::UnboundedSender<Job>>>,
 }
@@ -101,7 +101,7 @@ impl Node {
         log.has_fault() || state.has_fault()
     }
 
-    /// Puts empty disks in, for another member.
+    /// Replaces the disks with empty ones, for a new member.
     pub(crate) fn wipe(&self, member: u64) {
         *self.disks.borrow_mut() = (Disk::new(&self.power), Disk::new(&self.power));
         self.member.set(member);
@@ -109,8 +109,7 @@ impl Node {
         self.seen.set(1);
     }
 
-    /// Does something with the store on its machine; `None` when the machine is not there,
-    /// or goes away meanwhile.
+    /// Runs `work` with the store on its machine. Returns `None` if the machine is down or goes down.
     pub(crate) async fn with_store<T: 'static>(
         &self,
         work: impl FnOnce(Arc<Embedded>) -> LocalBoxFuture<'static, T> + 'static,
@@ -118,7 +117,7 @@ impl Node {
         let (sender, receiver) = oneshot::channel();
         let job: Job = Box::new(move |store| {
             Box::pin(async move {
-                // Whoever asked may have lost patience.
+                // The caller may have timed out.
                 let _ = sender.send(work(store).await);
             })
         });
@@ -126,15 +125,15 @@ impl Node {
         receiver.await.ok()
     }
 
-    /// Has something done with the store; nobody waits for it.
+    /// Runs `work` with the store without waiting for it.
     pub(crate) fn send(&self, work: impl FnOnce(Arc<Embedded>) -> LocalBoxFuture<'static, ()> + 'static) {
         if let Some(mailbox) = &*self.mailbox.borrow() {
-            // A machine that is not there does nothing.
+            // The machine may be down.
             let _ = mailbox.send(Box::new(work));
         }
     }
 
-    /// The newest revision that the member's watch of everything reported.
+    /// The latest revision that the member's full-keyspace watch reported.
     pub(crate) fn observed(&self) -> i64 {
         self.seen.get()
     }
@@ -152,7 +151,7 @@ impl Node {
     }
 }
 
-/// What runs on a machine, from its start to its end.
+/// A machine's main task.
 pub(crate) async fn run(world: Rc<World>, index: usize) -> turmoil::Result {
     let node = world.nodes[index].clone();
     node.start.set(node.start.get() + 1);
@@ -163,7 +162,7 @@ pub(crate) async fn run(world: Rc<World>, index: usize) -> turmoil::Result {
         Ok(store) => store,
         Err(e) => {
             if node.has_disk_fault() {
-                // Whoever looks after the machine starts it again.
+                // The fault injector will restart the machine.
                 node.power.off();
             } else if !node.power.is_off() {
                 world.fail(format!("{} does not open its store: {e}", node.host));
@@ -202,7 +201,7 @@ fn config(world: &World, node: &Node, net: SimNet) -> EmbeddedConfig {
     }
 }
 
-/// Watches everything for as long as the member lives, and notes every revision.
+/// Watches the full keyspace while the member runs, and records every revision.
 async fn observe(world: Rc<World>, node: Rc<Node>, store: Arc<Embedded>) {
     loop {
         let start = node.seen.get() + 1;
@@ -229,7 +228,7 @@ async fn observe(world: Rc<World>, node: Rc<Node>, store: Arc<Embedded>) {
                     }
                 }
             }
-            // What is compacted away was seen elsewhere: nothing unseen is ever compacted.
+            // Only observed revisions are ever compacted, so another member has seen these.
             Err(Error::Compacted { compact_revision }) => {
                 node.seen.set(compact_revision.max(node.seen.get() + 1) - 1);
             }

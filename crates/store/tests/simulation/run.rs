@@ -22,29 +22,29 @@ use crate::{
 const TICK: Duration = Duration::from_millis(1);
 /// Longest run, in simulated time. A healthy one takes a tenth of it.
 const DURATION_MAX: Duration = Duration::from_secs(300);
-/// How long things go wrong.
+/// Bounds on the duration of the fault phase.
 const FAULTS_MS: (u64, u64) = (3_000, 8_000);
 
 const WRITERS: u64 = 4;
 const LEASE_HOLDERS: u64 = 2;
 const WATCHERS: u64 = 3;
 
-/// What a run was.
+/// The result of a run.
 pub(crate) struct Report {
     /// Equal for two runs of a seed.
     pub(crate) trace: String,
-    /// What it was made of, for people.
+    /// A human-readable summary.
     pub(crate) summary: String,
-    /// Everything that is wrong; empty is good.
+    /// All failures; empty if the run passed.
     pub(crate) failures: Vec<String>,
 }
 
-/// What a run is made of.
+/// The parameters of a run.
 #[derive(Debug, Clone)]
 pub(crate) struct Scenario {
     pub(crate) masters: usize,
     pub(crate) kinds: Vec<FaultKind>,
-    /// Whether members are replaced while things go wrong.
+    /// Whether members are replaced during faults.
     pub(crate) membership: bool,
 }
 
@@ -110,7 +110,7 @@ pub(crate) fn run(seed: u64, scenario: &Scenario) -> Report {
         world.fail(why);
     }
     let elapsed = sim.elapsed();
-    // Whatever destructors do now is no part of the run.
+    // Keep the destructors' writes out of the run.
     world.nodes.iter().for_each(|node| node.power.off());
     let trace = world.trace.summary();
     drop(sim);
@@ -134,7 +134,7 @@ fn report(world: &World, trace: String, elapsed: Duration, panics: &[String]) ->
     Report { trace, summary, failures }
 }
 
-/// Panics in tasks vanish with the tasks; they are failures all the same.
+/// Records panics, which would otherwise be swallowed with their tasks.
 fn record_panics() -> Arc<Mutex<Vec<String>>> {
     let panics: Arc<Mutex<Vec<String>>> = Arc::default();
     let recorded = panics.clone();

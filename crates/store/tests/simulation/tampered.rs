@@ -1,4 +1,4 @@
-//! The checker itself: it accepts an honest history, and refuses every way of spoiling it.
+//! Tests of the checker: it accepts a correct history and rejects each kind of tampering.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ const SITE: Incarnation = Incarnation { member: 1, start: 1 };
 const LEASE: i64 = 7;
 const LEASE_TTL_S: i64 = 10;
 
-/// A store that does as it should, and writes its own history.
+/// A correct store model that records its own history.
 #[derive(Default)]
 struct Honest {
     history: History,
@@ -88,7 +88,7 @@ impl Honest {
         call
     }
 
-    /// A watch that tells everything in `range` from `start` on.
+    /// Records a watch that delivered every event in `range` from `start`.
     fn watched(&mut self, range: KeyRange, start: i64, created: Tick) {
         let watch = self.history.watch(SITE, range.clone(), start);
         self.history.watches[watch].created = created;
@@ -104,7 +104,7 @@ impl Honest {
     }
 }
 
-/// Where the calls of [`honest`] are.
+/// Indices of the calls in [`honest`].
 struct Calls {
     first: usize,
     second: usize,
@@ -116,7 +116,7 @@ struct Calls {
     renewal: usize,
 }
 
-/// A bit of everything.
+/// A correct history with a mix of operations.
 fn honest() -> (History, Calls) {
     let mut store = Honest::new();
     let first = store.put("r/a", "one", 0);
@@ -164,7 +164,7 @@ fn honest() -> (History, Calls) {
     (store.history, Calls { first, second, swap, late_read, local_read, both, happened, renewal })
 }
 
-/// What the checker says of the honest history after `spoil`.
+/// The violations found in the correct history after `tamper` has changed it.
 fn verdict(tamper: impl FnOnce(&mut History, &Calls)) -> BTreeSet<ViolationKind> {
     let (mut history, calls) = honest();
     tamper(&mut history, &calls);
@@ -175,7 +175,7 @@ fn answer(history: &mut History, call: usize, revision: i64, took: bool, seen: V
     history.calls[call].outcome = Outcome::Done { revision, changed: took, seen };
 }
 
-/// The key-value that a revision's first event left.
+/// The key-value of a revision's first event.
 fn left(history: &History, revision: i64) -> KeyValue {
     history.revisions[&revision].events[0].kv.clone()
 }
@@ -188,7 +188,7 @@ fn an_honest_history_is_accepted() {
 #[test]
 fn a_lost_write_is_refused() {
     let lost = verdict(|history, calls| {
-        // The store gave its revision to something else.
+        // The write's revision holds a different change.
         let reported = history.revisions.get_mut(&3).unwrap();
         reported.events[0].kv.value = Bytes::from_static(b"another");
         assert!(history.calls[calls.second].written_revision().is_some());
@@ -256,7 +256,7 @@ fn a_repeated_revision_is_refused() {
     let twice = verdict(|history, calls| answer(history, calls.second, 2, true, Vec::new()));
     assert!(twice.contains(&ViolationKind::RepeatedRevision), "{twice:?}");
     let two = verdict(|history, calls| {
-        // The write of unknown outcome happened once more.
+        // The write with an unknown outcome was applied twice.
         let (seen, clocks) = (history.tick(), vec![19_000]);
         let mut events = history.revisions[&10].events.clone();
         events[0].kv.mod_revision = 11;
@@ -270,7 +270,7 @@ fn a_repeated_revision_is_refused() {
 #[test]
 fn a_write_before_its_time_is_refused() {
     let early = verdict(|history, calls| {
-        // It was asked for when the next revision was known already.
+        // The write was invoked after the next revision had been observed.
         let late = history.ticks;
         history.calls[calls.first].begin = late - 1;
         history.calls[calls.first].end = late;

@@ -1,4 +1,4 @@
-//! Everything that happens in a run, as one number: two runs of a seed must agree on it.
+//! A hash of all events in a run, which must be equal for two runs of the same seed.
 
 use std::{
     fmt,
@@ -9,7 +9,7 @@ use std::{
 /// Set to see every event of a run, but not the bytes between members.
 pub(crate) const SHOW: &str = "CORACLE_SIM_TRACE";
 
-/// What happened so far; clones share it.
+/// The trace so far. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Trace {
     inner: Arc<Mutex<Inner>>,
@@ -58,7 +58,7 @@ impl Trace {
         });
     }
 
-    /// The number, with what went into it.
+    /// The hash, with the counts of events and bytes.
     pub(crate) fn summary(&self) -> String {
         self.with(|inner| {
             format!("{:016x} of {} events and {} bytes", inner.hasher.finish(), inner.events, inner.bytes)

@@ -15,27 +15,27 @@ use crate::{
     trace::Trace,
 };
 
-/// Where a run is.
+/// The phase of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    /// The cluster is put together.
+    /// The cluster is bootstrapped.
     Assembly,
-    /// Clients work and things go wrong.
+    /// Clients run while faults are injected.
     Faults,
-    /// Nothing goes wrong any more; the cluster must recover.
+    /// Faults have ended and the cluster must recover.
     Healing,
-    /// Every member has everything; watches have to say so.
+    /// All members have caught up, and watches must deliver their remaining events.
     Done,
 }
 
-/// What only the simulation's driver can do to a host.
+/// A host operation that only the simulation's driver can perform.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Order {
-    /// Begins again with empty disks, as a new member that waits to be added.
+    /// Restarts a node with empty disks, as a new member that waits to be added.
     Replace { node: usize, member: u64 },
 }
 
-/// See the module.
+/// The shared state of a simulation.
 pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) time: TrueTime,
@@ -43,7 +43,7 @@ pub(crate) struct World {
     pub(crate) nodes: Vec<Rc<Node>>,
     pub(crate) phase: Cell<Phase>,
     pub(crate) orders: RefCell<VecDeque<Order>>,
-    /// What went wrong outside of the history.
+    /// Failures other than violations in the history.
     pub(crate) failures: RefCell<Vec<String>>,
     history: RefCell<History>,
 }
@@ -71,13 +71,13 @@ impl World {
         self.phase.set(phase);
     }
 
-    /// A failure that is not a matter of the history.
+    /// Records a failure that the history checker does not cover.
     pub(crate) fn fail(&self, reason: String) {
         self.note(format_args!("failure: {reason}"));
         self.failures.borrow_mut().push(reason);
     }
 
-    /// What every member's clock says.
+    /// Reads every member's clock.
     fn clocks(&self) -> Clocks {
         self.nodes.iter().map(|node| node.clock.ms()).collect()
     }
@@ -111,13 +111,13 @@ impl World {
         self.history.borrow_mut().watches[watch].ending = ending;
     }
 
-    /// What a watch of everything says of a revision.
+    /// Records a revision reported by a full-keyspace watch.
     pub(crate) fn observe(&self, revision: i64, events: Vec<Event>) {
         let clocks = self.clocks();
         self.history.borrow_mut().observe(revision, events, clocks);
     }
 
-    /// The newest revision up to which all are known.
+    /// The latest revision up to which all have been observed.
     pub(crate) fn known(&self) -> i64 {
         self.history.borrow().known()
     }

@@ -1,4 +1,4 @@
-//! Compaction. Last in the suite, since it takes away everybody's history.
+//! Compaction. Runs last, because it discards the other cases' history too.
 
 use super::{Error, Subject, key, next, prefix};
 use coracle_store::{RangeRequest, TxnRequest};

@@ -1,4 +1,4 @@
-//! What every engine behind [`Kv`] must do, as a suite that panics where one does not.
+//! The conformance suite for implementations of [`Kv`]. A failing case panics.
 //!
 //! Each case works below a prefix of its own, so that one engine serves the whole suite;
 //! only [`CASES`] that compact may disturb others, so run them in order, one at a time.
@@ -19,7 +19,7 @@ use coracle_store::{
     OpResponse, PutRequest, RangeRequest, TxnRequest, TxnResponse, WatchMessage, WatchRequest, WatchStream,
 };
 
-/// Longest time that a case waits for what must come.
+/// Timeout for anything that a case waits for.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An engine under test.
@@ -50,7 +50,7 @@ cases! {
 }
 
 impl Subject {
-    /// An engine, and how to let time pass for its leases.
+    /// Wraps an engine. `advance` moves its lease clock forward.
     pub fn new(
         kv: Arc<dyn Kv>,
         advance: impl Fn(Duration) -> BoxFuture<'static, ()> + Send + Sync + 'static,
@@ -58,7 +58,7 @@ impl Subject {
         Self { kv, advance: Box::new(advance), refuses_compacted_start: false }
     }
 
-    /// The engine refuses watches that begin at the very revision of a compaction.
+    /// Expects the engine to reject watches that start exactly at the compact revision.
     #[allow(dead_code, reason = "only for an external etcd")]
     pub fn refusing_compacted_start(mut self) -> Self {
         self.refuses_compacted_start = true;
@@ -69,7 +69,7 @@ impl Subject {
         self.kv.txn(request).await.unwrap()
     }
 
-    /// Puts and answers the revision.
+    /// Puts a key and returns the revision.
     async fn put(&self, key: &str, value: &str) -> i64 {
         self.txn(only(put(key, value))).await.revision
     }

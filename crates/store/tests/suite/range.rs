@@ -111,7 +111,7 @@ pub(super) async fn order(s: &Subject) {
                 (expected[..2].iter().map(String::as_str).collect(), true, 3)
             );
             assert!(limited.kvs.iter().all(|kv| kv.value.is_empty()));
-            // The same through consensus.
+            // The same read inside a write transaction, which goes through Raft.
             let txn = TxnRequest {
                 success: vec![put("/ord-scratch", ""), Op::Range(request)],
                 ..TxnRequest::default()

@@ -28,7 +28,7 @@ pub(super) async fn compares(s: &Subject) {
         (compare(key("/cmp/a"), Less, Value("mm".into())), true),
         (compare(key("/cmp/a"), NotEqual, Value("m".into())), false),
         (compare(key("/cmp/a"), Equal, Lease(0)), true),
-        // A key that is not there is zero, but has no value.
+        // A missing key compares as zero, but fails value comparisons.
         (compare(key("/cmp/x"), Equal, Version(0)), true),
         (compare(key("/cmp/x"), Equal, CreateRevision(0)), true),
         (compare(key("/cmp/x"), Greater, ModRevision(0)), false),

@@ -57,7 +57,7 @@ pub(super) async fn joins_without_gap(s: &Subject) {
             kv.txn(only(put)).await.unwrap();
         }
     });
-    // Watchers begin at the same revision while history is being made.
+    // Start watchers at the same revision while writes continue.
     let mut streams: Vec<WatchStream> = Vec::new();
     for _ in 0..10 {
         streams.push(s.watch(prefix("/gap/"), begin, false).await.unwrap());
@@ -155,7 +155,7 @@ pub(super) async fn progress_on_demand(s: &Subject) {
     let written = s.put("/pod/a", "").await;
     assert_eq!(next(&mut busy).await.unwrap().0, written, "first what happened");
     for stream in [&mut busy, &mut idle] {
-        // An engine may still be bringing the watch up to date, so ask until it answers.
+        // The watch may still be catching up, so retry until progress is reported.
         let reported = loop {
             s.kv.watch_progress(GROUP).await.unwrap();
             match tokio::time::timeout(std::time::Duration::from_millis(200), stream.recv()).await {

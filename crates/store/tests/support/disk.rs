@@ -1,5 +1,5 @@
-//! Disks in memory that lose power: what was synced is kept apart from what was written
-//! since, and a crash drops, keeps or tears each unsynced write, in any combination.
+//! In-memory disks that simulate power loss. Unsynced writes are tracked separately, and a crash drops, keeps
+//! or tears each of them, in any combination.
 //!
 //! Disks that share a [`Power`] fail at the same moment. A [`Disk`] is the medium and
 //! outlives the store; a [`Handle`] is an open file on it, which is dead after the crash.
@@ -12,7 +12,7 @@ use std::{
 use rand::{Rng, rngs::SmallRng};
 use redb::StorageBackend;
 
-/// What a disk writes whole or not at all.
+/// The unit of atomic writes.
 pub(crate) const SECTOR: u64 = 512;
 
 const ENOSPC: i32 = 28;
@@ -22,7 +22,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The supply of one machine's disks.
+/// The power supply of one machine's disks.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Power {
     inner: Arc<Mutex<Supply>>,
@@ -31,21 +31,21 @@ pub(crate) struct Power {
 #[derive(Debug, Default)]
 struct Supply {
     is_off: bool,
-    /// Handles of an older start are dead.
+    /// The boot count. Handles from an earlier boot are dead.
     starts: u64,
-    /// Changes until the power goes.
+    /// The number of changes left before the power fails.
     left: Option<u64>,
     /// Changes so far.
     changes: u64,
 }
 
 impl Power {
-    /// Lets the power go after `changes` more writes, truncations or syncs.
+    /// Cuts the power after `changes` more writes, truncations or syncs.
     pub(crate) fn off_after(&self, changes: u64) {
         lock(&self.inner).left = Some(changes);
     }
 
-    /// Lets it go now.
+    /// Cuts the power now.
     pub(crate) fn off(&self) {
         lock(&self.inner).is_off = true;
     }
@@ -59,7 +59,7 @@ impl Power {
         lock(&self.inner).changes
     }
 
-    /// It is back. Crash the disks first.
+    /// Restores the power. Crash the disks first.
     pub(crate) fn on(&self) {
         let mut supply = lock(&self.inner);
         *supply = Supply { starts: supply.starts + 1, changes: supply.changes, ..Supply::default() };
@@ -70,7 +70,7 @@ impl Power {
         if supply.is_off || supply.starts != start { Err(gone()) } else { Ok(()) }
     }
 
-    /// One change is about to happen; the power may go instead.
+    /// Counts one change, or fails if the power is due to be cut.
     fn spend(&self, start: u64) -> io::Result<()> {
         self.check(start)?;
         let mut supply = lock(&self.inner);
@@ -88,7 +88,7 @@ fn gone() -> io::Error {
     io::Error::other("the power is off")
 }
 
-/// What a disk does wrong while it is powered.
+/// A fault of a powered disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum DiskFault {
     #[default]
@@ -99,11 +99,10 @@ pub(crate) enum DiskFault {
     FullCopyOnWrite,
     /// Writes and syncs fail with EIO.
     Broken,
-    /// Writes go well, syncs fail with EIO. What was written stays unsynced, so that a
-    /// later sync may still bring it to the disk.
+    /// Writes succeed, but syncs fail with EIO. The data stays dirty, so a later sync can persist it.
     SyncFails,
-    /// Writes go well, syncs fail with EIO, and the system forgets half of what they should
-    /// have synced: it can still be read, but no later sync brings it to the disk.
+    /// Writes succeed, but syncs fail with EIO and mark half of the dirty data clean: it stays readable, but
+    /// no later sync persists it.
     SyncLosesWrites,
 }
 
@@ -121,16 +120,16 @@ enum Change {
 
 #[derive(Debug, Default)]
 struct Medium {
-    /// What survives for sure.
+    /// The durable contents.
     synced: Vec<u8>,
     /// What a reader sees.
     now: Vec<u8>,
-    /// What makes `now` of `synced`.
+    /// The changes from `synced` to `now`.
     pending: Vec<Change>,
     fault: DiskFault,
 }
 
-/// A medium; clones are the same one.
+/// A storage medium. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct Disk {
     power: Power,
@@ -142,7 +141,7 @@ impl Disk {
         Self { power: power.clone(), medium: Arc::default() }
     }
 
-    /// The disk as a database sees it, until the power goes.
+    /// Opens a handle that is valid until the power fails.
     pub(crate) fn open(&self) -> Handle {
         Handle { disk: self.clone(), start: lock(&self.power.inner).starts }
     }
@@ -155,7 +154,7 @@ impl Disk {
         lock(&self.medium).fault != DiskFault::None
     }
 
-    /// What the power's loss leaves of it. Trouble is over after that.
+    /// Applies a power loss to the unsynced writes, and clears any fault.
     pub(crate) fn crash(&self, rng: &mut SmallRng) {
         let mut medium = lock(&self.medium);
         let pending = std::mem::take(&mut medium.pending);
@@ -167,7 +166,7 @@ impl Disk {
                 mode.write(at, &mut after, *offset, data, rng);
             }
         }
-        // Bytes beyond the length that made it were never part of the file.
+        // Discard bytes beyond the surviving file length.
         after.resize(length, 0);
         *medium = Medium { now: after.clone(), synced: after, ..Medium::default() };
     }
@@ -180,9 +179,9 @@ enum CrashMode {
     KeepAll,
     /// Writes reached the disk in order, up to some point.
     UpTo(usize),
-    /// Each made it or not.
+    /// Each write survives independently.
     Some,
-    /// Each sector of each made it or not.
+    /// Each sector of each write survives independently.
     Torn,
 }
 

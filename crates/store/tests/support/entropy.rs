@@ -11,13 +11,12 @@ thread_local! {
     static STREAM: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Fixes what this thread draws from now on. What it has drawn already stays: call it first
-/// thing in a new thread.
+/// Seeds this thread's `getrandom`. Earlier results are unaffected, so call it first in a new thread.
 pub(crate) fn seed(seed: u64) {
     STREAM.set(mix(seed ^ 0x5eed_0fc0_7ac1_e000));
 }
 
-/// A number that goes with `n` as if at random.
+/// Hashes `n` to a pseudo-random number.
 pub(crate) fn mix(n: u64) -> u64 {
     // SplitMix64.
     let n = n.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -33,7 +32,7 @@ fn next() -> u64 {
     })
 }
 
-/// Takes the place of libc's.
+/// Overrides libc's `getrandom`.
 ///
 /// # Safety
 /// `buffer` must be valid for writing `bytes` bytes.

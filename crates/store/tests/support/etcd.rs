@@ -14,10 +14,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Longest time that etcd may take to listen.
+/// Timeout for etcd to start listening.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The etcd program; notes a skip and gives `None` when there is none.
+/// Finds the etcd binary, or records a skip and returns `None`.
 pub fn program() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).map(|folder| folder.join("etcd")).find(|p| p.is_file());
@@ -32,8 +32,8 @@ pub fn program() -> Option<PathBuf> {
     found
 }
 
-/// One of 12,000 to 19,999, which the system gives to nobody. It is not found by listening: a process that another
-/// test forks at that moment would keep the listener, and be taken for etcd.
+/// Picks a port in 12,000 to 19,999, outside the ephemeral range. It does not probe by binding: a process
+/// forked by another test at that moment would inherit the listener and be mistaken for etcd.
 fn unused_port() -> u16 {
     static COUNTER: AtomicU32 = AtomicU32::new(0);
     let next = || std::process::id().wrapping_mul(101).wrapping_add(COUNTER.fetch_add(1, Ordering::Relaxed));
@@ -41,9 +41,9 @@ fn unused_port() -> u16 {
     ports.find(|port| TcpStream::connect(("127.0.0.1", *port)).is_err()).unwrap()
 }
 
-/// Files with which etcd serves TLS to clients that show a certificate.
+/// The files for serving with mutual TLS.
 pub struct TlsFiles {
-    /// The authority of clients and server.
+    /// The CA certificate for clients and server.
     pub ca: PathBuf,
     /// The server's certificate.
     pub cert: PathBuf,
@@ -69,12 +69,12 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// One member.
+    /// Starts a single member.
     pub fn start() -> Option<Self> {
         Self::cluster(1, None, &[])
     }
 
-    /// `members` of them, with further arguments.
+    /// Starts a cluster, passing `more` as extra arguments.
     pub fn cluster(members: usize, tls: Option<TlsFiles>, more: &[&str]) -> Option<Self> {
         let program = program()?;
         let member = |index| Member { name: format!("m{index}"), client: unused_port(), peer: unused_port() };
@@ -164,7 +164,7 @@ impl Etcd {
         }
     }
 
-    /// The directory of all members, for files that a test needs beside.
+    /// The members' parent directory, also usable for a test's own files.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }

@@ -1,18 +1,17 @@
-//! What happened in a run, as its clients saw it: calls with their outcomes, what watches
-//! delivered, and the store's own account of its revisions, gathered from watches of
-//! everything. Judging it is [`super::check`]'s.
+//! The history of a run as its clients saw it: calls with their outcomes, watch events, and every revision
+//! reported by full-keyspace watches. [`super::check`] verifies it.
 
 use std::collections::BTreeMap;
 
 use coracle_store::{Error, Event, KeyRange, KeyValue};
 
-/// Position in the one order of all things that clients did or saw.
+/// A logical timestamp that totally orders all client events.
 pub(crate) type Tick = u64;
 
-/// What every member's clock said, in milliseconds.
+/// Every member's clock reading, in milliseconds.
 pub(crate) type Clocks = Vec<u64>;
 
-/// What a client asked for. Values are unique to their call.
+/// A client operation. Values are unique to their call.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Act {
     /// Writes a key, attached to a lease unless that is 0.
@@ -21,28 +20,28 @@ pub(crate) enum Act {
     PutBoth { keys: [String; 2], value: String },
     /// Writes `value` if the key's value is `expect` (absent if `None`), else reads the key.
     Swap { key: String, expect: Option<String>, value: String },
-    /// Deletes a key and asks for what was there.
+    /// Deletes a key and returns its previous value.
     Delete { key: String },
     /// Reads a range at a revision (0 is the newest).
     Read { range: KeyRange, revision: i64, serializable: bool },
-    /// Forgets history before a revision.
+    /// Compacts history before a revision.
     Compact { revision: i64 },
     /// Grants a lease of this id.
     Grant { id: i64, ttl_s: i64 },
     /// Renews a lease.
     KeepAlive { id: i64 },
-    /// Ends a lease.
+    /// Revokes a lease.
     Revoke { id: i64 },
 }
 
-/// What came of it.
+/// The outcome of a call.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Outcome {
-    /// Nobody knows: no answer, or one that says so.
+    /// No response, or an error that leaves the outcome open.
     Unknown,
-    /// It did not happen.
+    /// The call had no effect.
     Refused(Error),
-    /// It happened, with this revision in the answer.
+    /// The call succeeded.
     Done {
         /// The store's revision afterwards.
         revision: i64,
@@ -68,14 +67,14 @@ pub(crate) struct Call {
     pub(crate) act: Act,
     pub(crate) begin: Tick,
     pub(crate) clocks_at_begin: Clocks,
-    /// When the outcome was known; the end of time for [`Outcome::Unknown`].
+    /// When the call completed; the maximum tick for [`Outcome::Unknown`].
     pub(crate) end: Tick,
     pub(crate) clocks_at_end: Clocks,
     pub(crate) outcome: Outcome,
 }
 
 impl Call {
-    /// The revision that an answer told.
+    /// The revision in the response.
     pub(crate) fn revision(&self) -> Option<i64> {
         match self.outcome {
             Outcome::Done { revision, .. } if revision > 0 => Some(revision),
@@ -83,7 +82,7 @@ impl Call {
         }
     }
 
-    /// The revision that it is known to have taken.
+    /// The revision that the call is known to have created.
     pub(crate) fn written_revision(&self) -> Option<i64> {
         match self.outcome {
             Outcome::Done { revision, changed: true, .. } => Some(revision),
@@ -100,7 +99,7 @@ impl Call {
     }
 }
 
-/// A revision, as the first watch of everything reported it.
+/// A revision, as first reported by a full-keyspace watch.
 #[derive(Debug, Clone)]
 pub(crate) struct Revision {
     pub(crate) seen: Tick,
@@ -133,7 +132,7 @@ pub(crate) struct Watch {
     pub(crate) range: KeyRange,
     /// First revision asked for; 0 is from now on.
     pub(crate) start: i64,
-    /// When the store said that it watches.
+    /// When the store confirmed the watch.
     pub(crate) created: Tick,
     pub(crate) items: Vec<(Tick, Item)>,
     pub(crate) ending: Ending,
@@ -159,18 +158,18 @@ pub(crate) struct History {
     pub(crate) conflicts: Vec<(i64, Vec<Event>, Vec<Event>)>,
     pub(crate) watches: Vec<Watch>,
     pub(crate) survivors: Vec<Survivor>,
-    /// Leases that exist after everything healed and ran out.
+    /// Leases that still exist after recovery, when all should have expired.
     pub(crate) leases_left: Vec<i64>,
     pub(crate) ticks: Tick,
 }
 
-/// A name for a call that is under way.
+/// Identifies a call in progress.
 pub(crate) type CallId = usize;
-/// A name for a watch.
+/// Identifies a watch.
 pub(crate) type WatchId = usize;
 
 impl History {
-    /// The next position in the order of things.
+    /// Advances and returns the logical time.
     pub(crate) fn tick(&mut self) -> Tick {
         self.ticks += 1;
         self.ticks
@@ -210,7 +209,7 @@ impl History {
         self.watches[watch].items.push((tick, item));
     }
 
-    /// Notes what a watch of everything said of a revision.
+    /// Records a revision reported by a full-keyspace watch.
     pub(crate) fn observe(&mut self, revision: i64, events: Vec<Event>, clocks: Clocks) {
         let seen = self.tick();
         match self.revisions.get(&revision) {
@@ -222,7 +221,7 @@ impl History {
         }
     }
 
-    /// The newest revision up to which all are known. A new store is at 1.
+    /// The latest revision up to which all have been observed. A new store is at 1.
     pub(crate) fn known(&self) -> i64 {
         let dense = self.revisions.keys().zip(2..).take_while(|(revision, expected)| *revision == expected);
         dense.last().map_or(1, |(revision, _)| *revision)

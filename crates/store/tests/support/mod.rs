@@ -1,5 +1,5 @@
-//! What the fault tests share: disks that lose power, randomness from a seed, running many
-//! seeds, and histories with the checks that judge them.
+//! Support for the fault tests: disks that lose power, seeded randomness, seed sweeps, and histories with
+//! their checkers.
 #![allow(dead_code, reason = "each test program uses its part")]
 
 pub(crate) mod check;

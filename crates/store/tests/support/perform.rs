@@ -1,4 +1,4 @@
-//! Does what an [`Act`] says, and tells the outcome as a client knows it.
+//! Executes an [`Act`] and classifies its outcome from the client's point of view.
 
 use bytes::Bytes;
 use coracle_store::{
@@ -8,7 +8,7 @@ use coracle_store::{
 
 use super::history::{Act, Outcome};
 
-/// Asks the store.
+/// Sends the request and returns its outcome.
 pub(crate) async fn perform(kv: &dyn Kv, act: &Act) -> Outcome {
     match act {
         Act::Put { key, value, lease } => {
@@ -32,7 +32,7 @@ pub(crate) async fn perform(kv: &dyn Kv, act: &Act) -> Outcome {
             };
             match kv.range(request).await {
                 Ok(read) => Outcome::Done { revision: read.revision, changed: false, seen: read.kvs },
-                // A read changes nothing, whatever becomes of it.
+                // A failed read never has an effect.
                 Err(e) => Outcome::Refused(e),
             }
         }
@@ -87,7 +87,7 @@ fn plain<T>(answer: Result<T, Error>) -> Outcome {
     }
 }
 
-/// What an error says of a change: some that it did not happen, the others nothing.
+/// Classifies a write's error as a definite rejection or an unknown outcome.
 fn failed(error: Error) -> Outcome {
     match error {
         Error::Compacted { .. }

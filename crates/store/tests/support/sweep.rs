@@ -1,5 +1,5 @@
-//! Runs many seeds, each in a process of its own: nothing that a run leaves behind can
-//! change the next, so any of them replays alone as it went in the sweep.
+//! Runs many seeds, each in its own process, so that runs cannot affect each other and any seed can be
+//! replayed alone.
 
 use std::{
     env,
@@ -21,10 +21,10 @@ pub(crate) const SEED: &str = "CORACLE_SIM_SEED";
 /// The seeds to run, as `from..to`.
 pub(crate) const SEEDS: &str = "CORACLE_SIM_SEEDS";
 
-/// Longest time that a seed may take; beyond it, it failed.
+/// A seed that takes longer than this fails.
 const SEED_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Failures that are shown whole; the others only by seed.
+/// The number of failures printed in full. The rest are listed by seed.
 const FAILURES_SHOWN_MAX: usize = 3;
 
 /// The seed that [`SEED`] names, or `default`.
@@ -43,7 +43,7 @@ fn chosen(default: Range<u64>) -> Range<u64> {
     from.parse().expect("a number")..to.parse().expect("a number")
 }
 
-/// Runs a seed here, in a thread whose randomness is the seed's.
+/// Runs a seed in this process, on a thread with seeded randomness.
 pub(crate) fn isolated<T: Send + 'static>(seed: u64, run: impl FnOnce(u64) -> T + Send + 'static) -> T {
     let thread = thread::Builder::new().name(format!("seed-{seed}")).spawn(move || {
         entropy::seed(seed);
@@ -66,7 +66,7 @@ pub(crate) fn run_in_subprocess(name: &str, seed: u64) -> Output {
     wait_with_timeout(child)
 }
 
-/// Waits for a process, but not for ever.
+/// Waits for a process, killing it after `SEED_TIMEOUT`.
 fn wait_with_timeout(child: Child) -> Output {
     let id = i32::try_from(child.id()).ok().and_then(rustix::process::Pid::from_raw);
     let (done, is_done) = mpsc::channel::<()>();
@@ -84,7 +84,7 @@ fn wait_with_timeout(child: Child) -> Output {
     })
 }
 
-/// How to run a seed again.
+/// The command that reproduces a seed.
 pub(crate) fn replay(program: &str, name: &str, seed: u64) -> String {
     format!(
         "{SEED}={seed} cargo test --release -p coracle-store --test {program} -- --exact {name} --nocapture"
@@ -94,7 +94,7 @@ pub(crate) fn replay(program: &str, name: &str, seed: u64) -> String {
 /// Runs the test `name` of the test program `program` with every seed, on all cores.
 ///
 /// # Panics
-/// When a seed fails; says how to run it again.
+/// If a seed fails. The message shows how to reproduce it.
 pub(crate) fn sweep(program: &str, name: &str, default: Range<u64>) {
     let seeds = chosen(default);
     let next = AtomicU64::new(seeds.start);

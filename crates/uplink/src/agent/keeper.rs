@@ -1,8 +1,8 @@
-//! Which master an uplink goes to, and when it goes to another.
+//! Master selection, failover and rebalancing for an uplink.
 //!
-//! A connection is replaced before it is given up: while its master is silent or unready others are dialled, and
-//! the old connection stays if it recovers first. So a bad link costs no streams, and a dead one a few seconds.
-//! Every node ranks the masters by a hash of both names (rendezvous hashing), which spreads a fleet evenly.
+//! Failover is make-before-break: while the master is unresponsive or unready, others are dialled, and the
+//! old connection stays if it recovers first. So a flaky link loses no streams, and a dead one costs a few
+//! seconds. Each node ranks the masters by rendezvous hashing, which spreads a fleet evenly.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
@@ -21,38 +21,41 @@ use super::{Config, Shared, State};
 use crate::error::Error;
 use crate::wire::ALPN;
 
-/// How long a master has before the next one is dialled beside it.
+/// How long to wait for one master before dialling the next in parallel.
 const HEAD_START: Duration = Duration::from_millis(750);
-/// How long TCP and TLS may take, and then the control stream. Enough for a link that loses a third of its packets.
+/// Timeout for TCP and TLS, and again for the control stream. Enough for a link that loses a third of its
+/// packets.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Pause after all masters have failed, doubling up to the maximum; up to half of it is left out at random.
+/// Backoff after all masters have failed, doubling up to the maximum. Jitter shortens it by up to half.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(8);
-/// When a master dies, its nodes spread their return over so much time for each of them, up to the maximum. A return
-/// has three handshakes of TLS and five watches, which take a slow master 10 ms: any faster, and its other work waits.
-/// So does a node whose own connection was reset: behind a load balancer it cannot tell the one from the other.
+/// When a master dies, its nodes spread their reconnects over this much time per node, up to the maximum. A
+/// reconnect takes three TLS handshakes and five watches, 10 ms on a slow master, so a higher rate would
+/// starve its other work. A node whose own connection was reset waits too: behind a load balancer it cannot
+/// tell the two cases apart.
 const SPREAD_PER_UPLINK: Duration = Duration::from_millis(15);
 const SPREAD_MAX: Duration = Duration::from_secs(25);
-/// Seconds until a node that is not at its preferred master tries to go there. The time doubles after each attempt,
-/// up to the maximum: that master may never be reachable from here.
+/// Seconds until a node tries to move to its preferred master. The delay doubles after each attempt, up to
+/// the maximum: that master may never be reachable from here.
 const REBALANCE_S: Range<u64> = 60..180;
 const REBALANCE_MAX: Duration = Duration::from_secs(3600);
-/// How long masters that take no uplinks are believed not to have been upgraded.
+/// How often to retry masters that do not support uplinks, in case they were upgraded.
 const UNSUPPORTED_RETRY: Duration = Duration::from_secs(30);
 
 struct Keeper<'a> {
     config: Config,
     tls: TlsConnector,
     shared: &'a Shared,
-    /// A master is being told that a new connection is the uplink. It may have closed the old one for it already, so
-    /// this is not broken off.
+    /// Set while a new connection registers as the uplink. The master may already have closed the old one, so
+    /// the attempt must not be cancelled.
     is_committed: AtomicBool,
 }
 
-/// Keeps a connection for ever.
+/// Maintains the connection forever, reconnecting as needed.
 pub(super) async fn maintain_connection(config: Config, shared: &Shared) {
     let mut tls = config.tls.clone();
-    // A server that knows none of the names ends the handshake, which would look like any other failure.
+    // Also offer HTTP/1.1: with no common protocol the server aborts the handshake, which would look like any
+    // other failure.
     tls.alpn_protocols = vec![ALPN.to_vec(), b"http/1.1".to_vec()];
     let keeper = Keeper { config, tls: Arc::new(tls).into(), shared, is_committed: AtomicBool::new(false) };
     let mut session = keeper.connect().await;
@@ -88,7 +91,7 @@ pub(super) async fn maintain_connection(config: Config, shared: &Shared) {
 }
 
 impl Keeper<'_> {
-    /// A connection to any master, however long that takes. Each new reason for failing is logged once.
+    /// Retries until some master is connected. Consecutive identical errors are logged once.
     async fn connect(&self) -> Session {
         let (mut backoff, mut logged) = (RETRY_MIN, None);
         loop {
@@ -112,7 +115,7 @@ impl Keeper<'_> {
         }
     }
 
-    /// A connection that is better than the current one; never, if there is none.
+    /// Resolves to a connection that is better than the current one; stays pending while there is none.
     async fn replacement(&self, current: &Opener, mut health_rx: watch::Receiver<Health>) -> Session {
         loop {
             let health = *health_rx.borrow_and_update();
@@ -139,10 +142,10 @@ impl Keeper<'_> {
             backoff = (backoff * 2).min(backoff_max);
             let mut masters = candidates(self.ranked(), &current.master, health);
             if health == Health::Good && current.has_relays() {
-                // Balance is not worth anybody's terminal.
+                // Rebalancing is not worth breaking a relay, such as an exec session.
                 masters.clear();
             }
-            // Each other master is tried alone: the first to answer may be as unready as this one.
+            // Try the other masters one by one: the first to respond may be unready too.
             let parallelism = if health == Health::Silent { masters.len().max(1) } else { 1 };
             for masters in masters.chunks(parallelism) {
                 match self.dial(masters).await {
@@ -154,7 +157,7 @@ impl Keeper<'_> {
         }
     }
 
-    /// A connection to the first of these masters that answers; each has a head start on the next.
+    /// Dials the masters with staggered starts, and returns the first session established.
     async fn dial(&self, masters: &[String]) -> Result<Session, Error> {
         let timed_out = |master: &str| Error::Offline { reason: format!("{master}: no answer in time") };
         let attempt = async |master: &String| {
@@ -181,7 +184,7 @@ impl Keeper<'_> {
                     }
                 }
             };
-            // What a master has said tells more than the silence of another.
+            // Prefer an error reported by a master to a connection failure.
             if matches!(failure, Error::Offline { .. }) {
                 failure = error;
             }
@@ -209,7 +212,7 @@ fn candidates(ranked: Vec<String>, current: &str, health: Health) -> Vec<String>
     match health {
         Health::Good => ranked.into_iter().take_while(is_other).collect(),
         Health::Unready => ranked.into_iter().filter(is_other).collect(),
-        // It may be the router that has forgotten the connection.
+        // Also redial the current master: a NAT router may have dropped the connection.
         Health::Silent => ranked.into_iter().filter(is_other).chain([current.to_owned()]).collect(),
     }
 }

@@ -1,4 +1,4 @@
-//! The dialling end: a handle that opens and accepts streams over whichever connection there is now.
+//! The client side of an uplink: a handle that opens and accepts streams over the current connection.
 //!
 //! `session` is one connection, and `keeper` decides when it is replaced.
 
@@ -21,13 +21,13 @@ use crate::stream::BoxIo;
 use crate::tcp::{API_DEAD_PEER_TIMEOUT, connect};
 use crate::wire::{Port, Target};
 
-/// Streams that wait for the owner of a port; further ones are closed.
+/// The accept backlog of each port; further streams are closed.
 const BACKLOG_MAX: usize = 128;
 /// How long opening a stream waits for a connection that is being made.
 const CONNECTING_WAIT_MAX: Duration = Duration::from_secs(20);
-/// How long a master that takes no uplinks may take to accept a plain connection.
+/// Timeout for a plain TCP connection to a master that does not support uplinks.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after the stream of the directory has broken on a connection that lives.
+/// Delay before reopening a failed directory stream on a live connection.
 const DIRECTORY_RETRY: Duration = Duration::from_secs(5);
 
 /// How an uplink is dialled.
@@ -37,12 +37,12 @@ pub struct Config {
     pub name: String,
     /// The URLs of the masters that are known now, as `https://HOST:PORT`.
     pub masters: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
-    /// The node's certificate, and the cluster's authority.
+    /// The node's client certificate and the cluster's CA.
     pub tls: rustls::ClientConfig,
-    /// What this process accepts streams for.
+    /// The ports on which this process accepts streams.
     pub ports: Vec<Port>,
-    /// Time between heartbeats, of some 280 bytes each; at most 10 s. A link that fails without a word is noticed
-    /// after this and a few seconds more.
+    /// Interval between heartbeats (about 280 bytes each); at most 10 s. A silent link failure is detected
+    /// after this plus a few seconds.
     pub heartbeat: Duration,
 }
 
@@ -52,10 +52,10 @@ impl fmt::Debug for Config {
     }
 }
 
-/// The streams that others open to one port of a node.
+/// The inbound streams of one port.
 pub type Incoming = mpsc::Receiver<BoxIo>;
 
-/// A node's way to the masters, and through them to other nodes. Cheap to clone.
+/// A node's connection to the masters, and through them to other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Uplink(Arc<Shared>);
 
@@ -64,29 +64,29 @@ struct Shared {
     listeners: Listeners,
 }
 
-/// Who accepts the streams of each port.
+/// The accept queue of each port.
 #[derive(Clone, Default)]
 pub(crate) struct Listeners(Arc<Mutex<HashMap<Port, mpsc::Sender<BoxIo>>>>);
 
 impl Listeners {
-    /// Hands a stream to the owner of its port; false where there is none, or it is behind.
+    /// Queues a stream for its port's listener. Returns `false` if there is none or its backlog is full.
     pub(crate) fn deliver(&self, port: Port, stream: BoxIo) -> bool {
         self.0.lock().get(&port).is_some_and(|listener| listener.try_send(stream).is_ok())
     }
 }
 
-/// What a node in a master's own process opens streams with.
+/// Opens streams for a node that runs inside a master's process.
 pub(crate) type OpenLocally =
     Arc<dyn Fn(String, Port) -> futures::future::BoxFuture<'static, Result<BoxIo, Error>> + Send + Sync>;
 
 #[derive(Clone)]
 enum State {
-    /// The first attempt, or the first after a loss, has not ended.
+    /// The first attempt, at startup or after a disconnect, is in progress.
     Connecting,
     Connected(Opener),
     /// The last attempt has failed.
     Offline(String),
-    /// The masters at these URLs take no uplinks.
+    /// The masters at these URLs do not support uplinks.
     Unsupported(Vec<String>),
     /// In a master's own process.
     Local(OpenLocally),
@@ -119,7 +119,7 @@ impl Uplink {
         Self(Arc::new(Shared { state: watch::Sender::new(state), listeners }))
     }
 
-    /// The streams for one of [`Config::ports`] from now on; an earlier listener gets none any more.
+    /// Listens on one of [`Config::ports`], replacing any earlier listener.
     #[must_use]
     pub fn listen(&self, port: Port) -> Incoming {
         let (sender, incoming) = mpsc::channel(BACKLOG_MAX);
@@ -142,14 +142,14 @@ impl Uplink {
         }
     }
 
-    /// Waits until there is a connection to a master, or until there is none.
+    /// Waits until the connection state matches `is_connected`.
     pub async fn until_connected(&self, is_connected: bool) {
         let mut states = self.0.state.subscribe();
         // `self` keeps the sender alive.
         let _ = states.wait_for(|state| matches!(state, State::Connected(_)) == is_connected).await;
     }
 
-    /// A stream to the API server; a TCP connection where the masters take no uplinks.
+    /// Opens a stream to the API server, or a plain TCP connection if the masters do not support uplinks.
     ///
     /// # Errors
     /// [`Error::Offline`], [`Error::Refused`]; [`Error::Unsupported`] in a master's own process.
@@ -171,8 +171,8 @@ impl Uplink {
         }
     }
 
-    /// Calls `updated` with the directory, and again after each change, whichever master is connected. Returns only
-    /// where the masters take no uplinks, and so have none.
+    /// Calls `updated` with the directory, and again after each change, across reconnects. Returns only if
+    /// the masters do not support uplinks or the node runs inside a master.
     pub async fn watch_directory(&self, mut updated: impl FnMut(&Directory)) {
         let (mut directory, mut states) = (Directory::default(), self.0.state.subscribe());
         loop {
@@ -188,7 +188,7 @@ impl Uplink {
                     }
                 }
             }
-            // At once with the next connection, and after a pause on the same.
+            // Retry immediately on a new connection, or after a delay on the same one.
             let _ = tokio::time::timeout(DIRECTORY_RETRY, states.changed()).await;
         }
     }
@@ -196,7 +196,7 @@ impl Uplink {
     async fn settled_state(&self) -> State {
         let mut states = self.0.state.subscribe();
         let settled = async { states.wait_for(|state| !matches!(state, State::Connecting)).await.is_ok() };
-        // Whatever the state is afterwards says what became of it.
+        // The state read below tells whether this timed out.
         let _ = tokio::time::timeout(CONNECTING_WAIT_MAX, settled).await;
         self.0.state.borrow().clone()
     }

@@ -22,20 +22,20 @@ use crate::stream::Stream;
 use crate::tcp::{self, bare_host, connect};
 use crate::wire::{self, Notice, Port, Target};
 
-/// A heartbeat that is not answered after so long makes the master suspect...
+/// A heartbeat that is unanswered for this long makes the master suspect...
 const HEARTBEAT_GRACE_MIN: Duration = Duration::from_millis(2500);
-/// ...or after so many round trips, where that is longer: a slow link that loses packets needs them.
+/// ...or for this many round trips, if that is longer, as on a slow and lossy link.
 const HEARTBEAT_GRACE_ROUND_TRIPS: u32 = 16;
-/// A connection on which nothing arrives for so long is given up, although there is no other.
+/// A connection that stays silent this much longer is closed, even without a replacement.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// Bytes of a line of the control stream; a longer one is read as several.
+/// Maximum length of a control stream line; a longer one is read as several.
 const LINE_BYTES_MAX: u64 = 256;
 
-/// How a connection is doing.
+/// The health of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Health {
     Good,
-    /// The master answers, and its store takes no writes. It still relays.
+    /// The master responds, but its store does not accept writes. It still relays.
     Unready,
     /// A heartbeat is overdue.
     Silent,
@@ -78,16 +78,16 @@ impl Opener {
 /// A connection with its control stream. Dropping it resets all of its streams.
 pub(super) struct Session {
     pub(super) opener: Opener,
-    /// Whether the master's store takes writes.
+    /// Whether the master's store accepts writes.
     pub(super) is_ready: bool,
-    /// How many uplinks the master had when this one came.
+    /// The master's number of uplinks when this one connected.
     pub(super) uplinks: u32,
     heartbeat_grace: Duration,
     control: Stream,
     _connection: AbortOnDropHandle<()>,
 }
 
-/// Connects to a master as far as TLS. The master does not count this as the node's uplink yet.
+/// Establishes TCP and TLS to a master, without registering as the node's uplink yet.
 pub(super) async fn handshake(
     master: &str,
     tls: &TlsConnector,
@@ -104,13 +104,14 @@ pub(super) async fn handshake(
 }
 
 impl Session {
-    /// Makes a connection the uplink for these ports.
+    /// Starts HTTP/2 and opens the control stream, which registers the uplink for `ports`.
     pub(super) async fn start(
         master: &str,
         socket: TlsStream<ReadAhead<TcpStream>>,
         ports: &[Port],
     ) -> Result<Self, Error> {
-        // Between masters there are no ports, and the streams of many nodes, which must not wait for each other.
+        // A master-to-master link has no ports. It carries many nodes' streams, which must not block each
+        // other.
         let window = if ports.is_empty() { i32::MAX.unsigned_abs() } else { wire::NODE_WINDOW_BYTES };
         let (requests, connection) = h2::client::Builder::new()
             .enable_push(false)
@@ -140,7 +141,7 @@ impl Session {
         })
     }
 
-    /// Sends heartbeats and accepts offers until the connection ends; gives the reason.
+    /// Sends heartbeats and accepts offers until the connection ends, and returns the reason.
     pub(super) async fn run(
         self,
         heartbeat: Duration,

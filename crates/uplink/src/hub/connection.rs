@@ -1,4 +1,4 @@
-//! One connection that was dialled to this master: what its caller may open, and the offers that wait for it.
+//! One inbound uplink connection: authorises its streams and tracks its pending offers.
 //!
 //! HTTP/2 lets only the client open streams. So a stream to a node is offered on the control stream, and the node
 //! opens it.
@@ -24,26 +24,27 @@ use crate::error::Error;
 use crate::stream::{BoxIo, Stream};
 use crate::wire::{self, Notice, Port, Target};
 
-/// Streams of one connection at a time; further ones wait. Room for a node that speaks to a whole fleet.
+/// Maximum concurrent streams per connection; further ones wait. Enough for a node that talks to a whole
+/// fleet.
 const STREAMS_MAX: u32 = 8192;
-/// Streams of one node to the API server, those of its pods among them; further ones are refused.
+/// Maximum API server streams per node, including those of its pods; further ones are refused.
 const API_STREAMS_MAX: usize = 256;
-/// Relays that one node may ask for, so that it cannot take all that the master has...
+/// Maximum relays per node, so that it cannot exhaust the master's limit...
 const RELAYS_PER_NODE_MAX: usize = super::RELAYS_MAX / 4;
-/// ...and to one other node, so that it cannot fill that node's window by not reading.
+/// ...and per pair of nodes, so that one cannot fill the other's window by not reading.
 const RELAYS_PER_PAIR_MAX: usize = 4;
-/// Offers that wait for the control stream; further ones wait for room.
+/// Capacity of the control stream's offer queue; further offers wait.
 const OFFERS_QUEUED_MAX: usize = 16;
 /// How long a node may take to open a stream that it is offered.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(20);
-/// A connection without a heartbeat for so long is closed, and with it the relays that others wait on.
+/// A connection without a heartbeat for this long is closed, along with the relays that others wait on.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes that a relay copies at once in each direction: a few TLS records.
+/// A relay's copy buffer size in each direction: a few TLS records.
 const COPY_BYTES: usize = 64 * 1024;
-/// Bytes of the headers of a stream.
+/// Maximum size of a stream's headers.
 const HEADER_LIST_BYTES_MAX: u32 = 2048;
 
-/// A connection as the hub knows it.
+/// The hub's handle to a connection.
 pub(super) struct Attachment {
     notices: mpsc::Sender<Notice>,
     offers: Mutex<HashMap<u64, oneshot::Sender<Stream>>>,
@@ -52,7 +53,7 @@ pub(super) struct Attachment {
 }
 
 impl Attachment {
-    /// The stream that the node opens to one of its ports; none if it does not in time.
+    /// Asks the node to open a stream to `port`; `None` if it does not do so in time.
     pub(super) async fn offer(&self, port: Port) -> Option<BoxIo> {
         let (id, (sender, accepted)) = (rand::random(), oneshot::channel());
         {
@@ -84,11 +85,11 @@ struct Connection {
     caller: Caller,
     api: Box<dyn Fn(BoxIo) + Send + Sync>,
     attachment: Arc<Attachment>,
-    /// Until the control stream takes it.
+    /// Taken by the control stream.
     notices: Mutex<Option<mpsc::Receiver<Notice>>>,
     api_streams: Arc<Semaphore>,
     relays: Arc<Semaphore>,
-    /// By node. An entry that nobody else holds is left over.
+    /// Relays per destination node, counted by `Arc` references. Unshared entries are stale.
     relays_to: Mutex<HashMap<String, Arc<()>>>,
 }
 
@@ -140,7 +141,7 @@ impl Connection {
         let (window, streams_max) = match self.caller {
             Caller::Master => (i32::MAX.unsigned_abs(), STREAMS_MAX),
             Caller::Node(_) => (wire::NODE_WINDOW_BYTES, STREAMS_MAX),
-            // Enough to be told why.
+            // Just enough to send the refusal.
             Caller::Refused(_) => (wire::FRAME_BYTES_MAX, 1),
         };
         let mut streams = h2::server::Builder::new()
@@ -177,7 +178,7 @@ impl Connection {
             _ => Err(refused("this caller may not open that stream")),
         };
         if let Err(error) = served {
-            // Fails where the caller has gone.
+            // Fails only if the caller has disconnected.
             let _ = response.send_response(wire::error_response(&error), true);
         }
     }
@@ -218,7 +219,7 @@ impl Connection {
     fn take_offer(&self, id: u64, pending: PendingStream<'_>) -> Result<(), Error> {
         let waiting =
             self.attachment.offers.lock().remove(&id).ok_or_else(|| refused("there is no such offer"))?;
-        // Whoever asked may have found the node at another master.
+        // The requester may have reached the node through another master meanwhile.
         let _ = waiting.send(pending.accept()?);
         Ok(())
     }
@@ -243,8 +244,8 @@ impl Connection {
         Ok(Box::new(pending.accept()?.with_guard(permit)))
     }
 
-    /// Copies between the caller and a node. A reader that is behind stops the writer at the far end, since what is
-    /// not read gives no window back.
+    /// Relays between the caller and a node. Backpressure is end to end, since unread data releases no flow
+    /// control window.
     async fn relay(&self, node: &str, port: Port, pending: PendingStream<'_>) -> Result<(), Error> {
         let permits = self.relay_permits(node)?;
         let mut far = match self.caller {
@@ -261,7 +262,7 @@ impl Connection {
     }
 
     fn relay_permits(&self, node: &str) -> Result<impl Send + use<>, Error> {
-        // One connection of a node is that at a time, so the limits of a connection are those of its node.
+        // Only one connection holds a node's network port, so per-connection limits are per-node limits.
         if let Caller::Node(own) = &self.caller
             && !self.hub.holds_network_port(own, &self.attachment)
         {

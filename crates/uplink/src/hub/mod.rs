@@ -1,7 +1,7 @@
-//! A master's end of all uplinks: which nodes it has, and how a stream gets to one.
+//! The master's side of all uplinks: tracks connected nodes and routes streams to them.
 //!
-//! Nothing is stored about where a node is. A master that does not have the node, or whose connection to it is slow
-//! to answer, asks all other masters, over uplinks of its own; they do not ask further.
+//! Node locations are not stored. If a node is not connected here, or is slow to respond, the master asks all
+//! other masters over its own uplinks to them; they do not forward the request further.
 
 mod connection;
 
@@ -25,24 +25,25 @@ use crate::error::Error;
 use crate::stream::{BoxIo, Io};
 use crate::wire::Port;
 
-/// Streams that a master relays at a time; further ones are refused. Two nodes need one for all their pods. Each
-/// holds at most a window and two buffers in each direction, and next to nothing while both ends keep up.
+/// Maximum concurrent relays per master; further ones are refused. A pair of nodes needs one for all their
+/// pods. Each holds at most a window and two buffers per direction, and almost nothing while both ends keep
+/// up.
 const RELAYS_MAX: usize = 4096;
-/// How long a node's connection here has before other masters are asked too: the node may have left it.
+/// How long to wait for a node connected here before also asking other masters: it may have moved.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// Time between the heartbeats of one master to another.
 const PEER_HEARTBEAT: Duration = Duration::from_secs(2);
-/// Bytes in each direction of a stream to a node of this process.
+/// Buffer size per direction of a stream to an in-process node.
 const LOCAL_BUFFER_BYTES: usize = 64 * 1024;
 
-/// Who has dialled, as their certificate says.
+/// The client's identity, according to its certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Caller {
     /// The node of this name.
     Node(String),
     /// Another master.
     Master,
-    /// Somebody who may not have an uplink, and why.
+    /// A client that is not allowed an uplink, with the reason.
     Refused(String),
 }
 
@@ -74,7 +75,7 @@ impl fmt::Debug for Hub {
 }
 
 impl Hub {
-    /// A hub without nodes. `peer_tls` must make other masters take this one for a [`Caller::Master`].
+    /// Creates an empty hub. `peer_tls` must authenticate it to other masters as a [`Caller::Master`].
     #[must_use]
     pub fn new(peer_tls: rustls::ClientConfig) -> Self {
         Self(Arc::new(Inner {
@@ -98,7 +99,7 @@ impl Hub {
         Box::pin(connection::serve(self.clone(), Box::new(socket), caller, Box::new(api)))
     }
 
-    /// The uplink of a node in this process, for its network alone.
+    /// Creates the uplink of an in-process node, for its network port only.
     #[must_use]
     pub fn attach(&self, node: &str) -> Uplink {
         let listeners = Listeners::default();
@@ -116,7 +117,7 @@ impl Hub {
     /// A stream to a port of a node, whichever master has its uplink.
     ///
     /// # Errors
-    /// [`Error::NotConnected`], [`Error::NoAnswer`]; [`Error::Refused`] by a master that relays all it can.
+    /// [`Error::NotConnected`], [`Error::NoAnswer`]; [`Error::Refused`] if a master is at its relay limit.
     pub async fn open(&self, node: &str, port: Port) -> Result<BoxIo, Error> {
         let mut here = Box::pin(self.open_here(node, port));
         let mut failure = Error::NotConnected { node: node.to_owned() };
@@ -153,7 +154,7 @@ impl Hub {
         }
     }
 
-    /// Says where the other masters are.
+    /// Sets the addresses of the other masters.
     pub fn set_peers(&self, addresses: &[SocketAddr]) {
         let mut peers = self.0.peers.lock();
         peers.retain(|address, _| addresses.contains(address));
@@ -178,7 +179,7 @@ impl Hub {
         peers.iter_mut().map(|(address, peer)| peer.get_or_insert_with(|| dial(*address)).0.clone()).collect()
     }
 
-    /// Says whether this master's store takes writes. While it does not, nodes look for another master.
+    /// Sets whether this master's store accepts writes. While it does not, nodes look for another master.
     pub fn set_ready(&self, is_ready: bool) {
         self.0.ready.send_if_modified(|known| std::mem::replace(known, is_ready) != is_ready);
     }
@@ -190,7 +191,7 @@ impl Hub {
         let _ = nodes.wait_for(|nodes| nodes.values().any(|it| matches!(it, Attached::Remote(_)))).await;
     }
 
-    /// The nodes whose kubelet has dialled this master and was heard `within` this time.
+    /// The nodes whose kubelet is connected to this master, with a heartbeat no older than `within`.
     #[must_use]
     pub fn connected_kubelets(&self, within: Duration) -> Vec<String> {
         let nodes = self.0.nodes.borrow();
@@ -203,12 +204,12 @@ impl Hub {
         heard.collect()
     }
 
-    /// Sets or removes the line of a node in the directory. One with a line break, or of 4 kB, counts as none.
+    /// Sets or removes a node's directory line. A line with a newline, or of 4 kB or more, counts as `None`.
     pub fn publish(&self, node: &str, line: Option<String>) {
         self.0.directory.send_if_modified(|published| published.set(node, line));
     }
 
-    /// Says that every node has its line. Agents get the directory from then on.
+    /// Marks the directory as fully loaded. Agents receive it only from then on.
     pub fn complete_directory(&self) {
         self.0.directory.send_modify(|published| published.is_complete = true);
     }
@@ -222,7 +223,7 @@ impl Hub {
         }
     }
 
-    /// Makes a connection the way to these ports. One that was the way before is closed: the node has left it.
+    /// Routes these ports of `node` to a connection. Closes the previous one, which the node has abandoned.
     fn register(&self, node: &str, ports: &[Port], attachment: &Arc<Attachment>) {
         self.0.nodes.send_modify(|nodes| {
             for port in ports {

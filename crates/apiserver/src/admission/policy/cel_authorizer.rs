@@ -1,7 +1,8 @@
-//! What `authorizer` answers in expressions: the same as requests are told.
+//! The CEL `authorizer` variable, which gives the same decisions as request authorization.
 //!
-//! An expression runs in one go and cannot wait. What only the webhook may allow is refused for the time
-//! being and kept as a question; once [`CelAuthorizer::query_webhook`] has its answer, the expression runs again and is told.
+//! CEL evaluation is synchronous. A check that needs the authorization webhook is provisionally denied and
+//! recorded. After [`CelAuthorizer::query_webhook`] has cached the decision, the expression is evaluated
+//! again.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -13,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::authorization::{AccessDecision, Authorizer, RawSelectors};
 
-/// What the user of a request, or a ServiceAccount, may do.
+/// Authorizes the requesting user, or a ServiceAccount, from CEL.
 pub(super) struct CelAuthorizer {
     authorizer: Authorizer,
     user: UserInfo,
@@ -32,16 +33,16 @@ impl CelAuthorizer {
         Self { authorizer, user, decisions: Mutex::default() }
     }
 
-    /// The first question of the last evaluation that is for the webhook and that it was not asked.
+    /// Takes the first check of the last evaluation that still needs a webhook decision.
     pub(super) fn take_pending(&self) -> Option<CheckAttributes> {
         self.decisions.lock().pending.take()
     }
 
-    /// Has the webhook answer.
+    /// Sends a check to the authorization webhook and caches the decision.
     pub(super) async fn query_webhook(&self, check: CheckAttributes) {
         let Some(reviewer) = self.authorizer.webhook() else { return };
         let user = self.subject(&check);
-        // Expressions name no version.
+        // CEL checks carry no API version.
         let answer = reviewer.authorize(&user, &attributes(&user, &check), selection(&check), "*").await;
         let answer = match answer {
             Ok(opinion) => {
@@ -52,7 +53,7 @@ impl CelAuthorizer {
         self.decisions.lock().cached.insert(check, answer);
     }
 
-    /// Who is asked about.
+    /// The user that a check is about.
     fn subject(&self, check: &CheckAttributes) -> Cow<'_, UserInfo> {
         let Some((namespace, name)) = &check.service_account else { return Cow::Borrowed(&self.user) };
         let groups = ["system:serviceaccounts".to_owned(), format!("system:serviceaccounts:{namespace}")];

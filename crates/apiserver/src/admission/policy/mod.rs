@@ -1,8 +1,8 @@
-//! ValidatingAdmissionPolicy (KEP-3488) and MutatingAdmissionPolicy (KEP-3962): which policies
-//! concern a write, with which parameters, and what their expressions know.
+//! ValidatingAdmissionPolicy (KEP-3488) and MutatingAdmissionPolicy (KEP-3962): policy matching, parameters
+//! and CEL variables.
 //!
-//! Compiled policies are kept by name until they change. The worst case of an expression is found
-//! before it runs, so none can hold up the server; see `coracle_machinery::cel`.
+//! Compiled policies are cached by name until they change. An expression's worst-case cost is computed before
+//! it runs, so it cannot stall the server; see `coracle_machinery::cel`.
 
 mod cel_authorizer;
 mod mutating;
@@ -33,13 +33,13 @@ pub(super) use mutating::Mutating;
 pub(super) use scope::Scope;
 pub(super) use validating::Validating;
 
-/// Where policies and webhooks are registered.
+/// The API group of policies and webhook configurations.
 pub(super) const GROUP: &str = "admissionregistration.k8s.io";
 
-/// The webhooks of the group. Its other resources no policy judges, or a wrong one could not be repaired.
+/// The group's only resources that policies apply to. The rest are exempt, so a broken policy can be fixed.
 const WEBHOOKS: [&str; 2] = ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"];
 
-/// What expressions may name; those without a value are absent.
+/// The variables declared to CEL. Those without a value are left unbound.
 const VARIABLES: [&str; 7] =
     ["object", "oldObject", "request", "authorizer", "namespaceObject", "params", "variables"];
 
@@ -47,7 +47,7 @@ const VARIABLES: [&str; 7] =
 pub(super) struct Policy {
     pub(super) name: String,
     pub(super) spec: Value,
-    /// By expression: compiled, or what the compiler says, which is shown to whoever needs the expression.
+    /// Programs by source text. A compile error is reported when the expression is evaluated.
     programs: HashMap<String, Result<Program, String>>,
 }
 
@@ -64,7 +64,7 @@ impl Policy {
         Self { name: meta::name(object).to_owned(), programs: programs.collect(), spec }
     }
 
-    /// Whether a failure refuses the request.
+    /// Whether an error rejects the request (`failurePolicy: Fail`).
     pub(super) fn fails_closed(&self) -> bool {
         meta::text(&self.spec, "failurePolicy") != "Ignore"
     }
@@ -88,26 +88,25 @@ fn collect_expressions(value: &Value, sources: &mut Vec<String>) {
     }
 }
 
-/// A policy that concerns a write, by one of its bindings and with one of its parameters.
+/// A policy that matches a request, with one binding and one parameter object.
 pub(super) struct PolicyInvocation {
     pub(super) policy: Arc<Policy>,
     pub(super) binding: Value,
-    /// The resource by which the rules took the write.
+    /// The resource that the rules matched.
     pub(super) matched: Arc<ResourceRow>,
-    /// The namespace of the object; null for what has none.
+    /// The object's Namespace; null if cluster-scoped.
     pub(super) namespace: Value,
     /// The parameters, or why there are none.
     pub(super) params: Result<Value, ParamsError>,
 }
 
 impl PolicyInvocation {
-    /// What is stored, as the rules that took the write name it; null where there is nothing, or no way to
-    /// that form.
+    /// The stored object in the matched version; null if there is none or conversion fails.
     pub(super) fn old_object(&self, attributes: &Attributes<'_>) -> Value {
         attributes.old.map(|old| self.to_matched_version(attributes, old.clone())).unwrap_or_default()
     }
 
-    /// The object that a write makes, in the same form and with its managers; null for a deletion.
+    /// The new object in the matched version, with `managedFields`; null on delete.
     pub(super) fn new_object(&self, attributes: &Attributes<'_>, object: &Value) -> Value {
         if attributes.operation == Operation::Delete {
             return Value::Null;
@@ -122,7 +121,7 @@ impl PolicyInvocation {
     /// Schema and kind of [`PolicyInvocation::new_object`].
     ///
     /// # Errors
-    /// 500 for connections, of which nothing can be changed.
+    /// 500 for `CONNECT`, which cannot be mutated.
     fn object_type<'a>(&'a self, attributes: &'a Attributes<'_>) -> Result<(&'a Schema, Gvk), Status> {
         let own = attributes.internal_type()?;
         if attributes.subresource_type().is_some() {
@@ -131,10 +130,10 @@ impl PolicyInvocation {
         Ok((self.matched.schema.get()?, self.matched.resource.gvk()))
     }
 
-    /// The form that the server works on, of what somebody has made of [`PolicyInvocation::new_object`].
+    /// Converts a mutated [`PolicyInvocation::new_object`] back to the internal form.
     ///
     /// # Errors
-    /// When there is no way to it.
+    /// If conversion fails.
     pub(super) fn to_internal(
         &self,
         attributes: &Attributes<'_>,
@@ -149,7 +148,7 @@ impl PolicyInvocation {
         if attributes.subresource_type().is_some() {
             return Ok(served);
         }
-        // What the server works on of a custom resource is what is served.
+        // A custom resource's internal form is its served form.
         Ok(attributes.row.convert_from(&self.matched, InternalObject(served))?.0)
     }
 
@@ -175,13 +174,14 @@ impl Policies {
         Self { plural, bindings, compiled: CompileCache::default() }
     }
 
-    /// Whether a write is judged at all: questions about tokens and rights are not.
+    /// Whether policies apply to a request. Token and access reviews are exempt, as are policies and
+    /// bindings.
     pub(super) fn applies_to(attributes: &Attributes<'_>) -> bool {
         let resource = &attributes.row.resource;
         resource.is_stored() && (resource.group != GROUP || WEBHOOKS.contains(&&*resource.plural))
     }
 
-    /// The policies that concern a write, in the order of their names.
+    /// Returns the invocations that match a request, ordered by policy name.
     async fn invocations(
         &self,
         attributes: &Attributes<'_>,
@@ -192,7 +192,7 @@ impl Policies {
         if stored.is_empty() {
             return Ok(Vec::new());
         }
-        // Boxed, like what is done with the cases: every write asks, and hardly any is concerned.
+        // Boxed to keep the future small: every write gets here, and few match a policy.
         Box::pin(self.match_policies(&stored, attributes, object, handles)).await
     }
 
@@ -236,7 +236,7 @@ impl Policies {
     }
 }
 
-/// The namespace of the object; null for what has none.
+/// Looks up the object's Namespace; null if there is none.
 pub(super) async fn namespace_of(attributes: &Attributes<'_>, handles: &Handles) -> Result<Value, Status> {
     if attributes.namespace.is_empty() {
         return Ok(Value::Null);
@@ -245,8 +245,8 @@ pub(super) async fn namespace_of(attributes: &Attributes<'_>, handles: &Handles)
     Ok(found.and_then(|namespace| namespace.value()).unwrap_or_default())
 }
 
-/// The resource by which `chosen`, a `MatchResources`, takes a write: the request's own, or another
-/// version or group that shows the same objects.
+/// Returns the resource by which `criteria`, a `MatchResources`, matches a request: the request's own, or an
+/// equivalent one in another version or group.
 pub(super) fn match_resource(
     criteria: Option<&Value>,
     attributes: &Attributes<'_>,

@@ -1,4 +1,4 @@
-//! MutatingAdmissionPolicy: expressions that change what is written.
+//! MutatingAdmissionPolicy: mutates objects with CEL expressions.
 
 use std::fmt::Display;
 
@@ -64,17 +64,17 @@ impl Plugin for Mutating {
     }
 }
 
-/// Why a mutation changes nothing, as kube-apiserver words it.
+/// A failed mutation, worded as in kube-apiserver.
 #[derive(Debug, thiserror::Error)]
 enum MutationError {
     #[error(transparent)]
     Expression(#[from] ExpressionError),
-    /// What the expression comes to has no form in JSON.
+    /// The expression's result cannot be represented as JSON.
     #[error("{message}")]
     Value { message: String },
     #[error("JSON Patch: {0}")]
     Patch(#[source] Status),
-    /// The object is none that a configuration could be applied to.
+    /// The object does not support apply configurations.
     #[error(transparent)]
     Object(#[from] Status),
     #[error(
@@ -86,15 +86,15 @@ enum MutationError {
     Apply(#[source] Status),
 }
 
-/// Something that went wrong with a policy whose failures refuse the write.
+/// An error from a policy that fails closed.
 struct PolicyFailure {
     message: String,
     reason: &'static str,
 }
 
-/// Refuses a write for what has gone wrong with policies, in the words of the first fault.
+/// Rejects the request if any policy failed, with the first failure's message.
 fn reject_failures(attributes: &Attributes<'_>, mut failures: Vec<PolicyFailure>) -> Result<(), Status> {
-    // Bindings that are wrong are found before any policy runs.
+    // Binding configuration errors come before evaluation errors.
     failures.sort_by_key(|failure| failure.reason != CONFIGURATION_REASON);
     let Some(first) = failures.first() else { return Ok(()) };
     let mut status = attributes.forbidden("");
@@ -103,22 +103,22 @@ fn reject_failures(attributes: &Attributes<'_>, mut failures: Vec<PolicyFailure>
     Err(failures.iter().fold(status, |status, failure| status.with_cause("", failure.message.as_str(), "")))
 }
 
-/// The reason of refusals for a wrong binding.
+/// The status reason for a misconfigured binding.
 const CONFIGURATION_REASON: &str = "Forbidden";
-/// That for an expression that fails, or makes what cannot be used.
+/// The status reason for an expression that fails or returns an unusable value.
 const EXPRESSION_REASON: &str = "Invalid";
 
 impl PolicyInvocation {
-    /// The policy and its binding.
+    /// Identifies the policy and binding for reinvocation.
     fn id(&self) -> String {
         format!("policy {}/{}", self.policy.name, name(&self.binding))
     }
 }
 
-/// Changes the object as one policy says. A mutation that fails leaves the others in force.
+/// Applies one policy's mutations. A failed mutation does not undo the others.
 ///
 /// # Errors
-/// For what is no object of its kind any more, whatever the policy says of failures.
+/// If the result no longer decodes as its kind, regardless of `failurePolicy`.
 async fn apply_policy(
     invocation: &PolicyInvocation,
     attributes: &Attributes<'_>,
@@ -147,7 +147,7 @@ async fn apply_policy(
         }
     }
     for mutation in spec_items(policy, "mutations") {
-        // Each mutation sees what those before it have made.
+        // Each mutation sees the result of the previous ones.
         let mut scope = Scope::new(invocation, params, attributes, object, handles);
         scope.define_variables().await;
         let is_patch = text(mutation, "patchType") == "JSONPatch";
@@ -172,10 +172,10 @@ async fn apply_policy(
     Ok(())
 }
 
-/// What a mutation has made of an object as the policy's rules name it, in the form that the server works on.
+/// Decodes a mutated object and converts it from the matched version to the internal form.
 ///
 /// # Errors
-/// For what is no object of its kind any more.
+/// If it no longer decodes as its kind.
 fn decode_mutated(
     invocation: &PolicyInvocation,
     attributes: &Attributes<'_>,
@@ -183,7 +183,7 @@ fn decode_mutated(
 ) -> Result<Value, Status> {
     let mut unknown = Vec::new();
     if invocation.matched.is_converted() {
-        // On the way from another form it would get lost unnoticed.
+        // Conversion would drop unknown fields silently.
         let (schema, _) = invocation.object_type(attributes)?;
         unknown = decode::patched(&mut mutated, schema).map_err(Status::internal)?;
     }
@@ -195,7 +195,7 @@ fn decode_mutated(
     Ok(mutated)
 }
 
-/// The object after a JSON patch; the same as before when a test in the patch fails.
+/// Applies a JSON patch. Returns the object unchanged if a `test` operation fails.
 fn apply_json_patch(object: Value, operations: &Value) -> Result<Value, MutationError> {
     let mutated = patch::json_if_tests_pass(&object, operations.to_string().as_bytes())
         .map_err(MutationError::Patch)?;
@@ -207,8 +207,7 @@ fn json_of(value: &CelValue) -> Result<Value, MutationError> {
     value.json().map_err(|error| MutationError::Value { message: error.to_string() })
 }
 
-/// Merges a statement into an object as server-side apply does, but for who owns what, and for what would be
-/// replaced whole.
+/// Merges an apply configuration like server-side apply, but ignores ownership and rejects atomic fields.
 fn apply_configuration(
     invocation: &PolicyInvocation,
     attributes: &Attributes<'_>,

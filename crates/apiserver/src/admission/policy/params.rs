@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::admission::{Attributes, Handles};
 
-/// Why a binding cannot be followed, as kube-apiserver words it.
+/// A failure to resolve a binding's parameters, worded as in kube-apiserver.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::admission) enum ParamsError {
     #[error("failed to find resource referenced by paramKind: '{api_version}, Kind={kind}'")]
@@ -20,15 +20,15 @@ pub(in crate::admission) enum ParamsError {
     Selector,
     #[error("no params found for policy binding with `Deny` parameterNotFoundAction")]
     NotFound,
-    /// The store does not answer.
+    /// The storage read failed.
     #[error(transparent)]
     Lookup(#[from] Status),
 }
 
-/// The parameters that a binding gives its policy: one null for a policy that has none.
+/// Resolves a binding's `paramRef`. Returns a single null if there are no parameters.
 ///
 /// # Errors
-/// When they are not to be found.
+/// If the reference is invalid or cannot be resolved.
 pub(super) async fn resolve_params(
     policy: &Value,
     binding: &Value,

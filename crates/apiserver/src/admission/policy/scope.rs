@@ -1,4 +1,4 @@
-//! What the expressions of one policy know of one write.
+//! The CEL evaluation scope of one policy invocation.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use super::cel_authorizer::CelAuthorizer;
 use super::{Policy, PolicyInvocation, spec_items};
 use crate::admission::{Attributes, Handles, review};
 
-/// Most questions of one expression that the authorization webhook is asked, one after the other. No
-/// expression can pay for a third with kube-apiserver.
+/// Maximum number of sequential authorization webhook calls per expression. In kube-apiserver a third would
+/// exceed the cost limit.
 const WEBHOOK_CALLS_MAX: usize = 2;
 
-/// Why an expression has no value, as kube-apiserver words it.
+/// A failed evaluation, worded as in kube-apiserver.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::admission) enum ExpressionError {
     /// It does not compile.
@@ -26,26 +26,26 @@ pub(in crate::admission) enum ExpressionError {
     Missing,
     #[error("expression '{expression}' resulted in error: {message}")]
     Evaluate { expression: String, message: String },
-    /// It needs a variable of the policy that has no value itself.
+    /// It references a policy variable that failed to evaluate.
     #[error(
         "expression '{expression}' resulted in error: composited variable {variable:?} fails to evaluate: {source}"
     )]
     Variable { expression: String, variable: String, source: Arc<ExpressionError> },
 }
 
-/// The variables of a policy, and what its expressions may still cost.
+/// A policy's variable bindings and remaining cost budget.
 pub(in crate::admission) struct Scope<'a> {
     policy: &'a Policy,
     values: Vec<(&'static str, CelValue)>,
     sizes: Vec<(&'static str, Value)>,
-    /// Why variables have no value; told when an expression misses them.
+    /// Errors of variables that failed, reported when an expression references them.
     failed: HashMap<String, Arc<ExpressionError>>,
     cel_authorizer: Arc<CelAuthorizer>,
     budget: Budget,
 }
 
 impl<'a> Scope<'a> {
-    /// Everything but the variables that the policy defines itself.
+    /// Binds everything except the policy's own `variables`.
     pub(in crate::admission) fn new(
         invocation: &'a PolicyInvocation,
         params: &Value,
@@ -89,10 +89,10 @@ impl<'a> Scope<'a> {
         self.sizes.push((name, value));
     }
 
-    /// Whether the policy's conditions hold.
+    /// Whether all `matchConditions` are true.
     ///
     /// # Errors
-    /// What went wrong, unless one of the others is false anyway.
+    /// A condition's evaluation error, unless another condition is false.
     pub(in crate::admission) async fn meets_conditions(&mut self) -> Result<bool, ExpressionError> {
         let mut last_error = None;
         for condition in spec_items(self.policy, "matchConditions") {
@@ -105,7 +105,7 @@ impl<'a> Scope<'a> {
         last_error.map_or(Ok(true), Err)
     }
 
-    /// Finds the values of the policy's own variables, each of which knows those before it.
+    /// Evaluates the policy's `variables` in order; each can reference the earlier ones.
     pub(super) async fn define_variables(&mut self) {
         let variables = spec_items(self.policy, "variables");
         if variables.is_empty() {
@@ -127,7 +127,7 @@ impl<'a> Scope<'a> {
         self.sizes.push(("variables", Value::Object(sizes)));
     }
 
-    /// Adds one of the policy's own variables. Those before it are copied only if one of them holds them all.
+    /// Binds one policy variable. The map is copied only if a variable holds a reference to the whole of it.
     fn define(&mut self, name: String, value: CelValue) {
         let known = self.values.iter_mut().find(|(known, _)| *known == "variables");
         if let Some((_, CelValue::Map(known))) = known {
@@ -135,17 +135,16 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// The object, as the expressions have seen it.
+    /// Returns the value bound to `object`.
     pub(super) fn into_object(self) -> Value {
         let object = self.sizes.into_iter().find(|(name, _)| *name == "object");
         object.map(|(_, object)| object).unwrap_or_default()
     }
 
-    /// Evaluates one of the policy's expressions; again after each question that only the authorization
-    /// webhook can answer.
+    /// Evaluates one of the policy's expressions, repeating after each authorization webhook call it needs.
     ///
     /// # Errors
-    /// What went wrong, as kube-apiserver words it.
+    /// The compile or evaluation error.
     pub(super) async fn run(&mut self, source: &str) -> Result<CelValue, ExpressionError> {
         let policy = self.policy;
         let program = match policy.programs.get(source) {
@@ -163,13 +162,13 @@ impl<'a> Scope<'a> {
             }
             self.cel_authorizer.query_webhook(check).await;
             asked += 1;
-            // However often it runs, it costs the same.
+            // Charge only the final evaluation.
             self.budget = budget;
         };
         outcome.map_err(|message| self.expression_error(source.to_owned(), message))
     }
 
-    /// The error of an expression of which the evaluator says `why` it has no value.
+    /// Wraps the evaluator's message, attributing it to a failed variable if that is the cause.
     fn expression_error(&self, expression: String, message: String) -> ExpressionError {
         let missing = message.strip_prefix("no such key: ").and_then(|name| self.failed.get_key_value(name));
         match missing {
@@ -182,7 +181,7 @@ impl<'a> Scope<'a> {
     }
 
     /// # Errors
-    /// In the evaluator's words.
+    /// The evaluator's message.
     fn evaluate(&mut self, program: &Program) -> Result<CelValue, String> {
         let sizes: Vec<(&str, &Value)> = self.sizes.iter().map(|(name, value)| (*name, value)).collect();
         program.evaluate(&self.values, &sizes, &mut self.budget)

@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicy: expressions that must be true of what is written.
+//! ValidatingAdmissionPolicy: validates objects with CEL expressions.
 
 use async_trait::async_trait;
 use coracle_api::meta::{name, text};
@@ -20,16 +20,16 @@ impl Default for Validating {
     }
 }
 
-/// Something that a policy has against a write.
+/// A failed validation or an evaluation error.
 struct Denial {
     message: String,
     reason: String,
-    /// Which of its validations that was.
+    /// The index in `spec.validations`.
     index: usize,
 }
 
 impl Denial {
-    /// One that is no validation's.
+    /// A denial that is not tied to a validation.
     fn from_message(message: String) -> Self {
         Self { message, reason: String::new(), index: 0 }
     }
@@ -55,7 +55,7 @@ impl Plugin for Validating {
     }
 }
 
-/// Does what the bindings say with everything that policies have against a write.
+/// Evaluates the policies and applies each binding's `validationActions` to the denials.
 async fn enforce(
     invocations: Vec<PolicyInvocation>,
     attributes: &Attributes<'_>,
@@ -73,7 +73,7 @@ async fn enforce(
         );
         let params = match &invocation.params {
             Ok(params) => params,
-            // It is refused whatever the binding has done with what is found.
+            // A configuration error denies regardless of `validationActions`.
             Err(error) => {
                 let denial = Denial::from_message(format!("failed to configure binding: {error}"));
                 if invocation.policy.fails_closed() {
@@ -107,10 +107,10 @@ async fn enforce(
     rejection.map_or(Ok(()), Err)
 }
 
-/// The annotation of audit events that lists what bindings with the action `Audit` have found.
+/// The audit annotation that lists the failures of bindings with the `Audit` action.
 const FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
 
-/// What a policy has against a write.
+/// Evaluates one policy and returns its denials.
 async fn evaluate(
     invocation: &PolicyInvocation,
     params: &Value,
@@ -153,7 +153,7 @@ async fn evaluate(
     denials
 }
 
-/// What a validation says when it fails: what its expression comes to, or its text, or itself.
+/// A failed validation's message: from `messageExpression`, else `message`, else the expression's source.
 async fn failure_message(scope: &mut Scope<'_>, validation: &Value) -> String {
     let source = text(validation, "messageExpression");
     if !source.is_empty()

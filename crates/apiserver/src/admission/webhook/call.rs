@@ -1,4 +1,4 @@
-//! One question to a webhook: the AdmissionReview, and what the answer may be.
+//! One webhook call: builds the AdmissionReview and validates the response.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -14,31 +14,31 @@ use crate::admission::policy::PolicyInvocation;
 use crate::admission::{Attributes, Handles, items, review};
 use crate::audit;
 
-/// The code of refusals that have none of their own.
+/// The status code of a denial that has no valid error code.
 const DENIAL_CODE_DEFAULT: u16 = 400;
 
-/// Why a webhook did not let a write pass.
+/// Why a webhook did not admit a request.
 pub(super) enum CallError {
-    /// It said no.
+    /// The webhook denied the request.
     Denied(Box<Status>),
-    /// It could not be asked, or said nothing that can be understood.
+    /// The call failed or the response was invalid.
     Failed(String),
 }
 
-/// Why a component gives no review.
+/// A failure to get a response from a component.
 #[derive(Debug, thiserror::Error)]
 enum ComponentError {
     #[error("this API server runs no components")]
     NoRuntime,
-    /// In the words of the program that runs components.
+    /// The component runtime's error.
     #[error("{message}")]
     Run { message: String },
     #[error("the answer is not JSON: {0}")]
     Json(#[from] serde_json::Error),
 }
 
-/// Asks; the answer is the review's `response`, which allows. Only who `may_change` the object may have
-/// a patch for it.
+/// Calls the webhook and returns the review's `response` if it allows the request. Only mutating webhooks may
+/// return a patch.
 pub(super) async fn call(
     hook: &Webhook,
     invocation: &PolicyInvocation,
@@ -112,7 +112,7 @@ pub(super) async fn call(
     Err(CallError::Denied(Box::new(status)))
 }
 
-/// Has a component judge.
+/// Runs a policy component on a review.
 async fn run_component(
     image: &str,
     review: &Value,
@@ -132,7 +132,7 @@ pub(super) fn patch_of(response: &Value) -> Option<Vec<u8>> {
     STANDARD.decode(text(response, "patch")).ok().filter(|patch| !patch.is_empty())
 }
 
-/// Whether the patch of a response, or that there is none, is in order. Of old much was passed over.
+/// Validates a response's `patch` and `patchType`. Most checks do not apply to `v1beta1`.
 fn check_patch(response: &Value, is_v1: bool, is_mutating: bool) -> Result<(), &'static str> {
     let has_patch = !text(response, "patch").is_empty();
     let kind = response.get("patchType").filter(|kind| !kind.is_null()).map(|_| text(response, "patchType"));
@@ -151,7 +151,7 @@ fn check_patch(response: &Value, is_v1: bool, is_mutating: bool) -> Result<(), &
     }
 }
 
-/// What the client is told of a refusal: the webhook's own status, as far as it makes sense.
+/// Builds the client's status for a denial from the valid parts of the webhook's own.
 fn denial_status(hook: &Webhook, result: Option<&Value>) -> Status {
     let result = result.unwrap_or(&Value::Null);
     let code = result.get("code").and_then(Value::as_u64).and_then(|code| u16::try_from(code).ok());

@@ -1,6 +1,5 @@
-//! MutatingAdmissionWebhook and ValidatingAdmissionWebhook: servers outside that change or refuse
-//! what is written. Policies of `admission.coracle.dev` are asked in the same way, but run here, as
-//! WebAssembly components.
+//! MutatingAdmissionWebhook and ValidatingAdmissionWebhook: external servers that mutate or reject writes.
+//! `admission.coracle.dev` policies use the same protocol but run in process, as WebAssembly components.
 
 mod call;
 
@@ -22,19 +21,18 @@ use crate::outbound::{self, AddressError, Server};
 
 /// One webhook of a configuration.
 struct Webhook {
-    /// Its conditions and failure policy, read as those of policies are.
+    /// Match conditions and failure policy, represented as an admission policy.
     policy: Arc<Policy>,
-    /// Which writes it is asked about.
+    /// The requests it applies to, as a `MatchResources`.
     criteria: Value,
-    /// How it is asked.
     backend: Backend,
 }
 
-/// How a review reaches who judges.
+/// Where an AdmissionReview is sent.
 enum Backend {
-    /// Over the network; or why not.
+    /// A remote server and path, or the error in its `clientConfig`.
     Server(Result<(Server, String), AddressError>),
-    /// In this process: an image, and what it is given beside the request.
+    /// An in-process component: its image and settings.
     Component(String, Value),
 }
 
@@ -55,11 +53,11 @@ impl Webhook {
                 )),
             }
         });
-        // A webhook without rules is never asked.
+        // A webhook without rules is never called.
         each.filter(|hook| !items(&hook.criteria, "resourceRules").is_empty()).collect()
     }
 
-    /// A policy that is a component.
+    /// Builds the webhook for a component policy.
     fn from_component(policy: &Value) -> Vec<Self> {
         let spec = policy.get("spec").unwrap_or(&Value::Null);
         let settings = spec.get("settings").cloned().unwrap_or_default();
@@ -70,7 +68,7 @@ impl Webhook {
         }]
     }
 
-    /// What it is called in messages.
+    /// The noun for it in messages.
     fn noun(&self) -> &'static str {
         match self.backend {
             Backend::Server(_) => "webhook",
@@ -82,10 +80,10 @@ impl Webhook {
         text(&self.policy.spec, "reinvocationPolicy") == "IfNeeded"
     }
 
-    /// What it has to say about a write, which it `may_change` or not, if it is asked at all.
+    /// Calls the webhook and returns its response; `None` if it does not match or fails open.
     ///
     /// # Errors
-    /// Its refusal, or its failure unless that is to be passed over.
+    /// Its denial, or a call failure unless `failurePolicy` is `Ignore`.
     async fn invoke(
         &self,
         attributes: &Attributes<'_>,
@@ -134,7 +132,7 @@ impl Webhook {
     }
 }
 
-/// The webhooks of all configurations of one kind, by name and in order.
+/// Returns the webhooks of all configurations of one kind, ordered by configuration name.
 async fn load_webhooks(
     (group, plural): (&str, &str),
     compiled: &CompileCache<Vec<Webhook>>,
@@ -148,7 +146,7 @@ async fn load_webhooks(
     Ok(compiled.get_or_compile(&stored, compile))
 }
 
-/// Whether webhooks are asked about a write: not about themselves, or a wrong one could not be repaired.
+/// Whether webhooks apply to a request. Their own API group is exempt, so a broken one can be fixed.
 fn webhooks_apply(attributes: &Attributes<'_>) -> bool {
     attributes.row.resource.group != GROUP
 }
@@ -245,7 +243,7 @@ impl Plugin for Mutating {
     }
 }
 
-/// Judges without changing anything.
+/// The validating plugin, for webhooks or for component policies.
 pub(super) struct Validating {
     kind: (&'static str, &'static str),
     compile: fn(&Value) -> Vec<Webhook>,
@@ -259,7 +257,7 @@ impl Validating {
         Self { kind, compile: Webhook::from_configuration, compiled: CompileCache::default() }
     }
 
-    /// Policies that are components; none until their definition is installed.
+    /// Component policies; there are none until their CRD is installed.
     pub(super) fn components() -> Self {
         let kind = ("admission.coracle.dev", "wasmadmissionpolicies");
         Self { kind, compile: Webhook::from_component, compiled: CompileCache::default() }
@@ -290,7 +288,6 @@ impl Plugin for Validating {
 }
 
 impl Webhook {
-    /// How long it may take.
     fn timeout(&self) -> Duration {
         let field = |key: &str| self.policy.spec.get(key).and_then(Value::as_u64);
         match self.backend {
@@ -299,7 +296,7 @@ impl Webhook {
         }
     }
 
-    /// The version of the review that it wants; `None` when it knows none of ours.
+    /// The preferred AdmissionReview version; `None` if it accepts no supported one.
     fn review_version(&self) -> Option<&str> {
         if matches!(self.backend, Backend::Component(..)) {
             return Some("v1");

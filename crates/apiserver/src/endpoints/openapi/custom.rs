@@ -1,4 +1,4 @@
-//! How custom resources are described: by the schemas in their definitions, and by what all objects have.
+//! OpenAPI schemas of custom resources: the CRD's schema plus the fields common to all objects.
 
 use coracle_api::resource::Resource;
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use crate::resources::SelectableFields;
 /// The fields that every object has.
 const COMMON: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// The schema of a custom resource in the words of OpenAPI 3.0. What every kind has is described as in `like`.
+/// Builds a custom resource's OpenAPI 3.0 schema. The common fields are copied from `template`.
 pub(super) fn v3(resource: &Resource, definition: &Value, template: &Value) -> Value {
     let mut schema = crd_schema(resource, definition);
     add_common_fields(&mut schema, template, true);
@@ -18,8 +18,8 @@ pub(super) fn v3(resource: &Resource, definition: &Value, template: &Value) -> V
     schema
 }
 
-/// As [`v3`], in those of Swagger 2.0. Clients that check objects by it refuse members that are not named beside
-/// others, so where any is right, none is named.
+/// Like [`v3`], for Swagger 2.0. Client-side validation rejects unlisted properties once any are listed, so a
+/// schema that preserves unknown fields lists none.
 pub(super) fn v2(resource: &Resource, definition: &Value, template: &Value) -> Value {
     let mut schema = crd_schema(resource, definition);
     if swagger::preserves_unknown_fields(&schema) {
@@ -32,7 +32,7 @@ pub(super) fn v2(resource: &Resource, definition: &Value, template: &Value) -> V
     schema
 }
 
-/// Tells by which fields the objects of a schema, or of a list's, can be selected.
+/// Adds `x-kubernetes-selectable-fields` to an object or list schema.
 pub(super) fn mark_selectable(schema: &mut Value, resource: &Resource, definition: &Value) {
     let Some(version) = version(resource, definition) else { return };
     let fields = SelectableFields::of_version(version);
@@ -65,8 +65,8 @@ fn add_common_fields(schema: &mut Value, template: &Value, include_open: bool) {
     }
 }
 
-/// Describes the `common` fields of whole objects within a custom resource; of those that may have any member only
-/// if `names_open`.
+/// Adds the `common` fields to embedded resources. Those that preserve unknown fields are skipped unless
+/// `include_open`.
 fn add_embedded_fields(schema: &mut Value, common: &[(&str, Value)], include_open: bool) {
     let Some(keywords) = schema.as_object_mut() else { return };
     for (name, value) in keywords.iter_mut() {
@@ -100,7 +100,7 @@ fn add_embedded_fields(schema: &mut Value, common: &[(&str, Value)], include_ope
 mod tests {
     use super::*;
 
-    /// What both versions of OpenAPI say of a kind with a schema.
+    /// Builds a kind's schema in both OpenAPI versions.
     fn described(schema: &Value) -> [Value; 2] {
         let mut resource = coracle_api::resource::find("apps", "v1", "deployments").unwrap().clone();
         resource.group = "gold.test".into();

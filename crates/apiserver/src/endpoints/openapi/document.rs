@@ -1,4 +1,4 @@
-//! Making OpenAPI documents out of resource rows and definitions.
+//! Builds OpenAPI documents from resources and their schemas.
 //!
 //! Paths carry what clients look up in them: the kind of each operation
 //! (`x-kubernetes-group-version-kind`), its action, the name by which generated clients call it
@@ -16,18 +16,17 @@ use super::{custom, swagger};
 use crate::registry::returns_deleted_object;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
-/// A kind whose type, version and metadata are described like those of all others.
+/// The template for the `apiVersion`, `kind` and `metadata` properties of custom resources.
 const CONFIG_MAP: &str = "io.k8s.api.core.v1.ConfigMap";
 
-/// What the document of a group version is made of.
+/// The inputs of one group version's document.
 pub(super) struct Source {
     pub(super) resources: Vec<Resource>,
-    /// Definitions of custom resources, by plural.
+    /// CRDs by plural.
     pub(super) custom: HashMap<String, Value>,
 }
 
-/// The built-in definitions. What is known of their fields says that `metadata` is always there in answers; in
-/// what clients send it may be missing, and reviews have none.
+/// The built-in definitions, with `metadata` made optional: requests may omit it, and reviews have none.
 fn definitions() -> Map<String, Value> {
     let mut definitions = openapi::definitions();
     for definition in definitions.values_mut().filter_map(Value::as_object_mut) {
@@ -84,9 +83,8 @@ pub(super) fn v3(source: &Source) -> Value {
     })
 }
 
-/// The Swagger 2.0 document: every built-in definition and path, and those of `custom` resources, for clients
-/// that know no other. kubectl before 1.27 and Pulumi learn from its paths whether a kind can be written
-/// without effect.
+/// Builds the Swagger 2.0 document, with all built-in and `custom` definitions and paths, for older clients.
+/// kubectl before 1.27 and Pulumi use its paths to detect dry-run support.
 pub(super) fn v2(custom: &[Source]) -> Value {
     let mut definitions = definitions();
     let mut paths = Map::new();
@@ -146,8 +144,7 @@ fn to_v2(value: &mut Value) {
     }
 }
 
-/// Name of a row's schema: for custom resources the group reversed, as in
-/// `com.example.stable.v1.CronTab`.
+/// A resource's schema name. Custom resources reverse the group, as in `com.example.stable.v1.CronTab`.
 fn schema_name(resource: &Resource, source: &Source) -> String {
     if !source.custom.contains_key(&*resource.plural) {
         return resource.schema.to_string();
@@ -156,7 +153,7 @@ fn schema_name(resource: &Resource, source: &Source) -> String {
     format!("{}.{}.{}", reversed.join("."), resource.version, resource.kind)
 }
 
-/// Name of the schema of a row's lists.
+/// The name of a resource's list schema.
 fn list_name(schema: &str, resource: &Resource) -> String {
     format!("{}{}", schema.strip_suffix(&*resource.kind).unwrap_or(schema), resource.list_kind)
 }
@@ -177,12 +174,12 @@ fn reference(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
-/// Group and version of the kind that a subresource speaks.
+/// The group and version of a subresource's kind.
 fn subresource_group_version<'a>(resource: &'a Resource, sub: &'a Subresource) -> (&'a str, &'a str) {
     if sub.version.is_empty() { (&resource.group, &resource.version) } else { (&sub.group, &sub.version) }
 }
 
-/// What the paths of a resource begin with.
+/// The path prefix of a resource's group version.
 fn base_path(resource: &Resource) -> String {
     let root =
         if resource.group.is_empty() { "/api".to_owned() } else { format!("/apis/{}", resource.group) };
@@ -234,7 +231,7 @@ fn add_paths(paths: &mut Map<String, Value>, resource: &Resource, schema: &str, 
         let body_schema =
             if own { schema.to_owned() } else { Resource::definition(group, version, &sub.kind) };
         let has = |verb: &str| sub.verbs.iter().any(|v| v == verb);
-        // Streams: their kind is that of the query's parameters.
+        // The kind of a connect subresource is its options type.
         let connects = sub.kind.ends_with("Options");
         let mut operations = about(true, format!("{noun}{}", capitalize(&sub.name)));
         for (verb, method) in
@@ -247,7 +244,7 @@ fn add_paths(paths: &mut Map<String, Value>, resource: &Resource, schema: &str, 
     }
 }
 
-/// The deprecated paths on which everything is a watch. Custom resources are described without them.
+/// Adds the deprecated `/watch/` paths. They are not published for custom resources.
 fn add_watches(paths: &mut Map<String, Value>, resource: &Resource) {
     let (base, namespaced) = (base_path(resource), resource.is_namespaced());
     let (kind, event) =
@@ -272,9 +269,9 @@ struct Operations {
     item: Map<String, Value>,
     /// Whether the resource takes strategic merge patches. kubectl chooses its patch by this.
     strategic: bool,
-    /// Group and version, as in names of operations: `AppsV1`.
+    /// The group and version part of operation IDs: `AppsV1`.
     group_version: String,
-    /// What the operations are about, likewise: `NamespacedDeploymentStatus`.
+    /// The resource part of operation IDs: `NamespacedDeploymentStatus`.
     noun: String,
 }
 
@@ -294,7 +291,7 @@ impl Operations {
         Self { item, strategic, group_version: group_version_id(resource), noun }
     }
 
-    /// The name of an operation, as kube-apiserver gives it.
+    /// The `operationId`, as kube-apiserver forms it.
     fn operation_id(&self, method: &str, action: &str) -> String {
         let (group_version, noun) = (&self.group_version, &self.noun);
         let verb = match action {
@@ -358,7 +355,7 @@ impl Operations {
     }
 }
 
-/// Group and version of a resource as one word. A name cannot begin with a digit.
+/// A resource's group and version in camel case, with a leading digit dropped.
 fn group_version_id(resource: &Resource) -> String {
     let group = if resource.group.is_empty() {
         "core"

@@ -1,9 +1,9 @@
-//! Paths and schemas in the words of Swagger 2.0, made of those of OpenAPI 3.0: parameters hold their type
-//! themselves, a body is one of them, and no schema is a choice between others.
+//! Converts OpenAPI 3.0 paths and schemas to Swagger 2.0, where parameters carry their type inline, the body
+//! is a parameter, and there is no `oneOf` or `anyOf`.
 
 use serde_json::{Map, Value, json};
 
-/// One path's operations, with the parameters that they share.
+/// Converts a path item: its operations and shared parameters.
 pub(super) fn path_item(item: &Value) -> Value {
     let mut converted = Map::new();
     for (name, value) in item.as_object().into_iter().flatten() {
@@ -51,7 +51,7 @@ fn parameters(parameters: &Value) -> Vec<Value> {
     flat.collect()
 }
 
-/// The media types of a body, and the schema that all of ours share.
+/// A body's media types and their schema, which in our documents is the same for all.
 fn content(body: &Value) -> (Value, Value) {
     let content = body["content"].as_object();
     let types = content.into_iter().flatten().map(|(name, _)| Value::from(name.as_str())).collect();
@@ -59,7 +59,7 @@ fn content(body: &Value) -> (Value, Value) {
     (types, schema.unwrap_or_default())
 }
 
-/// Whether a schema allows members that it does not name.
+/// Whether a schema sets `x-kubernetes-preserve-unknown-fields`.
 pub(super) fn preserves_unknown_fields(schema: &Value) -> bool {
     schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true))
 }
@@ -68,8 +68,9 @@ fn is_nullable(schema: &Value) -> bool {
     schema.get("nullable") == Some(&Value::Bool(true))
 }
 
-/// Leaves out what a custom resource's schema says beyond Swagger 2.0, as kube-apiserver does. Where any member or null
-/// is right, the value has no type and no members: clients that check objects by this document would refuse them.
+/// Removes what Swagger 2.0 cannot express from a CRD schema, as kube-apiserver does. Nullable schemas and
+/// those that preserve unknown fields lose their type and properties, or client-side validation would reject
+/// valid objects.
 pub(super) fn strip_unsupported(schema: &mut Value) {
     let (is_nullable, is_open) = (is_nullable(schema), preserves_unknown_fields(schema));
     let Value::Object(keywords) = schema else { return };
@@ -96,7 +97,7 @@ pub(super) fn strip_unsupported(schema: &mut Value) {
     }
 }
 
-/// Requires no members that may be null: for those clients they would be missing.
+/// Removes nullable properties from `required`, since such clients treat null as missing.
 fn make_nullable_optional(keywords: &mut Map<String, Value>) {
     let Some(Value::Array(mut required)) = keywords.remove("required") else { return };
     let is_nullable = |schema: Option<&Value>| schema.is_some_and(is_nullable);
@@ -107,7 +108,7 @@ fn make_nullable_optional(keywords: &mut Map<String, Value>) {
     }
 }
 
-/// Takes out the defaults, which Swagger documents of Kubernetes do not have.
+/// Removes defaults, which Kubernetes' Swagger documents omit.
 pub(super) fn prune_defaults(schema: &mut Value) {
     let Value::Object(keywords) = schema else { return };
     keywords.remove("default");

@@ -13,10 +13,10 @@ use serde_json::{Map, Value, json};
 use super::AUTHORIZATION;
 use crate::authorization::{Authorizer, RawSelectors};
 
-/// The caller asks about itself.
+/// Evaluates a SelfSubjectAccessReview.
 ///
 /// # Errors
-/// 422 unless exactly one kind of attributes is given, and for selectors that make no sense.
+/// 422 for invalid selectors, or unless exactly one kind of attributes is set.
 pub(super) fn review_self(authorizer: &Authorizer, user: &UserInfo, review: Value) -> Result<Value, Status> {
     let mut errors = spec_errors(&review);
     errors.extend(selector_errors(&review));
@@ -24,10 +24,10 @@ pub(super) fn review_self(authorizer: &Authorizer, user: &UserInfo, review: Valu
     Ok(decide(authorizer, &user.name, &user.groups, review, "SelfSubjectAccessReview"))
 }
 
-/// The caller asks about somebody.
+/// Evaluates a SubjectAccessReview.
 ///
 /// # Errors
-/// 422 without user and groups, and as [`of_self`].
+/// 422 if both user and groups are empty, and as for [`review_self`].
 pub(super) fn review_subject(authorizer: &Authorizer, review: Value) -> Result<Value, Status> {
     let mut errors = spec_errors(&review);
     errors.extend(subject_error(&review));
@@ -37,10 +37,10 @@ pub(super) fn review_subject(authorizer: &Authorizer, review: Value) -> Result<V
     Ok(decide(authorizer, &user, &groups, review, "SubjectAccessReview"))
 }
 
-/// The caller asks about somebody in one namespace.
+/// Evaluates a LocalSubjectAccessReview.
 ///
 /// # Errors
-/// 422 as [`of_subject`], and when the question is about another namespace.
+/// 422 as for [`review_subject`], and if the attributes name another namespace.
 pub(super) fn review_local(authorizer: &Authorizer, namespace: &str, review: Value) -> Result<Value, Status> {
     let mut errors = spec_errors(&review);
     errors.extend(subject_error(&review));
@@ -78,7 +78,7 @@ fn spec_errors(review: &Value) -> FieldErrors {
     }
 }
 
-/// What is wrong with the selectors of a question: each is text or requirements, not both.
+/// Validates a review's selectors: each has either `rawSelector` or `requirements`.
 fn selector_errors(review: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
     for kind in ["fieldSelector", "labelSelector"] {
@@ -104,7 +104,7 @@ fn selector_errors(review: &Value) -> FieldErrors {
     errors
 }
 
-/// Operators that are not known here pass: a newer client may know them.
+/// Validates a requirement. Unknown operators are accepted, since a newer client may send them.
 fn requirement_errors(requirement: &Value, is_label: bool, path: &str, errors: &mut FieldErrors) {
     let text = |name: &str| requirement.get(name).and_then(Value::as_str).unwrap_or_default();
     let values = requirement.get("values").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
@@ -142,7 +142,7 @@ fn go_path_attributes(attributes: &Value) -> Value {
     json!({ "Path": text("path"), "Verb": text("verb") })
 }
 
-/// Adds the error of metadata that is not empty, and refuses if there is any error.
+/// Validates metadata and namespace, then returns 422 if there are any errors.
 fn check(mut errors: FieldErrors, review: &Value, namespace: Option<&str>) -> Result<(), Status> {
     let empty = Map::new();
     let metadata = review.get("metadata").and_then(Value::as_object).unwrap_or(&empty);
@@ -187,7 +187,7 @@ fn decide(authorizer: &Authorizer, user: &str, groups: &[String], mut review: Va
     review
 }
 
-/// Asks the webhook, if there is one, about a review that the roles answer with no.
+/// Consults the authorization webhook, if any, about a review that was not allowed locally.
 pub(super) async fn consult_webhook(authorizer: &Authorizer, caller: &UserInfo, review: &mut Value) {
     let (name, groups) = subject(review);
     let user = if name.is_empty() && groups.is_empty() {
@@ -230,7 +230,7 @@ fn review_attributes(review: &Value) -> Attributes<'_> {
     }
 }
 
-/// The selectors of fields and of labels in a checked review, as requests state them.
+/// A validated review's field and label selectors, in query syntax.
 fn selectors(review: &Value) -> [String; 2] {
     let stated = |kind: &str, state: fn(&Value) -> Option<String>| {
         let selector = review.pointer("/spec/resourceAttributes").and_then(|requested| requested.get(kind));
@@ -245,7 +245,7 @@ fn selectors(review: &Value) -> [String; 2] {
     [stated("fieldSelector", field_term), stated("labelSelector", label_term)]
 }
 
-/// `None` for what a field selector cannot say: it compares with one value.
+/// Formats a field selector term; `None` unless it is `In` or `NotIn` with one value.
 fn field_term(requirement: &Value) -> Option<String> {
     let [value] = requirement.get("values")?.as_array()?.as_slice() else { return None };
     let mut term = text(requirement, "key").to_owned();
@@ -263,7 +263,7 @@ fn field_term(requirement: &Value) -> Option<String> {
     Some(term)
 }
 
-/// `None` for operators that are not known here.
+/// Formats a label selector term; `None` for an unknown operator.
 fn label_term(requirement: &Value) -> Option<String> {
     let operator = match text(requirement, "operator") {
         "In" => Operator::In,

@@ -1,4 +1,4 @@
-//! `pods/<name>/log`: finds container and node, and passes on what the node's kubelet says.
+//! `pods/<name>/log`: resolves the container and node, and proxies the kubelet's log stream.
 
 use axum::body::Body;
 use coracle_api::field::{FieldError, FieldErrors};
@@ -13,14 +13,14 @@ use crate::outbound::kubelet;
 use crate::registry::Registry;
 use crate::request::{Query, RequestInfo};
 
-/// Parameters that are the kubelet's to understand.
+/// Query parameters forwarded to the kubelet.
 const FORWARDED_PARAMS: [&str; 7] =
     ["follow", "previous", "timestamps", "sinceSeconds", "sinceTime", "tailLines", "limitBytes"];
 
 /// The log as a stream of text.
 ///
 /// # Errors
-/// 404 for the pod, 400 for the container, 422 for the options, and the kubelet's.
+/// 404 for a missing pod, 400 for an invalid container, 422 for invalid options, or the kubelet's error.
 pub(super) async fn stream(registry: &Registry, info: &RequestInfo) -> Result<Response<Body>, Status> {
     let namespace = info.namespace.as_deref().unwrap_or_default();
     let name = info.name.as_deref().unwrap_or_default();
@@ -47,7 +47,7 @@ pub(super) async fn stream(registry: &Registry, info: &RequestInfo) -> Result<Re
     Ok(response)
 }
 
-/// The query for the kubelet, with its question mark, or nothing.
+/// The query string for the kubelet, including `?`; empty if there are no parameters.
 fn kubelet_query(query: &Query) -> String {
     let mut out = form_urlencoded::Serializer::new(String::new());
     for key in FORWARDED_PARAMS {
@@ -88,10 +88,10 @@ fn validate_options(query: &Query, pod: &str) -> Result<(), Status> {
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "PodLogOptions", pod, errors)) }
 }
 
-/// The container that is meant: the one named, or the only one (init containers aside).
+/// Resolves the container: the requested one, or the pod's only regular container.
 ///
 /// # Errors
-/// 400 when that is none.
+/// 400 if the name is unknown, or is omitted and ambiguous.
 pub(crate) fn container(pod: &Value, requested: Option<&str>) -> Result<String, Status> {
     let (containers, init) = (names(pod, "containers"), names(pod, "initContainers"));
     let pod_name = meta::name(pod);

@@ -1,4 +1,4 @@
-//! SelfSubjectRulesReview: what may I do in a namespace. For display, not for decisions.
+//! SelfSubjectRulesReview: lists the caller's permissions in a namespace. For display, not for decisions.
 
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::authorization::Authorizer;
 
-/// The review of the caller's rules, which does not repeat the question.
+/// Returns the caller's rules. The response does not echo the spec.
 ///
 /// # Errors
 /// 400 without a namespace.

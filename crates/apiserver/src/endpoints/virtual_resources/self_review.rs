@@ -1,11 +1,11 @@
-//! SelfSubjectReview: who am I (KEP-3325).
+//! SelfSubjectReview: returns the caller's identity (KEP-3325).
 
 use coracle_api::time;
 use coracle_api::user::UserInfo;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-/// The review of the caller.
+/// Builds the review for `user`.
 pub(super) fn create(user: &UserInfo) -> Value {
     json!({
         "kind": "SelfSubjectReview",

@@ -16,16 +16,16 @@ use crate::storage::Object;
 
 /// Default time to live of a ServiceAccount token, in seconds.
 const TOKEN_TTL_S: i64 = 3600;
-/// Shortest life of a token, in seconds (kube-apiserver's limit); a shorter one is refused.
+/// The minimum `expirationSeconds`, as in kube-apiserver.
 const TTL_S_MIN: i64 = 600;
-/// Longest life of a token, in seconds; a longer one is refused.
+/// The maximum `expirationSeconds`.
 const TTL_S_MAX: i64 = 1 << 32;
 
-/// Signs the token that is asked for.
+/// Issues the requested token.
 ///
 /// # Errors
-/// 404 when the ServiceAccount or the bound object is not there, 409 when its uid is
-/// another, 400 or 422 when the request cannot be granted as it is.
+/// 404 if the ServiceAccount or bound object is missing, 409 on a UID mismatch, 400 or 422 for an invalid
+/// request.
 pub(super) async fn create(
     signer: &Signer,
     registry: &Registry,
@@ -149,7 +149,7 @@ async fn bind(claims: &mut KubernetesClaims, registry: &Registry, reference: &Va
     Ok(())
 }
 
-/// The node that a pod is on, told in the token for the benefit of its readers.
+/// A pod's node, for the token's informational node claim.
 async fn node_of(registry: &Registry, pod: &Object) -> Option<BoundObject> {
     let name = pod.attributes.field("spec.nodeName").filter(|name| !name.is_empty())?;
     let node = registry.lister().get_latest("", "nodes", "", name).await.ok();

@@ -1,11 +1,11 @@
-//! TokenReview: whose token is this?
+//! TokenReview: authenticates a token on the caller's behalf.
 
 use coracle_api::status::Status;
 use serde_json::{Value, json};
 
 use crate::authentication::{Authenticator, user_of};
 
-/// The review of a token.
+/// Authenticates the review's token and fills in its status.
 ///
 /// # Errors
 /// 400 without a token.
@@ -27,7 +27,7 @@ pub(super) async fn create(authenticator: &Authenticator, mut review: Value) -> 
                 audiences.iter().copied().filter(|a| claims.aud.iter().any(|b| b == a)).collect();
             json!({ "authenticated": true, "user": user_of(&claims), "audiences": common })
         }
-        // Those of other sorts are meant for this server.
+        // Other token types implicitly have this server as their audience.
         Err(error) => match authenticator.authenticate_token(token).await {
             Ok(user) if is_for_us => {
                 json!({ "authenticated": true, "user": user, "audiences": [issuer] })

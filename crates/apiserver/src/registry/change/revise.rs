@@ -1,4 +1,4 @@
-//! What a change comes to: the new object, defaulted, admitted and validated.
+//! Prepares an update: defaults, admits and validates the new object.
 
 use coracle_api::field::{FieldError, FieldErrors};
 use coracle_api::meta;
@@ -16,7 +16,7 @@ use crate::registry::{Registry, create, custom, metadata, strategy};
 use crate::resources::{InternalObject, ResourceRow, failure};
 
 impl Registry {
-    /// The new object, admitted and validated.
+    /// Computes the new object and returns the storage action, with warnings.
     pub(super) async fn plan_update(
         &self,
         target: &UpdateTarget<'_>,
@@ -55,7 +55,7 @@ impl Registry {
         if let Some(scale) = scale.as_ref().filter(|scale| **scale != scale_of(row, &new)) {
             set_scale(row, &mut new, scale);
         }
-        // Not before: who may change the object sees it as it was sent, and has no more say in it.
+        // Only now: mutating admission sees the metadata as sent, but cannot override system fields either.
         metadata::preserve_system_fields(&mut new, old);
         prepare(target, &mut new, old)?;
         let scale = scale.map(|_| scale_of(row, &new));
@@ -89,8 +89,7 @@ impl Registry {
     }
 }
 
-/// The resourceVersion that the new object names must be that of the old one, and so must the uid of an
-/// object that is the client's own whole.
+/// Checks the new object's resourceVersion against the old one and, for a replace, its UID.
 fn check_preconditions(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> Result<(), Status> {
     let (row, name) = (target.row, target.key.name());
     if target.is_replace {
@@ -114,10 +113,10 @@ fn check_preconditions(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> R
     Ok(())
 }
 
-/// The version that an object names, 0 for none.
+/// Parses an object's resourceVersion; 0 if unset.
 ///
 /// # Errors
-/// What Go has against a text that is no number.
+/// Go's `ParseUint` message if it is invalid.
 fn parse_resource_version(object: &Value) -> Result<u64, Status> {
     let text = meta::resource_version(object);
     if text.is_empty() {
@@ -130,8 +129,7 @@ fn parse_resource_version(object: &Value) -> Result<u64, Status> {
     })
 }
 
-/// Defaults the object and finds out who owns its fields; answers the managers, which are kept
-/// apart from now on.
+/// Applies defaults and tracks field ownership. Removes and returns `managedFields`.
 fn default_and_track(
     target: &UpdateTarget<'_>,
     new: &mut InternalObject,
@@ -146,7 +144,7 @@ fn default_and_track(
     Ok(fields::take(new))
 }
 
-/// Takes from the request what its part may change, and leaves the rest as it was.
+/// Resets the fields that the targeted subresource may not change (upstream's `PrepareForUpdate`).
 fn prepare(target: &UpdateTarget<'_>, new: &mut Value, old: &Value) -> Result<(), Status> {
     let row = target.row;
     let schema = row.internal_schema()?;

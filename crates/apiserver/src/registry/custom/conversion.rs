@@ -1,5 +1,5 @@
-//! Conversion between the versions of a custom resource: by their names alone, or by a webhook
-//! (`ConversionReview`, apiextensions.k8s.io/v1).
+//! Conversion between custom resource versions: the `None` strategy, which only rewrites `apiVersion`, or a
+//! webhook (`ConversionReview`, apiextensions.k8s.io/v1).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +17,14 @@ use crate::outbound::{self, AddressError, CallError, Outbound, Server};
 use crate::resources::schema::{CustomSchema, SchemaRef};
 use crate::resources::{StoredKind, failure};
 
-/// How long a conversion may take (kube-apiserver's figure).
+/// Timeout of a webhook call, as in kube-apiserver.
 const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A version and its schema.
 type VersionSchema = (String, Arc<CustomSchema>);
 
-/// The way from what is stored of a custom resource to what a version shows, and back. `None` where both are the
-/// same: `webhook` converts where there may be objects in another version.
+/// The conversion between the storage version and a served one; `None` if none is needed. Pass `webhook`
+/// whenever stored objects may be in another version.
 pub(super) fn between(
     stored: &StoredKind,
     resource: &Resource,
@@ -44,31 +44,31 @@ pub(super) fn between(
     })
 }
 
-/// What a webhook did wrong, as the end of a sentence about it; in the words of kube-apiserver.
+/// A webhook failure, worded as in kube-apiserver to follow "conversion webhook for …".
 #[derive(Debug, thiserror::Error)]
 enum ConversionError {
-    /// Its definition does not say where it is.
+    /// The CRD's `clientConfig` is invalid.
     #[error("failed: {0}")]
     Address(Arc<AddressError>),
     #[error("failed: {0}")]
     Call(#[from] CallError),
     #[error("failed: expected response.uid={expected:?}, got {received:?}")]
     Uid { expected: String, received: String },
-    /// It refuses, without a word.
+    /// The webhook reported a failure without a message.
     #[error("failed: response.result.status was '{status}', not 'Success'")]
     Status { status: String },
     #[error("failed: {message}")]
     Refused { message: String },
     #[error("returned {received} objects, expected {expected}")]
     Count { received: usize, expected: usize },
-    /// `place` says which object it is, where that is said.
+    /// `location` gives the object's index, or is empty.
     #[error("returned invalid object{location}: {source}")]
     Object { location: String, source: ObjectError },
     #[error("returned invalid metadata: {0}")]
     Metadata(FieldError),
 }
 
-/// How a converted object differs from the one that was asked for.
+/// A mismatch between a converted object and the request.
 #[derive(Debug, thiserror::Error)]
 enum ObjectError {
     #[error("invalid groupVersion (expected {expected}, received {received})")]
@@ -83,13 +83,13 @@ enum ObjectError {
 #[derive(Clone)]
 pub(super) struct Webhook {
     outbound: Outbound,
-    /// Where it is, or why that cannot be told.
+    /// The server and path, or the error in `clientConfig`.
     location: Result<(Server, String), Arc<AddressError>>,
     review_version: String,
 }
 
 impl Webhook {
-    /// That of a definition's spec; `None` where versions differ by name only.
+    /// Reads the webhook from a CRD spec; `None` unless the strategy is `Webhook`.
     pub(super) fn from_spec(spec: &Value, outbound: &Outbound) -> Option<Self> {
         let conversion = spec.get("conversion").filter(|value| meta::text(value, "strategy") == "Webhook")?;
         let client = conversion.pointer("/webhook/clientConfig").unwrap_or(&Value::Null);
@@ -100,10 +100,10 @@ impl Webhook {
         Some(Self { outbound: outbound.clone(), location, review_version: review.to_owned() })
     }
 
-    /// The same objects in the version `desired`, in their order.
+    /// Converts objects to the version `desired`, preserving their order.
     ///
     /// # Errors
-    /// What the webhook did wrong.
+    /// If the call fails or the response is invalid.
     async fn convert(&self, objects: Vec<Value>, desired: &str) -> Result<Vec<Value>, ConversionError> {
         let (server, path) =
             self.location.as_ref().map_err(|error| ConversionError::Address(error.clone()))?;
@@ -146,7 +146,7 @@ impl Webhook {
     }
 }
 
-/// Checks that a converted object is the one that was asked for, in the wanted version.
+/// Checks that a converted object has the desired version and the original's kind and identity.
 fn check(converted: &Value, input: &Value, desired: &str) -> Result<(), ObjectError> {
     let (version, kind, expected) = (meta::api_version(converted), meta::kind(converted), meta::kind(input));
     if version != desired {
@@ -166,7 +166,7 @@ fn check(converted: &Value, input: &Value, desired: &str) -> Result<(), ObjectEr
     Ok(())
 }
 
-/// Gives a converted object the metadata that it had: only labels and annotations are the webhook's.
+/// Restores the original metadata; a webhook may change only labels and annotations.
 fn restore_metadata(converted: &mut Value, input: &Value) -> Result<(), FieldError> {
     let mut metadata = input.get("metadata").cloned().unwrap_or_default();
     for field in ["labels", "annotations"] {
@@ -190,24 +190,22 @@ fn restore_metadata(converted: &mut Value, input: &Value) -> Result<(), FieldErr
     Ok(())
 }
 
-/// The way between two versions by a webhook.
+/// The `Webhook` conversion strategy.
 struct WebhookConversion {
     webhook: Webhook,
-    /// What is shown.
     served: VersionSchema,
-    /// What is stored.
     stored: VersionSchema,
 }
 
 impl WebhookConversion {
-    /// Waits for the webhook on this thread, whose other tasks move to another one meanwhile.
-    /// Converted objects are kept (see [`crate::resources`]), so that this is rare.
+    /// Blocks on the webhook with `block_in_place`. This is rare, since converted objects are cached (see
+    /// [`crate::resources`]).
     fn convert(
         &self,
         mut objects: Vec<Value>,
         (desired, schema): &VersionSchema,
     ) -> Result<Vec<Value>, Status> {
-        // What was stored before the storage version changed may be in the wanted one already.
+        // Objects written under an earlier storage version may already be in the desired one.
         let differ: Vec<usize> =
             (0..objects.len()).filter(|at| meta::api_version(&objects[*at]) != desired).collect();
         if !differ.is_empty() {
@@ -248,12 +246,10 @@ impl Conversion for WebhookConversion {
     }
 }
 
-/// A custom resource in a version that differs by its name and by what its schema knows.
+/// The `None` conversion strategy: rewrites `apiVersion` and prunes to the target schema.
 struct NoneConversion {
     kind: String,
-    /// What is shown.
     served: VersionSchema,
-    /// What is stored.
     stored: VersionSchema,
 }
 

@@ -13,10 +13,10 @@ use crate::resources::schema::CustomSchema;
 use crate::resources::{CrdInfo, ResourceRow, ScalePaths, SelectableFields, StoredKind};
 use crate::storage::Encryption;
 
-/// What can be done with custom objects.
+/// The verbs that custom resources support.
 const VERBS: &[&str] = &["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
 
-/// The rows of a definition: one for each served version that can be read.
+/// Builds one row for each served version of a CRD that has a schema.
 pub(super) fn rows_of(
     definition: &Value,
     terminating: bool,
@@ -29,12 +29,12 @@ pub(super) fn rows_of(
     };
     let Some(storage_schema) = schema_of(storage) else { return Vec::new() };
     let stored = stored_kind(definition, storage, storage_schema.clone(), webhook.is_none(), encryption);
-    // Objects that were stored before the storage version changed are converted for that one, too.
+    // Objects left in an earlier storage version need conversion even to the current one.
     let stored_versions = definition.pointer("/status/storedVersions").and_then(Value::as_array);
     let is_mixed = stored_versions.into_iter().flatten().any(|version| Some(version) != storage.get("name"));
     let mut rows = Vec::new();
     for version in versions(definition).iter().filter(|version| flag(version, "served")) {
-        // Schemas are large: that of the storage version is there already.
+        // Schemas are large, so share that of the storage version.
         let is_storage = flag(version, "storage");
         let schema = if is_storage { Some(storage_schema.clone()) } else { schema_of(version) };
         let Some(schema) = schema else { continue };
@@ -133,7 +133,7 @@ fn resource_of(definition: &Value, version: &Value) -> Resource {
     }
 }
 
-/// What a deprecated version warns of: its own words, or the usual ones.
+/// A deprecated version's warning: its `deprecationWarning` or the default text.
 fn deprecation(spec: &Value, version: &Value) -> Str {
     if !flag(version, "deprecated") {
         return Str::default();

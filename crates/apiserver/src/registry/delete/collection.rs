@@ -1,4 +1,4 @@
-//! Deletion of a collection: of each object on its own.
+//! Deletes a collection, object by object.
 
 use std::sync::Arc;
 
@@ -12,12 +12,11 @@ use crate::request::Call;
 use crate::resources::ResourceRow;
 use crate::storage::Object;
 
-/// Objects of a collection that are deleted at the same time.
+/// Maximum number of concurrent deletions.
 const CONCURRENCY_MAX: usize = 16;
 
 impl Registry {
-    /// DELETE of a collection: every object that the selectors take, each on its own; with a limit, those
-    /// of the first page.
+    /// DELETE of a collection: deletes each selected object; with a limit, only the first page.
     pub(in crate::registry) async fn delete_collection(
         &self,
         row: &Arc<ResourceRow>,
@@ -26,7 +25,7 @@ impl Registry {
         if row.resource.is_namespaced() {
             match call.info.namespace.as_deref() {
                 None => return Err(Status::method_unknown()),
-                // `namespaces//pods` would be those of all.
+                // `namespaces//pods` would match all namespaces.
                 Some("") => return Err(Status::bad_request("Namespace parameter required.")),
                 Some(_) => {}
             }
@@ -49,7 +48,7 @@ impl Registry {
         Ok(render::list(row, &objects, &meta, call.format)?.with_warnings(warnings))
     }
 
-    /// Deletes an object of a list; gone already is as good as deleted.
+    /// Deletes a listed object, ignoring 404.
     async fn delete_listed(
         &self,
         row: &Arc<ResourceRow>,

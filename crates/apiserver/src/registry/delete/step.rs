@@ -1,4 +1,4 @@
-//! What deleting an object means at a given time: nothing yet, a mark, or its end. Decided from the object alone.
+//! Decides, without I/O, whether a delete is a no-op, marks the object as terminating, or removes it.
 
 use coracle_api::meta;
 use coracle_api::time;
@@ -15,17 +15,17 @@ const ORPHAN: &str = "orphan";
 /// Finalizer that deletes dependents first.
 const FOREGROUND: &str = "foregroundDeletion";
 
-/// What is to be done with an object.
+/// The storage operation that a delete requires.
 pub(crate) enum DeleteAction {
-    /// Nothing: it is on its way already.
+    /// None: the object is already terminating.
     Unchanged,
-    /// Store this and wait.
+    /// Store the object, marked as terminating.
     Mark(Value),
     /// Remove it; this is its last state.
     Remove(Value),
 }
 
-/// Decides what deleting `object` means now.
+/// Decides how to delete `object` at `now`.
 pub(super) fn plan_delete(
     row: &ResourceRow,
     mut object: Value,
@@ -54,15 +54,15 @@ pub(super) fn plan_delete(
 }
 
 enum Grace {
-    /// The kind knows none.
+    /// No grace period applies.
     None,
     /// A deletion is under way already, and this one does not shorten it.
     Pending,
-    /// The object is marked, and has so many seconds.
+    /// The object was marked with this grace period.
     Seconds(i64),
 }
 
-/// Marks an object of a kind that is deleted gracefully.
+/// Sets or shortens the deletion timestamp of a kind that is deleted gracefully.
 fn apply_grace_period(
     strategy: &dyn Strategy,
     object: &mut Value,
@@ -71,7 +71,7 @@ fn apply_grace_period(
 ) -> Grace {
     let Some(seconds) = strategy.grace_period_s(object, options) else { return Grace::None };
     if let Some(at) = meta::deletion_timestamp(object).and_then(time::parse) {
-        // One whose time is up is still there when its removal failed.
+        // An object with no grace left may still exist if its removal failed.
         let left = meta::deletion_grace_period_seconds(object).filter(|left| *left > 0);
         let Some(left) = left else { return Grace::None };
         return match options.grace_period_s {
@@ -88,7 +88,7 @@ fn apply_grace_period(
     Grace::Seconds(seconds)
 }
 
-/// Writes down as finalizers what the garbage collector must do before the object goes.
+/// Records the propagation policy as a finalizer for the garbage collector.
 fn set_propagation(collection: GarbageCollection, object: &mut Value, options: &DeleteOptions) {
     let finalizers = meta::finalizers(object);
     let by_default = || {

@@ -1,5 +1,4 @@
-//! `resource.k8s.io`: who may use devices without owning them (KEP-5018), and who may say which devices a
-//! claim got.
+//! `resource.k8s.io`: authorizes admin access to devices (KEP-5018) and updates of a claim's allocation.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -14,9 +13,9 @@ use crate::registry::Registry;
 use crate::registry::change::ObjectPart;
 
 const GROUP: &str = "resource.k8s.io";
-/// The label of namespaces whose claims may be to devices that others use.
+/// The label that allows admin access in a namespace.
 const ADMIN_LABEL: &str = "resource.kubernetes.io/admin-access";
-/// What the token of a ServiceAccount says about the node that it was made for.
+/// The user `extra` key with the node that a ServiceAccount token is bound to.
 const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
 
 fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
@@ -27,7 +26,7 @@ fn is_admin(object: &Value) -> bool {
     object.get("adminAccess").and_then(Value::as_bool).unwrap_or_default()
 }
 
-/// Finds what of a claim or a template the user may not write.
+/// Returns errors for the fields of a claim or template that the user may not set.
 pub(super) async fn forbidden_fields(
     registry: &Registry,
     write: &WriteRequest<'_>,
@@ -46,7 +45,7 @@ pub(super) async fn forbidden_fields(
     let requests = items(write.new, &format!("{spec}/devices/requests"));
     let admin_index = requests.iter().position(|request| request.get("exactly").is_some_and(is_admin));
     match admin_index {
-        // Told so for templates, too.
+        // Templates report the same field path.
         Some(i) => {
             require_admin_namespace(registry, write, format!("spec.devices.requests[{i}].adminAccess")).await
         }
@@ -73,7 +72,7 @@ async fn check_admin_results(
     }
 }
 
-/// The namespace must be one for administrators.
+/// Requires the admin access label on the namespace; otherwise returns an error for the field `target`.
 async fn require_admin_namespace(
     registry: &Registry,
     write: &WriteRequest<'_>,
@@ -91,8 +90,8 @@ async fn require_admin_namespace(
     Ok(vec![FieldError::forbidden(target, detail)])
 }
 
-/// Who writes what a claim got, and who uses it, needs the right to bind it; what a driver tells of its
-/// devices needs the right to speak for the driver, on any node or on the writer's own.
+/// Changing `allocation` or `reservedFor` needs `resourceclaims/binding`. Changing a driver's device status
+/// needs `resourceclaims/driver`, for any node or for the user's own.
 async fn authorize_status(registry: &Registry, write: &WriteRequest<'_>) -> FieldErrors {
     let verb = write.verb.as_str();
     let mut errors = FieldErrors::new();
@@ -124,7 +123,7 @@ async fn authorize_status(registry: &Registry, write: &WriteRequest<'_>) -> Fiel
     errors
 }
 
-/// A part of claims that exists for the sake of rights alone.
+/// A synthetic claim subresource that exists only for authorization.
 fn claim_subresource<'a>(subresource: &'a str, name: Option<&'a str>) -> Target<'a> {
     Target::Resource {
         group: GROUP,
@@ -135,7 +134,7 @@ fn claim_subresource<'a>(subresource: &'a str, name: Option<&'a str>) -> Target<
     }
 }
 
-/// Whether the devices of the claim are on the node for which the writer's token was made.
+/// Whether the claim is allocated on the node that the user's token is bound to.
 fn is_on_own_node(write: &WriteRequest<'_>) -> bool {
     let Some([own]) = write.user.extra.get(NODE_NAME_KEY).map(Vec::as_slice) else { return false };
     let terms = items(write.new, "/status/allocation/nodeSelector/nodeSelectorTerms");

@@ -1,8 +1,8 @@
-//! `rbac.authorization.k8s.io`: nobody hands out rights that they do not have.
+//! `rbac.authorization.k8s.io`: privilege escalation prevention.
 //!
-//! What a write of a role or binding by anybody outside `system:masters` would store is checked
-//! against the rights that the writer has by roles, before it is looked at for faults. The verbs `escalate`
-//! (on roles) and `bind` (on the role that is bound) lift the check, whoever grants them, as in Kubernetes.
+//! A role or binding written by a user outside `system:masters` is checked against that user's RBAC rules,
+//! ahead of any validation errors. As in Kubernetes, `escalate` (on the role) and `bind` (on the referenced
+//! role) bypass the check, whichever authorizer grants them.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -17,14 +17,13 @@ use crate::registry::Registry;
 use crate::request::Verb;
 use crate::resources::failure;
 
-/// Metadata that does not change what a role or binding grants, nor whom: what garbage collection needs, and
-/// what the server keeps.
+/// Metadata that does not affect what is granted: garbage collection and server-managed fields.
 const BOOKKEEPING: [&str; 4] = ["finalizers", "ownerReferences", "managedFields", "resourceVersion"];
 
-/// Refuses a role or binding that hands out more than its writer has.
+/// Rejects a role or binding that grants permissions the user does not hold.
 ///
 /// # Errors
-/// 403 with what is missing; 404 when the role that is bound does not exist.
+/// 403 listing the missing rules; 404 if the referenced role does not exist.
 pub(super) async fn confirm_no_escalation(
     registry: &Registry,
     write: &WriteRequest<'_>,
@@ -39,7 +38,7 @@ pub(super) async fn confirm_no_escalation(
     let namespace = Some(write.namespace).filter(|namespace| !namespace.is_empty());
     let granted = match plural {
         "roles" | "clusterroles" => {
-            // What is made has no name in the path, by which the right is asked for.
+            // A create has no name in its path, so it is authorized without one.
             let name = Some(meta::name(new)).filter(|_| write.verb != Verb::Create);
             if is_authorized(registry, write, "escalate", plural, namespace, name).await {
                 return Ok(());
@@ -71,7 +70,7 @@ pub(super) async fn confirm_no_escalation(
     if !missing.is_empty() {
         return Err(escalation_error(plural, user, meta::name(new), &missing));
     }
-    // What an aggregated role holds is decided by labels, so that its writer must own everything.
+    // Aggregation can pull in any rule by label, so it requires all permissions.
     let aggregates = is_aggregated(new) || write.old.is_some_and(is_aggregated);
     if aggregates && !uncovered(&held, &wildcard_rules()).is_empty() {
         let message = "must have cluster-admin privileges to use the aggregationRule";
@@ -104,7 +103,7 @@ fn is_bookkeeping(new: &Value, old: &Value) -> bool {
     rest(new) == rest(old)
 }
 
-/// Whether a role is put together from others.
+/// Whether a role has aggregation selectors.
 fn is_aggregated(role: &Value) -> bool {
     let selectors = role.pointer("/aggregationRule/clusterRoleSelectors").and_then(Value::as_array);
     selectors.is_some_and(|selectors| !selectors.is_empty())

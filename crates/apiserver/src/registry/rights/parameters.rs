@@ -1,5 +1,5 @@
-//! `admissionregistration.k8s.io`: a policy reads its parameters for whoever wrote it, so that the writer
-//! must be allowed to read them.
+//! `admissionregistration.k8s.io`: a policy reads its parameters on its author's behalf, so the author must
+//! be authorized to read them.
 
 use coracle_api::field::{FieldError, FieldErrors};
 use coracle_api::meta::text;
@@ -38,7 +38,7 @@ pub(super) async fn forbidden_fields(
     Ok(FieldErrors::new())
 }
 
-/// Group and plural of a kind of parameters; anything where the kind is not known.
+/// Resolves a `paramKind` to group and plural, with `*` for what is unknown.
 fn param_resource(registry: &Registry, kind: Option<&Value>) -> (String, String) {
     let parts =
         kind.and_then(|kind| Some((split_api_version(text(kind, "apiVersion"))?, text(kind, "kind"))));

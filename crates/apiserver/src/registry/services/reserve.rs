@@ -1,7 +1,7 @@
-//! What a write of a Service asks for and gets. This comes before the rules of the kind, and what
-//! cannot be had is told alone.
+//! Allocates a Service's cluster IP and node ports. This runs before validation, and a failure is reported on
+//! its own.
 //!
-//! A dry run claims nothing: it gets numbers that only look like some.
+//! A dry run allocates nothing and gets placeholder values.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::Ipv4Addr;
@@ -15,17 +15,15 @@ use serde_json::{Value, json};
 use super::{Allocation, Allocators, Reservation, node_ports};
 use crate::resources::failure;
 
-/// At most so many numbers at the beginning of a range are left to explicit requests while
-/// others are free: dynamic allocation starts above them.
+/// Maximum size of the static band: the start of a range, which dynamic allocation uses last.
 const STATIC_BAND_MAX: usize = 256;
-/// At least so many are.
+/// Minimum size of the static band.
 const STATIC_BAND_MIN: usize = 16;
 /// The ports that dry runs get come after this one.
 const DRY_RUN_PORT_BASE: i64 = 32_768;
 const FULL: &str = "range is full";
 
-/// The numbers below which dynamic allocation goes last: `min(max(16, n/16), 256)`, none in
-/// ranges too small to split.
+/// The size of the static band: `min(max(16, n/16), 256)`, or 0 for a range too small to split.
 fn static_band(len: usize) -> usize {
     if len < STATIC_BAND_MIN { 0 } else { (len / 16).clamp(STATIC_BAND_MIN, STATIC_BAND_MAX) }
 }
@@ -35,7 +33,7 @@ impl Allocators {
     /// stored now: what both have is kept, what only `old` has is freed on commit.
     ///
     /// # Errors
-    /// 422 with the wish that cannot be granted, 500 when nothing is left.
+    /// 422 if a requested value is unavailable, 500 if the range is full.
     pub(in crate::registry) fn reserve(
         &self,
         new: &mut Value,
@@ -64,7 +62,7 @@ impl Allocators {
     fn any_address(&self) -> Option<Ipv4Addr> {
         let mut taken = self.0.taken.lock();
         let len = taken.addresses.len();
-        // The ends of the range are nobody's; marking them keeps the search simple.
+        // Mark the network and broadcast addresses as taken, to keep the search simple.
         taken.addresses.take(0);
         taken.addresses.take(len - 1);
         let band = static_band(len);
@@ -81,7 +79,7 @@ impl Allocators {
     }
 }
 
-/// Why a port cannot be had, as kube-apiserver words it.
+/// A failed port allocation, worded as in kube-apiserver.
 #[derive(Debug, thiserror::Error)]
 enum PortError {
     #[error("provided port is already allocated")]
@@ -92,11 +90,11 @@ enum PortError {
     Full,
 }
 
-/// Why a Service does not get what it asks for.
+/// A failed allocation for a Service.
 enum AllocationError {
     Field(FieldError),
     Internal(String),
-    /// What kube-apiserver answers without a reason.
+    /// An error that kube-apiserver returns without a status reason.
     WithoutReason(String),
 }
 
@@ -110,11 +108,11 @@ impl AllocationError {
     }
 }
 
-/// One walk over the wishes of a Service.
+/// The state of one allocation pass over a Service.
 struct AllocationPass {
     reservation: Reservation,
     dry_run: bool,
-    /// The ports that a dry run gave.
+    /// The ports handed out in a dry run.
     dry_run_ports: BTreeSet<i64>,
 }
 
@@ -244,7 +242,7 @@ impl AllocationPass {
             .map_err(|reason| AllocationError::Internal(format!("failed to allocate a nodePort: {reason}")))
     }
 
-    /// The node port that the port at `at` asks for.
+    /// Allocates the node port requested by `spec.ports[index]`.
     fn requested_port(&mut self, requested: i64, index: usize) -> Result<i64, AllocationError> {
         let spec = FieldPath::new("spec");
         let ports = spec.child("ports");

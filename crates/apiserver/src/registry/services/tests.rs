@@ -1,4 +1,4 @@
-//! What Services get and keep: addresses, families and ports.
+//! Allocation of Service IPs, IP families and ports.
 
 use coracle_api::status::Status;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! What admission plugins refuse.
+//! Rejections by admission plugins.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What lies in the store of kinds that are encrypted.
+//! Encryption at rest.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,7 +13,7 @@ use coracle_cri::kms::v2::{
     key_management_service_server::{KeyManagementService, KeyManagementServiceServer},
 };
 
-/// Keys of these bytes, the first of which writes.
+/// One key filled with each byte; the first is the write key.
 fn keys(bytes: &[u8]) -> Encryption {
     let keys: Vec<Value> =
         bytes.iter().map(|b| json!({"name": format!("k{b}"), "secret": STANDARD.encode([*b; 32])})).collect();
@@ -70,7 +70,7 @@ async fn secrets_are_unreadable_in_the_store_and_follow_their_keys() {
     );
 }
 
-/// A key management plugin: seals by turning bits over, and wants its annotation back.
+/// A fake KMS plugin that encrypts by XOR and expects its annotation back.
 struct Plugin {
     key_id: Arc<parking_lot::Mutex<&'static str>>,
 }
@@ -136,7 +136,7 @@ async fn a_key_service_guards_the_keys() {
     let before = stored(&kv).await;
     assert!(id(&before) != 0 && !before.windows(4).any(|part| part == b"data"));
 
-    // Another master reads it. After a change of the key both know the new seed before one uses it.
+    // Another master reads it. After a key rotation, both load the new seed before either uses it.
     let (second, _shutdown) = start(&kv, served()).await;
     assert_eq!(get(&second, &format!("{uri}/s")).await.unwrap()["data"]["k"], "dg==");
     *key_id.lock() = "two";
@@ -150,7 +150,7 @@ async fn a_key_service_guards_the_keys() {
     assert!(id(&after) != 0 && id(&after) != id(&before));
     assert_eq!(get(&second, &format!("{uri}/s")).await.unwrap()["data"]["k"], "dg==");
 
-    // A plugin in trouble is told of, and what is known of it goes on working.
+    // An unhealthy plugin is reported, and its cached keys keep working.
     *key_id.lock() = "";
     second.refresh_keys(later).await;
     assert_eq!(second.0.encryption.health_error().unwrap(), "kms provider \"guard\": it is not well: no key");

@@ -1,4 +1,4 @@
-//! Lists in pages, of which a client may ask for the next one late.
+//! Paginated lists, including expired continue tokens.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Updates and patches: what they may say of an object, and which one they mean.
+//! Updates and patches: allowed changes and preconditions.
 
 use super::*;
 

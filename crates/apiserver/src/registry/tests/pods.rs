@@ -1,4 +1,4 @@
-//! Pods that are made, changed, bound and evicted.
+//! Pod creation, update, binding and eviction.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! The registry over a store that others use too, as an external etcd is: what is asked for
-//! as newest is newest, although what others write never reaches the caches.
+//! The registry over a shared store, such as an external etcd: consistent reads stay current even though
+//! foreign writes never reach the caches.
 
 use coracle_store::{
     Error, Lease, LeaseInfo, Op, PutRequest, RangeRequest, RangeResponse, StoreStatus, Tracking, TxnRequest,
@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::*;
 
-/// A store of which the registry has a part, and whose watches can be held back.
+/// A shared store whose watches can be paused.
 struct SharedStore {
     inner: Arc<Embedded>,
     tracking: Tracking,
@@ -23,7 +23,7 @@ impl SharedStore {
         Arc::new(Self { inner, tracking, flowing: watch::Sender::new(true) })
     }
 
-    /// Somebody else writes; answers the revision.
+    /// Writes a key outside the registry and returns the revision.
     async fn write_foreign_key(&self) -> i64 {
         let put = Op::Put(PutRequest::new("/somebody/else", "v"));
         self.inner.txn(TxnRequest { success: vec![put], ..TxnRequest::default() }).await.unwrap().revision

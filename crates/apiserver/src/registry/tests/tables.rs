@@ -1,4 +1,4 @@
-//! Answers as Tables where they are made from something else than stored objects.
+//! Table responses for things other than stored objects.
 
 use super::*;
 use crate::request::{Include, MetaVersion};

@@ -1,4 +1,4 @@
-//! Kinds that are served in more than one form: every form is whole, and of one object.
+//! Kinds served in several versions: each is a complete view of the same object.
 
 use super::*;
 

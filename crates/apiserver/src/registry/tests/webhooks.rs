@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::*;
 
-/// What the webhook says: it refuses what is labelled `bad`, and adds a label to the rest.
+/// Denies objects labelled `bad` and adds a label to the rest.
 fn answer(review: &Value) -> Value {
     let request = &review["request"];
     let mut response = json!({"uid": request["uid"], "allowed": true, "warnings": ["looked at"]});
@@ -24,7 +24,7 @@ fn answer(review: &Value) -> Value {
     json!({"kind": "AdmissionReview", "apiVersion": review["apiVersion"], "response": response})
 }
 
-/// Serves webhooks; answers the configuration of a client.
+/// Starts a webhook server and returns its `clientConfig`.
 async fn serve() -> Value {
     let (url, ca_pem) = crate::testing::serve(|_, _, review| answer(review)).await;
     json!({"url": url, "caBundle": STANDARD.encode(ca_pem)})
@@ -81,7 +81,7 @@ async fn a_webhook_that_is_not_there_fails_as_it_is_told() {
     }
 }
 
-/// Refuses everything, and says what it was told of the request.
+/// Denies everything, echoing parts of the request.
 fn echo_request(_: &str, _: &str, review: &Value) -> Value {
     let request = &review["request"];
     let managers = request["object"]["metadata"]["managedFields"].as_array().map(Vec::len);
@@ -172,7 +172,7 @@ async fn webhooks_are_told_what_was_asked() {
     assert_eq!((&refused["name"], &refused["kind"]), (&json!("default"), &json!("TokenRequest")));
 }
 
-/// Refuses everything, and repeats the metadata of the object.
+/// Denies everything, echoing the object's metadata.
 fn echo_metadata(_: &str, _: &str, review: &Value) -> Value {
     let request = &review["request"];
     let echoed = request["object"]["metadata"].to_string();
@@ -202,7 +202,7 @@ async fn who_may_change_an_update_sees_it_as_it_was_sent() {
     }
 }
 
-/// Refuses everything, and tells in which version it saw the object and what was there.
+/// Denies everything, echoing the versions of the new and old objects.
 fn echo_versions(_: &str, _: &str, review: &Value) -> Value {
     let request = &review["request"];
     let echoed = json!([request["object"]["apiVersion"], request["oldObject"]["apiVersion"]]).to_string();
@@ -248,14 +248,14 @@ async fn webhooks_see_custom_objects_in_the_version_of_their_rules() {
     }
 }
 
-/// Lets ann hand out any rights.
+/// Allows ann to `escalate`.
 fn allow_escalate(_: &str, _: &str, review: &Value) -> Value {
     let spec = &review["spec"];
     let is_granted = spec["user"] == "ann" && spec["resourceAttributes"]["verb"] == "escalate";
     json!({"status": {"allowed": is_granted}})
 }
 
-/// A registry that asks a webhook about rights.
+/// A registry with an authorization webhook.
 async fn registry_with_reviewer(answer: fn(&str, &str, &Value) -> Value) -> (Registry, CancellationToken) {
     let (url, ca_pem) = crate::testing::serve(answer).await;
     let cluster = json!({"server": url, "certificate-authority-data": STANDARD.encode(ca_pem)});
@@ -281,7 +281,7 @@ async fn rights_beside_the_request_may_be_a_webhooks_too() {
     shutdown.cancel();
 }
 
-/// Lets everybody sail.
+/// Allows everyone the verb `sail`.
 fn allow_sail(_: &str, _: &str, review: &Value) -> Value {
     let is_granted = review["spec"]["resourceAttributes"]["verb"] == "sail";
     json!({"status": {"allowed": is_granted, "reason": "the harbour master says so"}})
@@ -395,7 +395,7 @@ async fn a_webhook_converts_between_versions() {
     send(&registry, Method::PATCH, &format!("{uri}/lamps.gold.test"), changed).await.unwrap();
     let old = get(&registry, &format!("{v2}/desk")).await.unwrap();
     assert_eq!((&old["apiVersion"], &old["spec"]), (&json!("gold.test/v2"), &json!({"power": 6})));
-    // Whoever writes it as it is has it stored anew, once.
+    // The first no-op update rewrites it in the new storage version.
     let moved = send(&registry, Method::PUT, &format!("{v2}/desk"), old.clone()).await.unwrap();
     assert_ne!(moved["metadata"]["resourceVersion"], old["metadata"]["resourceVersion"]);
     assert_eq!(send(&registry, Method::PUT, &format!("{v2}/desk"), moved.clone()).await.unwrap(), moved);

@@ -1,8 +1,8 @@
 //! `default/kubernetes`: how pods reach the API.
 //!
-//! The Service has the first address of the service range; its endpoints are the masters'
-//! addresses in the fabric, since pods cannot reach the host. An annotation on the slice says
-//! where on the hosts the fabric finds them, in the order of the endpoints' addresses.
+//! The Service has the first address of the service range. Its endpoints are the masters' fabric addresses,
+//! since pods cannot reach the host network. An annotation on the slice lists the corresponding host
+//! addresses, in the same order.
 
 use std::net::Ipv4Addr;
 
@@ -14,7 +14,7 @@ use crate::server::masters::Masters;
 
 /// Port of the API inside the cluster's network, whatever the ports on the hosts are.
 const FABRIC_PORT: u16 = 6443;
-/// Tells the proxy where on the hosts the masters' fabric addresses lead.
+/// The annotation with which the proxy maps the masters' fabric addresses to host addresses.
 const HOST_ADDRESS: &str = "network.coracle.dev/host-address";
 
 /// The Service.
@@ -91,8 +91,8 @@ fn reconcile_slice(stored: &Value, desired: &Value) -> Option<Value> {
     reconcile_fields(stored, desired, &["endpoints", "ports"])
 }
 
-/// The stored object with these fields as wanted, and the labels and annotations by which others find it or leave
-/// it alone; those of users stay. `None` where it has them all.
+/// Overwrites `fields` and merges in the desired labels and annotations, keeping users' own. `None` if
+/// nothing changes.
 fn reconcile_fields(stored: &Value, desired: &Value, fields: &[&str]) -> Option<Value> {
     let mut updated = stored.clone();
     for field in fields {

@@ -1,8 +1,8 @@
-//! `kube-system/kube-dns`: where pods ask for names.
+//! `kube-system/kube-dns`: the cluster DNS Service.
 //!
-//! It has no endpoints: each node answers there itself (`crates/network`), unless users give it some or a selector. It
-//! looks as kubeadm makes it, so that NetworkPolicies, monitoring and people find it. It is made at the start only, as
-//! add-ons are: whoever deletes it may put something else in its place.
+//! It has no endpoints: each node answers on its address (`crates/network`), unless users add endpoints or a
+//! selector. It looks like kubeadm's, so that NetworkPolicies, monitoring and people find it. Like an add-on,
+//! it is created only at startup, so users can replace it.
 
 use std::net::Ipv4Addr;
 
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::RequiredObject;
 
-/// Which address of the range of cluster IPs it has, as in other clusters.
+/// Its offset in the service range, by convention.
 const OFFSET: u32 = 10;
 
 /// The address of the cluster's name server.
@@ -20,7 +20,7 @@ pub fn name_server_ip(service_cidr: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(service_cidr.network()).saturating_add(OFFSET))
 }
 
-/// The Service; none in a range without its address.
+/// The Service; `None` if the range is too small for its address.
 pub(super) fn service(service_cidr: Ipv4Net) -> Option<RequiredObject> {
     let address = name_server_ip(service_cidr);
     let service = json!({

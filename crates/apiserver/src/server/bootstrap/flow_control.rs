@@ -1,5 +1,4 @@
-//! The priority levels of requests and the schemas that sort requests into them, as
-//! kube-apiserver has them.
+//! The default PriorityLevelConfigurations and FlowSchemas, as in kube-apiserver.
 
 use coracle_api::meta;
 use coracle_machinery::kinds;
@@ -17,9 +16,9 @@ const LEVELS: [(&str, u32, u32, u32, u32); 6] = [
     ("workload-low", 100, 90, 128, 6),
     ("global-default", 20, 50, 128, 6),
 ];
-/// Whose they are: the part of kube-apiserver that makes them has a name of its own.
+/// The field manager that kube-apiserver uses for these objects.
 const MANAGER: &str = "api-priority-and-fairness-config-producer-v1";
-/// On an object: whether its spec follows this version, or is a user's.
+/// The annotation that says whether the server or a user controls the spec.
 const AUTOUPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 /// Requests that may wait in one queue.
 const QUEUE_LENGTH: u32 = 50;
@@ -36,7 +35,7 @@ pub(super) fn desired_objects() -> Vec<RequiredObject> {
     limited.chain(mandatory()).chain(schemas()).collect()
 }
 
-/// Those that nobody may change.
+/// The mandatory `exempt` and `catch-all` objects.
 fn mandatory() -> impl Iterator<Item = RequiredObject> {
     let kinds =
         [("prioritylevelconfigurations", "PriorityLevelConfiguration"), ("flowschemas", "FlowSchema")];
@@ -48,13 +47,13 @@ fn mandatory() -> impl Iterator<Item = RequiredObject> {
     })
 }
 
-/// Puts right one of those that nobody may change, but for the figures of what is exempt.
+/// Resets a mandatory object's spec, except `spec.exempt`.
 fn reconcile_mandatory(stored: &Value, desired: &Value) -> Option<Value> {
     reconcile_spec(stored, desired, true)
 }
 
-/// Puts right one of the others, unless a user has made it theirs: by the annotation or, where that says neither,
-/// by having changed it.
+/// Resets a suggested object's spec unless a user controls it: according to the annotation or, failing that,
+/// because it was edited.
 fn reconcile_suggested(stored: &Value, desired: &Value) -> Option<Value> {
     let is_untouched = stored.pointer("/metadata/generation").and_then(Value::as_i64) == Some(1);
     reconcile_spec(stored, desired, autoupdate_annotation(stored).unwrap_or(is_untouched))
@@ -75,7 +74,7 @@ fn reconcile_spec(stored: &Value, desired: &Value, autoupdate: bool) -> Option<V
     (updated != *stored).then_some(updated)
 }
 
-/// What the annotation says, in the words that Go's `strconv.ParseBool` takes.
+/// Parses the annotation like Go's `strconv.ParseBool`.
 fn autoupdate_annotation(stored: &Value) -> Option<bool> {
     match meta::annotation(stored, AUTOUPDATE)? {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -178,7 +177,7 @@ fn schemas() -> Vec<RequiredObject> {
     ]
 }
 
-/// A rule about resources in any namespace, and in none if `cluster_wide`.
+/// A rule for resources in any namespace, and for cluster-scoped ones if `cluster_wide`.
 fn rule(verbs: &[&str], group: &str, resources: &[&str], cluster_wide: bool) -> Value {
     let mut rule =
         json!({ "verbs": verbs, "apiGroups": [group], "resources": resources, "namespaces": ["*"] });
@@ -229,7 +228,7 @@ mod tests {
             stored["metadata"] = json!({ "annotations": annotations, "generation": generation });
             stored
         };
-        // What the annotation says, the generation, and then: whose the spec is, and what the annotation says.
+        // Annotation and generation, then the expected spec type and annotation.
         let table = [
             (Some("true"), 5, Some(("Limited", "true"))),
             (Some("T"), 5, Some(("Limited", "T"))),

@@ -1,4 +1,4 @@
-//! Namespaces, priority classes, and what extension servers need to know.
+//! Default namespaces, priority classes, and the authentication ConfigMap for extension servers.
 
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ pub(super) fn namespaces() -> Vec<RequiredObject> {
         .collect()
 }
 
-/// The two classes above all that users may define.
+/// The two system classes, which rank above all user-defined ones.
 pub(super) fn priority_classes() -> Vec<RequiredObject> {
     let classes = [
         ("system-cluster-critical", 2_000_000_000, "For pods that the cluster cannot do without."),
@@ -43,8 +43,7 @@ pub(super) fn priority_classes() -> Vec<RequiredObject> {
         .collect()
 }
 
-/// Whom extension servers believe, where they look for it: the authority of client certificates, and
-/// this server when it says for whom it asks.
+/// The ConfigMap from which extension servers read the client CA and the front-proxy settings.
 pub(super) fn extension_authentication(config: &Config) -> Vec<RequiredObject> {
     let list = |items: &[&str]| json!(items).to_string();
     let value = json!({
@@ -64,7 +63,7 @@ pub(super) fn extension_authentication(config: &Config) -> Vec<RequiredObject> {
     vec![RequiredObject { reconcile: add_trust, ..RequiredObject::create_only("", "configmaps", value) }]
 }
 
-/// Adds to what is believed what this server needs: others may have theirs there.
+/// Merges this server's CAs and names into the stored ones, which may include other servers'.
 fn add_trust(stored: &Value, desired: &Value) -> Option<Value> {
     let mut updated = stored.clone();
     updated["data"] = json!({});
@@ -78,7 +77,7 @@ fn add_trust(stored: &Value, desired: &Value) -> Option<Value> {
     (updated != *stored).then_some(updated)
 }
 
-/// Two JSON lists as one; what is no list counts for nothing.
+/// The union of two JSON lists. An invalid list counts as empty.
 fn join_lists(existing: &str, own: &str) -> String {
     let read = |text| serde_json::from_str::<Vec<String>>(text).unwrap_or_default();
     let mut all = read(existing);
@@ -90,7 +89,7 @@ fn join_lists(existing: &str, own: &str) -> String {
     json!(all).to_string()
 }
 
-/// Two PEM bundles as one; what holds no certificate counts for nothing.
+/// Merges two PEM bundles. An existing one without certificates is discarded.
 fn join_certificates(existing: &str, own: &str) -> String {
     match existing {
         _ if existing.contains(own.trim()) => existing.to_owned(),

@@ -16,19 +16,19 @@ use super::RequiredObject;
 use controllers::CONTROLLERS;
 use roles::{CLUSTER_ROLES, aggregated, rules};
 
-/// Marks what the server made itself.
+/// The label on default roles and bindings.
 const BOOTSTRAP_LABEL: (&str, &str) = ("kubernetes.io/bootstrapping", "rbac-defaults");
 /// Whether a default role or binding is brought up to date at start: anything but `false`.
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
-/// Prefix of the labels by which aggregated roles choose.
+/// The prefix of the labels that aggregated roles select.
 const AGGREGATE_TO: &str = "rbac.authorization.k8s.io/aggregate-to-";
 
-/// Beginning of the names of controllers' roles.
+/// The name prefix of controller roles.
 const CONTROLLER: &str = "system:controller:";
-/// Who may join as a worker.
+/// The group that may join as a worker.
 const AGENTS: &str = "system:bootstrappers:coracle:agents";
 
-/// Everything, ready to be written.
+/// All default roles and bindings.
 pub(super) fn desired_objects() -> Vec<RequiredObject> {
     let mut all = Vec::new();
     for (name, label, text) in CLUSTER_ROLES {
@@ -51,8 +51,8 @@ pub(super) fn desired_objects() -> Vec<RequiredObject> {
             ..RequiredObject::create_only(GROUP, "clusterrolebindings", value)
         });
     }
-    // kube-apiserver leaves their rules to the controller. Ours may run alone, where nobody would gather them, and
-    // grants rights from the first request on. What somebody has taken away since does not come back.
+    // kube-apiserver leaves these rules to the aggregation controller. This server may run without it, so
+    // they are filled in at creation. Rules removed later are not restored.
     for (name, label, role_rules) in aggregated() {
         let mut value = cluster_role(name, label, &role_rules);
         let selector = json!({ "matchLabels": { format!("{AGGREGATE_TO}{name}"): "true" } });
@@ -70,7 +70,7 @@ pub(super) fn desired_objects() -> Vec<RequiredObject> {
     all
 }
 
-/// Who gets which cluster role: name of the binding, role, subjects.
+/// The default ClusterRoleBindings: name, role and subjects.
 fn bindings() -> Vec<(&'static str, &'static str, Vec<Value>)> {
     vec![
         ("cluster-admin", "cluster-admin", vec![group("system:masters")]),
@@ -87,7 +87,7 @@ fn bindings() -> Vec<(&'static str, &'static str, Vec<Value>)> {
             vec![group("system:serviceaccounts")],
         ),
         ("system:monitoring", "system:monitoring", vec![group("system:monitoring")]),
-        // The Node authorizer goes by this role; nobody has it as a whole.
+        // The Node authorizer uses this role; it has no subjects.
         ("system:node", "system:node", Vec::new()),
         ("system:node-proxier", "system:node-proxier", vec![user("system:kube-proxy")]),
         (
@@ -97,7 +97,7 @@ fn bindings() -> Vec<(&'static str, &'static str, Vec<Value>)> {
         ),
         ("system:coracle:gateway", "system:coracle:gateway", vec![user("system:kube-proxy")]),
         ("system:kube-dns", "system:kube-dns", vec![account("kube-dns")]),
-        // A worker of its own has one credential, its node's, for kubelet and proxy.
+        // A standalone worker uses its node credential for both kubelet and proxy.
         ("system:coracle:node-proxy", "system:coracle:node-proxy", vec![group("system:nodes")]),
         ("system:coracle:agent-joiner", "system:node-bootstrapper", vec![group(AGENTS)]),
         (
@@ -184,8 +184,8 @@ fn group(name: &str) -> Value {
     json!({ "kind": "Group", "apiGroup": GROUP, "name": name })
 }
 
-/// Adds to a stored default role the rules that this version has and it lacks. Rules that
-/// an operator added stay; one who wants less sets the annotation to `false`.
+/// Adds missing default rules to a stored role and keeps extra ones. Setting the autoupdate annotation to
+/// `false` opts out.
 fn add_rules(stored: &Value, desired: &Value) -> Option<Value> {
     if stored["metadata"]["annotations"][AUTOUPDATE] == "false" {
         return None;
@@ -206,8 +206,7 @@ fn add_rules(stored: &Value, desired: &Value) -> Option<Value> {
     Some(updated)
 }
 
-/// Adds to a stored default binding the subjects that this version has and it lacks, under
-/// the same terms.
+/// Adds missing default subjects to a stored binding, with the same opt-out.
 fn add_subjects(stored: &Value, desired: &Value) -> Option<Value> {
     if stored["metadata"]["annotations"][AUTOUPDATE] == "false" {
         return None;

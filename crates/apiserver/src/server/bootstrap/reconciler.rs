@@ -1,18 +1,18 @@
-//! Keeps up what nodes, pods and clients find the cluster by, for as long as a master serves.
+//! Continuously reconciles the default objects that nodes, pods and clients depend on.
 //!
-//! These are the objects that controllers inside kube-apiserver keep, by the same rules. One that is missing is
-//! made again; what is put right in one that is there differs:
+//! These are the objects that kube-apiserver's internal controllers maintain, by the same rules. A missing
+//! one is recreated. What is reset in an existing one varies:
 //!
-//! | object | put right |
+//! | object | what is reset |
 //! |---|---|
 //! | Namespaces of the system | nothing |
 //! | Service `default/kubernetes`, ServiceCIDR `kubernetes` | nothing |
-//! | endpoints of that Service | everything that leads to the masters |
+//! | endpoints of that Service | addresses, ports, default labels and annotations |
 //! | ConfigMap `extension-apiserver-authentication` | its data |
 //! | FlowSchemas and PriorityLevelConfigurations | their spec, unless an annotation says that it is a user's |
 //!
-//! Default roles, their bindings and PriorityClasses are not among them: kube-apiserver looks at those at its
-//! start only, so that whoever deletes one may do without it.
+//! Default roles, bindings and PriorityClasses are excluded: kube-apiserver ensures those only at startup, so
+//! users can delete them.
 
 use coracle_api::meta;
 use coracle_api::status::Status;
@@ -24,7 +24,7 @@ use crate::registry::Registry;
 use crate::server::config::Config;
 use crate::server::masters::Masters;
 
-/// Whose drift is told of. Flow control is watched by the collection: it has hardly any other objects.
+/// The paths watched for drift. Flow control collections are watched whole, since they hold little else.
 const WATCHED: [ResourcePath<'static>; 11] = [
     ResourcePath::core("namespaces").named("default"),
     ResourcePath::core("namespaces").named("kube-system"),
@@ -39,7 +39,7 @@ const WATCHED: [ResourcePath<'static>; 11] = [
     ResourcePath::v1("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations"),
 ];
 
-/// The objects, and how far they are known to be in order.
+/// The maintained objects and their reconciliation state.
 pub(crate) struct Reconciler {
     objects: Vec<MaintainedObject>,
     /// Those that depend on which masters serve.
@@ -48,10 +48,10 @@ pub(crate) struct Reconciler {
     drift: DriftWatch,
 }
 
-/// An object that has to be there.
+/// A required object and when it was last reconciled.
 struct MaintainedObject {
     desired: RequiredObject,
-    /// Revision of the store in which it was in order; 0 before it ever was.
+    /// The object's revision when last reconciled; 0 if never.
     synced_revision: i64,
 }
 
@@ -60,7 +60,7 @@ impl MaintainedObject {
         Self { desired, synced_revision: 0 }
     }
 
-    /// Puts it right, unless it is as it was. True where it was not.
+    /// Reconciles the object. Returns `false` if it was skipped because its revision is unchanged.
     async fn reconcile(&mut self, registry: &Registry) -> Result<bool, Status> {
         let (desired, object) = (&self.desired, &self.desired.value);
         let lookup = registry.lister().lookup(
@@ -74,14 +74,14 @@ impl MaintainedObject {
             return Ok(false);
         }
         ensure_with_retry(registry, desired).await?;
-        // One that was just written has another revision, and is looked at once more.
+        // If it was just written, its revision differs, so it is checked once more.
         self.synced_revision = revision;
         Ok(true)
     }
 }
 
 impl Reconciler {
-    /// Of the cluster of `config`.
+    /// Creates a reconciler for the cluster in `config`.
     pub(crate) fn new(config: &Config) -> Self {
         Self::with_objects(config.service_cidr, objects::extension_authentication(config))
     }
@@ -101,10 +101,10 @@ impl Reconciler {
         }
     }
 
-    /// Puts everything right. One that cannot be written does not hinder the others.
+    /// Reconciles all objects, continuing past failures.
     ///
     /// # Errors
-    /// The first that the registry answered.
+    /// The first error.
     pub(crate) async fn reconcile(&mut self, registry: &Registry, masters: &Masters) -> Result<(), Status> {
         // Armed first, so that what changes meanwhile is not missed.
         let mut outcome = self.drift.arm(registry).await;
@@ -122,7 +122,7 @@ impl Reconciler {
         outcome
     }
 
-    /// Waits until one of the objects may be out of order; see [`DriftWatch::drifted`].
+    /// Waits until an object may have changed; see [`DriftWatch::drifted`].
     pub(crate) async fn drifted(&mut self) {
         self.drift.drifted().await;
     }

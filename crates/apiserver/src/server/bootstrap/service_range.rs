@@ -1,5 +1,4 @@
-//! `ServiceCIDR kubernetes`: the range that cluster IPs come from, as an object. Its status is
-//! written apart, since an object cannot be created with one.
+//! The default ServiceCIDR, `kubernetes`. Its status is written separately, since create ignores it.
 
 use coracle_api::status::Status;
 use coracle_api::time;
@@ -27,10 +26,10 @@ pub(super) fn desired_objects(service_cidr: Ipv4Net) -> RequiredObject {
     RequiredObject::create_only(GROUP, PLURAL, range)
 }
 
-/// Says that addresses of the range can be had, unless it is said already.
+/// Sets the `Ready` condition, unless it is present.
 ///
 /// # Errors
-/// The registry's.
+/// The registry's error.
 pub(super) async fn mark_ready(registry: &Registry) -> Result<(), Status> {
     let mut outcome = Ok(());
     for _ in 0..ATTEMPTS_MAX {

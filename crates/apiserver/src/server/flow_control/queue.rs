@@ -1,7 +1,7 @@
-//! The places of one priority level, and who waits for one.
+//! The seats and queues of one priority level.
 //!
-//! Flows are dealt among queues; each flow may choose from a few, and takes the shortest. Queues
-//! are served in turn, so that whoever asks much waits behind himself and not before others.
+//! Flows are shuffle-sharded: each is dealt a hand of queues and joins the shortest. Queues are served
+//! round-robin, so a heavy flow mostly delays itself.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -11,10 +11,10 @@ use coracle_plan::flow::Queuing;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Queues that a flow looks at, whatever the level says: looking costs time.
+/// Caps the configured hand size, to bound the cost of picking a queue.
 const HAND_MAX: u64 = 32;
 
-/// A priority level at work.
+/// The runtime state of a priority level.
 #[derive(Default)]
 pub(super) struct PriorityLevelQueue(Mutex<State>);
 
@@ -22,7 +22,7 @@ struct State {
     seats: usize,
     queuing: Queuing,
     in_use: usize,
-    /// Those that wait, by queue; no queue is empty.
+    /// Waiters by queue index. Empty queues are removed.
     waiting: BTreeMap<u64, VecDeque<oneshot::Sender<Seat>>>,
     /// The queue that was served last.
     last: u64,
@@ -35,14 +35,14 @@ impl Default for State {
     }
 }
 
-/// A request under way; dropping it lets the next one in.
+/// Held while a request executes; dropping it dispatches the next one.
 pub(crate) struct Seat(Arc<PriorityLevelQueue>);
 
-/// What a request gets that comes in.
+/// The result of requesting a seat.
 pub(super) enum Entry {
-    /// It may run.
+    /// The request can execute now.
     Seat(Seat),
-    /// It may run once this says so.
+    /// The request is queued, and will receive its seat here.
     Wait(oneshot::Receiver<Seat>),
 }
 
@@ -51,24 +51,24 @@ pub(super) enum Entry {
 pub(super) struct QueueFull;
 
 impl PriorityLevelQueue {
-    /// Changes the limits. More places are filled as those that are taken come free.
+    /// Changes the limits. Added seats are filled when an occupied one is released.
     pub(super) fn set_limits(&self, seats: usize, queuing: Queuing) {
         let mut state = self.0.lock();
         state.seats = seats;
         state.queuing = queuing;
     }
 
-    /// Lets a request of `flow` in, or has it wait.
+    /// Gives a request of `flow` a seat, or queues it.
     ///
     /// # Errors
-    /// [`QueueFull`] when its queues are, or the level has none.
+    /// [`QueueFull`] if its queues are full or the level has none.
     pub(super) fn request_seat(self: &Arc<Self>, flow: u64) -> Result<Entry, QueueFull> {
         let mut state = self.0.lock();
         if state.in_use < state.seats && state.waiting.is_empty() {
             state.in_use += 1;
             return Ok(Entry::Seat(Seat(self.clone())));
         }
-        // Where nothing is under way nobody would ever be called.
+        // With no request executing, nothing would ever dispatch a waiter.
         let queue = state.shortest_queue(flow).filter(|_| state.in_use > 0).ok_or(QueueFull)?;
         let length_max = state.queuing.length_max;
         let waiting = state.waiting.entry(queue).or_default();
@@ -88,11 +88,11 @@ impl PriorityLevelQueue {
 }
 
 impl State {
-    /// The shortest queue of those that a flow may choose from.
+    /// The shortest queue in a flow's hand.
     fn shortest_queue(&self, flow: u64) -> Option<u64> {
         let Queuing { queues, hand_size, .. } = self.queuing;
         let dealt = |card: u64| {
-            // splitmix64: every card of a flow is another queue, most of the time.
+            // splitmix64: a flow's cards usually map to distinct queues.
             let mut n = flow.wrapping_add(card.wrapping_mul(0x9e37_79b9_7f4a_7c15));
             n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
             n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -102,7 +102,7 @@ impl State {
         (1..=hand_size.clamp(1, HAND_MAX)).filter_map(dealt).min_by_key(length)
     }
 
-    /// Who is next: the first of the queue after the one that was served last.
+    /// Pops the next waiter, round-robin across queues.
     fn pop_waiter(&mut self) -> Option<oneshot::Sender<Seat>> {
         loop {
             let after = self.waiting.range((Excluded(self.last), Unbounded)).next();
@@ -113,7 +113,7 @@ impl State {
             if waiting.is_empty() {
                 self.waiting.remove(&queue);
             }
-            // Whoever gave up is passed over.
+            // Skip cancelled waiters.
             if let Some(waiter) = waiter.filter(|waiter| !waiter.is_closed()) {
                 return Some(waiter);
             }
@@ -134,7 +134,7 @@ impl Drop for Seat {
         }
         drop(state);
         for waiter in dispatched {
-            // A seat that nobody takes any more comes back here and goes to the next.
+            // If the waiter is gone, the seat is dropped and passes to the next one.
             drop(waiter.send(Self(self.0.clone())));
         }
     }
@@ -181,7 +181,7 @@ mod tests {
         let mut modest = wait(lane.request_seat(2));
         drop(first);
         let mut served = 0;
-        // Each seat is given back at once, until the modest one has had his.
+        // Release each seat at once until the light flow has been served.
         while modest.try_recv().map(drop).is_err() {
             let at = greedy.iter_mut().position(|waiter| waiter.try_recv().map(drop).is_ok());
             greedy.remove(at.unwrap());

@@ -1,4 +1,4 @@
-//! What a request says, read into a [`Call`]: its body, who writes, and the options of writes.
+//! Builds a [`Call`] from a request: its body, field manager and write options.
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
@@ -15,16 +15,16 @@ use serde_json::json;
 use crate::endpoints::negotiate;
 use crate::request::{BODY_BYTES_MAX, Call, FIELD_MANAGER_BYTES_MAX, ObjectFormat, RequestInfo, Verb};
 
-/// Bytes of a body that is too large which are read for nothing: a client that still sends when the
-/// connection closes would not hear why.
+/// How much of an oversized body is drained. A client still sending when the connection closes would miss
+/// the 413.
 const DISCARDED_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Manager of writes by clients that say nothing about themselves.
+/// The field manager of clients that send neither `fieldManager` nor a user agent.
 const UNKNOWN_MANAGER: &str = "unknown";
 
 /// Reads the whole body.
 ///
 /// # Errors
-/// 413 beyond [`BODY_BYTES_MAX`], after what else came was read too; 400 when the client breaks off.
+/// 413 beyond [`BODY_BYTES_MAX`], after draining the body; 400 if reading fails.
 pub(super) async fn read_body(parts: &Parts, body: Body) -> Result<Bytes, Status> {
     if matches!(parts.method, Method::GET | Method::HEAD) {
         return Ok(Bytes::new());
@@ -38,14 +38,14 @@ pub(super) async fn read_body(parts: &Parts, body: Body) -> Result<Bytes, Status
             Err(error) => return Err(Status::bad_request(format!("reading the body failed: {error}"))),
         }
     }
-    // Who asks first whether to send has not begun yet.
+    // A client that sent `Expect` has not started sending.
     if size_hint <= DISCARDED_BYTES_MAX && !parts.headers.contains_key(EXPECT) {
         discard(&mut body).await;
     }
     Err(Status::too_large(format_args!("limit is {BODY_BYTES_MAX}")))
 }
 
-/// Reads what is left of a body for nothing, up to a bound.
+/// Drains the rest of a body, up to a limit.
 async fn discard(body: &mut Body) {
     let mut left = DISCARDED_BYTES_MAX;
     while let Some(Ok(frame)) = body.frame().await {
@@ -56,10 +56,10 @@ async fn discard(body: &mut Body) {
     }
 }
 
-/// What the registry and virtual resources are asked to do.
+/// Builds the request for the registry or a virtual resource.
 ///
 /// # Errors
-/// 422 for options that a write cannot have.
+/// 422 for invalid write options.
 pub(super) fn build_call(
     parts: &Parts,
     info: &RequestInfo,

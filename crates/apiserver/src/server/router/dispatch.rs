@@ -1,4 +1,4 @@
-//! From a request that may be carried out to what carries it out.
+//! Routes an authorized request to its handler.
 
 use std::sync::Arc;
 
@@ -59,8 +59,7 @@ impl HandlerChain {
             index = self.registry.resources();
         }
         if !index.serves(&info.group, &info.version) {
-            // A made-up group is a path that nobody serves; a made-up version is an error of
-            // the group.
+            // An unknown group gets a plain 404; an unknown version of a built-in group gets a `Status`.
             let extensions = self.aggregation.current();
             let catalog = Catalog { index: &index, extensions: &extensions };
             let is_ours = !is_custom_group(&index, &info.group);
@@ -100,7 +99,7 @@ impl HandlerChain {
             audit.set_request(decode_for_audit(&call.body, call.content_type.as_deref(), row));
         }
         if matches!(info.verb, Verb::Update | Verb::Patch) && info.subresource.is_none() {
-            // Either may find nothing there and make it.
+            // Either may create a missing object.
             let as_create = RequestInfo { verb: Verb::Create, ..info.clone() };
             call.create_denial = self.authorize(&call.user, &as_create).await.err().map(Box::new);
         }
@@ -114,7 +113,7 @@ impl HandlerChain {
         Ok(respond::reply(reply, format, negotiate::compression(&parts.headers, info)))
     }
 
-    /// Requests that a node or a pod answers.
+    /// Handles requests that are proxied to a node, pod or Service.
     async fn serve_from_node(
         &self,
         parts: &Parts,
@@ -135,9 +134,9 @@ impl HandlerChain {
     }
 }
 
-/// What a body says, for the audit log; null for what cannot be read.
+/// Decodes a body for the audit log; null if that fails.
 fn decode_for_audit(body: &[u8], content_type: Option<&str>, row: Option<&Arc<ResourceRow>>) -> Value {
-    // Patches are JSON or YAML, whatever they are called.
+    // Patches are JSON or YAML, whatever their media type.
     if content_type != Some(PROTOBUF) {
         return serde_json::from_slice(body).or_else(|_| decode::yaml(body)).unwrap_or_default();
     }
@@ -147,17 +146,16 @@ fn decode_for_audit(body: &[u8], content_type: Option<&str>, row: Option<&Arc<Re
     decoded.and_then(Result::ok).map(|decoded| decoded.value).unwrap_or_default()
 }
 
-/// Whether a path leads past the place where a kind is served: below a namespace though the kind lies in
-/// none, where it would stand for all objects of the cluster; to one object of a custom kind outside of
-/// its namespace, which built-in kinds refuse by method; or to one object of a kind that is only asked, such
-/// as a review, or to all namespaces of it.
+/// Whether a path does not fit the resource's scope: a cluster-scoped resource under a namespace, which would
+/// match all its objects; a namespaced custom object without a namespace (built-in kinds reject that by
+/// method); or a create-only resource such as a review, by name or across namespaces.
 fn is_scope_mismatch(row: &ResourceRow, info: &RequestInfo) -> bool {
     let is_namespaced = row.resource.is_namespaced();
     if !row.resource.has_verb("get") && (info.name.is_some() || (is_namespaced && info.namespace.is_none())) {
         return true;
     }
     match (is_namespaced, &info.namespace) {
-        // A namespace itself counts as being in it.
+        // A Namespace's own path has its name as the namespace.
         (false, Some(_)) => !(info.is_namespace() && info.name == info.namespace),
         (true, None) => row.is_custom() && !matches!(info.verb, Verb::List | Verb::Watch),
         _ => false,
@@ -170,7 +168,7 @@ pub(super) fn is_custom_group(index: &ResourceIndex, group: &str) -> bool {
     rows.peek().is_some() && rows.all(|row| row.is_custom())
 }
 
-/// Answers the path of an extension.
+/// Handles a request to an extension's path.
 async fn call_extension(
     extension: &dyn Extension,
     parts: &Parts,

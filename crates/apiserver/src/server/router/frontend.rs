@@ -1,5 +1,5 @@
-//! The web console's way into the server: a component that browsers reach without credentials, and that asks the
-//! server who somebody is, what they may, and for the answers to their requests.
+//! The server's interface for the web console, which browsers reach without credentials. The console uses it
+//! to authenticate and authorize users and to make requests for them.
 
 use std::sync::Arc;
 
@@ -26,17 +26,17 @@ pub struct Backend(pub(super) Arc<HandlerChain>);
 pub enum AuthenticationMethod {
     /// By this bearer token.
     Token(String),
-    /// By a client certificate that ends then, in Unix seconds.
+    /// By a client certificate with this expiry, in Unix seconds.
     Certificate(i64),
-    /// As another user, who impersonates this one.
+    /// Through impersonation by another user.
     Impersonation,
 }
 
 impl Backend {
-    /// Who makes a request; from here on it is audited.
+    /// Authenticates a request and starts auditing it.
     ///
     /// # Errors
-    /// 401 without credentials, 403 for a node, and for a stream that a page of another site opens.
+    /// 401 without credentials; 403 for a node or a cross-origin upgrade.
     pub async fn identify(&self, parts: &Parts) -> Result<(UserInfo, AuthenticationMethod), Status> {
         check_origin(parts)?;
         let user = self.0.authenticator.identify(parts, &self.0.authorizer).await?;
@@ -67,15 +67,15 @@ impl Backend {
         self.0.authorize(user, &RequestInfo::parse(method, path, None)).await
     }
 
-    /// Answers a request as the user's.
+    /// Handles a request as `user`.
     pub async fn call(&self, user: UserInfo, mut request: Request<Body>) -> Response<Body> {
         request.extensions_mut().insert(user);
         let Ok(response) = Router(self.0.clone(), Routes::All).call(request).await;
         response
     }
 
-    /// As [`Backend::call`], for a `proxy` subresource whose root a browser sees at `prefix`. An empty one says that
-    /// the page has a host of its own, and so needs no sandbox.
+    /// Like [`Backend::call`], for a `proxy` subresource whose root the browser sees at `prefix`. An empty
+    /// prefix means that the page has its own host, and so needs no sandbox.
     pub async fn proxy(&self, user: UserInfo, prefix: String, mut request: Request<Body>) -> Response<Body> {
         request.extensions_mut().insert(PagePrefix(prefix));
         self.call(user, request).await

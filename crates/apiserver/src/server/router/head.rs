@@ -1,6 +1,6 @@
-//! Answers to HEAD: the header fields that GET would have, and no body (RFC 9110, section 9.3.2).
+//! Responses to HEAD: the header fields that GET would have, and no body (RFC 9110, section 9.3.2).
 //!
-//! hyper holds the body back from clients of HTTP/1 by itself, but not from those of HTTP/2.
+//! hyper strips the body itself for HTTP/1, but not for HTTP/2.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,7 +11,7 @@ use http::header::{CONTENT_LENGTH, HeaderValue};
 use http::{Response, StatusCode};
 use http_body::{Body as _, Frame};
 
-/// Takes the body away. Where its length is known, the answer says it.
+/// Removes the body, setting `Content-Length` if its length is known.
 pub(super) fn without_body(mut response: Response<Body>) -> Response<Body> {
     let has_body = !matches!(response.status(), StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
     let length = response.body().size_hint().exact().filter(|length| has_body && *length > 0);
@@ -21,7 +21,7 @@ pub(super) fn without_body(mut response: Response<Body>) -> Response<Body> {
     response.map(|_| Body::new(NoBody))
 }
 
-/// Has ended, and does not say that it is empty: that would be told as the length of the body of a GET.
+/// An ended body without an exact size hint, which would be sent as `Content-Length: 0`.
 struct NoBody;
 
 impl http_body::Body for NoBody {

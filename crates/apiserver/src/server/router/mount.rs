@@ -1,5 +1,5 @@
-//! Paths that another component of this program answers, in forms of its own. Who asks is found out here,
-//! as for every request, and what they may do is decided by the same roles.
+//! Paths handled by another component of this program, with its own protocol. Authentication and RBAC are the
+//! same as for API requests.
 
 use axum::body::Body;
 use base64::Engine as _;
@@ -16,7 +16,7 @@ use crate::audit::AuditContext;
 use crate::request::{Query, RequestInfo, Verb};
 use crate::server::config::Mount;
 
-/// Who asks, for a component that has to find out what they may.
+/// The authenticated user of a request, with the means to authorize them.
 pub struct Access<'a> {
     chain: &'a HandlerChain,
     user: UserInfo,
@@ -35,15 +35,15 @@ impl Access<'_> {
         &self.user
     }
 
-    /// Whether the user is a node and a pod that was bound to it names an image that `is_meant` accepts.
+    /// Whether the user is a node with a bound pod whose image `is_match` accepts.
     #[must_use]
     pub fn runs_image(&self, is_match: &dyn Fn(&str) -> bool) -> bool {
         let node = node_of(&self.user.name, &self.user.groups);
         node.zip(self.chain.authorizer.relations()).is_some_and(|(node, all)| all.has_image(node, is_match))
     }
 
-    /// Whether the user may `verb` a resource that need not exist in the API. Without a namespace it is
-    /// one of the cluster, without a name any of them.
+    /// Authorizes `verb` on a resource, which need not exist in the API. No namespace means cluster scope,
+    /// and no name means any object.
     ///
     /// # Errors
     /// 403, worded as for every resource.
@@ -72,7 +72,7 @@ impl Access<'_> {
     }
 }
 
-/// Hands a request on. There is no deadline: what is sent may be large.
+/// Authenticates a request and passes it to the mount. There is no deadline, since bodies may be large.
 pub(super) async fn serve(
     chain: &HandlerChain,
     mount: &dyn Mount,
@@ -92,8 +92,8 @@ pub(super) async fn serve(
     chain.until_stopped(response, (running, None))
 }
 
-/// The request with the password of basic authentication as its token: tools that know nothing else
-/// send one there. The name beside it says nothing.
+/// Turns a Basic auth password into a bearer token, for tools that support only Basic auth. The user name is
+/// ignored.
 fn basic_to_bearer(parts: &Parts) -> Parts {
     let mut parts = parts.clone();
     let pair = parts.headers.get(AUTHORIZATION).and_then(|value| {

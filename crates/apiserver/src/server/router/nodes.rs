@@ -1,9 +1,9 @@
-//! What holds for a node beyond its roles. A node acts as `system:kube-proxy` for routing, NetworkPolicies and its
-//! gateway, and roles cannot tell one node from another there. So here:
+//! Restrictions on nodes beyond RBAC. A node impersonates `system:kube-proxy` for routing, NetworkPolicies
+//! and its gateway, so roles cannot tell nodes apart. Therefore:
 //!
-//! - pods are shown to it only as far as NetworkPolicies need them: no environment, commands or annotations;
-//! - gateways' certificates go only to nodes that are to have them;
-//! - its streams send nothing more once its Node is deleted, or it has lost the right to those certificates.
+//! - pods are redacted to what NetworkPolicies need: no environment, commands or annotations;
+//! - gateway certificates go only to nodes whose labels allow it;
+//! - a node's watches end once its Node is deleted or it loses access to those certificates.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -23,11 +23,11 @@ use crate::authentication::BoundNode;
 use crate::request::{Peer, RequestInfo, Verb};
 use crate::storage::Object;
 
-/// Who nodes are when they read of others.
+/// The user that nodes impersonate for cluster-wide reads.
 const PROXY: &str = "system:kube-proxy";
 
 impl HandlerChain {
-    /// [`HandlerChain::dispatch`], within the limits of a node if one asks.
+    /// [`HandlerChain::dispatch`], with the restrictions applied if the client is a node.
     pub(super) async fn dispatch_restricted(
         &self,
         parts: &Parts,
@@ -60,7 +60,7 @@ impl HandlerChain {
         })
     }
 
-    /// Looks at the Node before each piece of a stream, which costs idle streams nothing.
+    /// Ends a stream when the node loses access. Checked before each chunk, so idle streams cost nothing.
     fn until_revoked(&self, body: Body, node: BoundNode, needs_certificates: bool) -> Body {
         let relations = self.authorizer.relations().cloned();
         let mut checked_revision = None;
@@ -87,12 +87,12 @@ fn for_plain_json(parts: &Parts) -> Parts {
     parts
 }
 
-/// Redacts a list of pods, or the events of a watch. What cannot be read ends the answer.
+/// Redacts a pod list or watch stream. Invalid JSON fails the response.
 async fn redact(response: Response<Body>, is_watch: bool) -> Result<Response<Body>, Status> {
     let (mut head, body) = response.into_parts();
     head.headers.remove(CONTENT_LENGTH);
     if !is_watch {
-        // This server's own answer, which it holds whole anyway.
+        // No size limit: this is our own response, which is already in memory.
         let whole = axum::body::to_bytes(body, usize::MAX).await.map_err(Status::internal)?;
         return Ok(Response::from_parts(head, redact_list(&whole).map_err(Status::internal)?.into()));
     }
@@ -119,7 +119,7 @@ fn redact_list(json: &[u8]) -> serde_json::Result<Vec<u8>> {
 fn redact_events(lines: &[u8]) -> serde_json::Result<Bytes> {
     #[derive(serde::Serialize, serde::Deserialize)]
     struct Event {
-        /// First: informers read the object by it.
+        /// Serialised first, since informers need the type to decode the object.
         #[serde(rename = "type")]
         kind: String,
         object: Value,

@@ -1,4 +1,4 @@
-//! Paths that are no resources: discovery, health, metrics, and what else a server says of itself.
+//! Non-resource paths: discovery, health, metrics, version and the like.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -18,11 +18,11 @@ use crate::request::RequestInfo;
 use crate::server::health;
 use crate::server::zpages::Page;
 
-/// Where the keys are told that ServiceAccount tokens are believed by.
+/// The path of the JWKS that verifies ServiceAccount tokens.
 const JWKS_PATH: &str = "/openid/v1/jwks";
 
 impl HandlerChain {
-    /// Answers paths that are no resources.
+    /// Handles a non-resource path.
     pub(super) async fn serve_non_resource(
         &self,
         parts: &Parts,
@@ -53,7 +53,7 @@ impl HandlerChain {
             }) {
                 return Ok(respond::page_not_found());
             }
-            // Methods are looked at where kinds are built in, and not in lists of groups.
+            // HEAD is accepted only for group documents and custom group versions.
             let is_routed = match version {
                 Some((group, _)) => !is_custom_group(&index, group),
                 None => !path.starts_with("/apis"),
@@ -104,7 +104,7 @@ impl HandlerChain {
         }
     }
 
-    /// What is served, for `GET /`.
+    /// The served paths, for `GET /`.
     fn paths(&self) -> Vec<String> {
         let (index, extensions) = (self.registry.resources(), self.aggregation.current());
         let mut paths = health::paths(&self.config.encryption);
@@ -138,7 +138,7 @@ impl HandlerChain {
     }
 }
 
-/// A document that relying parties may keep for a while (OpenID Connect Discovery).
+/// A response that relying parties may cache (OpenID Connect Discovery).
 fn cacheable_response(document: &Value, media_type: &'static str) -> Response<Body> {
     let mut response = respond::with_body(StatusCode::OK, media_type, Bytes::from(document.to_string()));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("public, max-age=3600"));

@@ -1,8 +1,8 @@
-//! Requests that others answer: by the `proxy` subresource of pods, services and nodes as they are,
-//! but for who sent them; by extension servers with who sent them.
+//! Reverse proxying: to pods, Services and nodes (the `proxy` subresource) without the user's identity, and
+//! to extension servers with it.
 //!
-//! What pods, services and nodes answer is rewritten so that their links lead through the proxy ([`page`]),
-//! and browsers run it in a [`sandbox`].
+//! Responses from pods, Services and nodes have their links rewritten to go through the proxy ([`page`]), and
+//! browsers run them in a [`sandbox`].
 
 mod html;
 mod links;
@@ -32,34 +32,34 @@ use crate::registry::Registry;
 use crate::request::{Peer, RequestInfo, Verb};
 use links::Links;
 
-/// Headers that are about one connection, or about who asks.
+/// Hop-by-hop and credential headers, which are not forwarded.
 const STRIPPED_HEADERS: [HeaderName; 5] = [AUTHORIZATION, HOST, TE, TRAILER, TRANSFER_ENCODING];
-/// Beginning of the headers by which somebody acts for others.
+/// The prefix of impersonation headers.
 const IMPERSONATION: &str = "impersonate-";
 
-/// By which the server behind the proxy is told how its client reached it.
+/// Headers that describe the original request to the backend.
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// Beginning of the headers by which an extension server is told who asks.
+/// The prefix of the headers that pass the user to an extension server.
 const REMOTE: &str = "x-remote-";
 
-/// A request extension: where a browser sees the root of a page that the console opened. It is empty for one on a
-/// host of its own.
+/// A request extension: the path at which the browser sees the root of a page opened by the console. Empty if
+/// the page has its own host.
 #[derive(Clone)]
 pub(super) struct PagePrefix(pub(super) String);
 
-/// Whether a request is to be passed on.
+/// Whether a request is for a `proxy` subresource.
 pub(super) fn is_proxy_request(info: &RequestInfo) -> bool {
     info.subresource.as_deref() == Some("proxy")
         && info.group.is_empty()
         && matches!(info.plural.as_str(), "pods" | "services" | "nodes")
 }
 
-/// What a client must also be allowed to do: commands are not executed by whoever may read from a
-/// node, although a WebSocket begins with a GET, nor are volumes saved.
+/// The extra `create` check for a GET to a node's streaming or volume endpoints. A WebSocket starts with a
+/// GET, but read access must not allow running commands or saving volumes.
 pub(super) fn extra_authorization(info: &RequestInfo) -> Option<RequestInfo> {
     let first = info.rest.first().map(String::as_str);
     let executes = info.plural == "nodes"
@@ -67,7 +67,7 @@ pub(super) fn extra_authorization(info: &RequestInfo) -> Option<RequestInfo> {
     (executes && info.verb == Verb::Get).then(|| RequestInfo { verb: Verb::Create, ..info.clone() })
 }
 
-/// What policies and webhooks are told: `PodProxyOptions`, `ServiceProxyOptions` or `NodeProxyOptions`.
+/// The object passed to admission: `PodProxyOptions`, `ServiceProxyOptions` or `NodeProxyOptions`.
 fn connect_options(info: &RequestInfo) -> Value {
     let kind = match info.plural.as_str() {
         "pods" => "PodProxyOptions",
@@ -77,10 +77,11 @@ fn connect_options(info: &RequestInfo) -> Value {
     json!({"apiVersion": "v1", "kind": kind, "path": info.rest.join("/")})
 }
 
-/// Passes a request on.
+/// Proxies a request to a pod, Service or node.
 ///
 /// # Errors
-/// What policies and webhooks refuse, 404 for an object that is not there, 400 for a name that says no port, 503 when nobody answers.
+/// An admission rejection, 404 for a missing object, 400 for an invalid name or port, 503 if the backend is
+/// unreachable.
 pub(super) async fn serve(
     registry: &Registry,
     parts: &Parts,
@@ -135,13 +136,13 @@ pub(super) async fn serve(
     Ok(if shares_origin { sandbox::confine(response) } else { response })
 }
 
-/// The status of a request that nobody behind the proxy answers.
+/// The 503 for an unreachable backend.
 fn unreachable(error: impl Display) -> Status {
     Status::service_unavailable(format!("error trying to reach service: {error}"))
 }
 
-/// Where a request belongs that names the proxy without a slash: links of the page would be relative to the
-/// directory above. Streams stay where they are.
+/// The redirect that adds a trailing slash to the proxy root, so that relative links resolve. Upgrades are
+/// not redirected.
 fn slash_redirect(parts: &Parts, info: &RequestInfo) -> Option<String> {
     let is_read = matches!(parts.method, Method::GET | Method::HEAD) && !parts.headers.contains_key(UPGRADE);
     let path = parts.uri.path();
@@ -157,7 +158,7 @@ fn prefix<'a>(path: &'a str, info: &RequestInfo) -> &'a str {
     &path[..end]
 }
 
-/// Path and query that the server behind the proxy gets.
+/// The path and query sent to the backend.
 fn backend_path(parts: &Parts, info: &RequestInfo) -> String {
     let rest = info.rest.iter().map(|part| percent_encoding::utf8_percent_encode(part, SEGMENT).to_string());
     let mut path = format!("/{}", rest.collect::<Vec<_>>().join("/"));
@@ -176,7 +177,7 @@ fn host(parts: &Parts) -> Option<&str> {
     parts.uri.authority().map(|authority| authority.as_str()).or_else(header)
 }
 
-/// How the server behind the proxy is told of its client.
+/// Builds the `X-Forwarded-*` headers.
 fn x_forwarded_headers(parts: &Parts, host: &str) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let mut add = |name, value: String| {
@@ -200,7 +201,7 @@ fn x_forwarded_headers(parts: &Parts, host: &str) -> HeaderMap {
     headers
 }
 
-/// Group and version that a request is about, also one that asks what there is of them.
+/// The group and version of a resource, discovery or OpenAPI request.
 pub(super) fn group_version(info: &RequestInfo) -> Option<(&str, &str)> {
     if info.is_resource {
         return Some((&info.group, &info.version));
@@ -210,10 +211,10 @@ pub(super) fn group_version(info: &RequestInfo) -> Option<(&str, &str)> {
     Some((segments.next()?, segments.next()?))
 }
 
-/// Hands a request to the extension server that it is for, and says on whose behalf.
+/// Proxies a request to an extension server on behalf of `user`.
 ///
 /// # Errors
-/// 503 when nobody answers.
+/// 503 if the server is unreachable.
 pub(super) async fn delegate(
     registry: &Registry,
     extension: &Extension,
@@ -228,7 +229,7 @@ pub(super) async fn delegate(
     let mut request = Request::new(body);
     *request.method_mut() = parts.method.clone();
     let path = parts.uri.path();
-    // The hash that a client has of the document is one of ours.
+    // Drop the query: its document hash is ours, not the extension server's.
     let uri = if path.starts_with("/openapi/") { path.parse().ok() } else { None };
     *request.uri_mut() = uri.unwrap_or_else(|| parts.uri.clone());
     *request.headers_mut() = forwarded_headers(&parts.headers);
@@ -237,11 +238,11 @@ pub(super) async fn delegate(
     Ok(sandbox::confine(relay_response(parts, response)))
 }
 
-/// How extension servers are told who asks.
+/// Builds the `X-Remote-*` headers for a user.
 fn identity_headers(user: &UserInfo) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let mut add = |name: String, value: &str| {
-        // Names and groups are text; what no header can carry is left out, which gives no rights.
+        // Values that are invalid in a header are dropped, which cannot grant access.
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_str(value)) {
             headers.append(name, value);
         }
@@ -285,7 +286,7 @@ fn parse_target(text: &str) -> Option<(&str, &str, &str)> {
     .filter(|(_, name, _)| !name.is_empty())
 }
 
-/// Where a pod listens: at the port that is asked for, or the first that it tells.
+/// A pod's IP with the requested port; by default its first container port, or 80.
 fn address_of(pod: &Value, port: &str) -> Result<(IpAddr, u16), Status> {
     let address = pod.pointer("/status/podIP").and_then(Value::as_str).and_then(|ip| ip.parse().ok());
     let address = address.ok_or_else(|| Status::bad_request("address not allowed"))?;
@@ -297,10 +298,10 @@ fn address_of(pod: &Value, port: &str) -> Result<(IpAddr, u16), Status> {
     Ok((address, port))
 }
 
-/// Sends a request over a connection of its own, and gives the answer as it comes.
+/// Sends a request over a dedicated connection and streams back the response.
 ///
 /// # Errors
-/// 503 when there is none.
+/// 503 if the exchange fails.
 async fn forward(
     stream: Box<dyn Io>,
     host: &str,
@@ -324,7 +325,7 @@ async fn forward(
     Ok(relay_response(parts, response))
 }
 
-/// The answer for the client; where both change protocols, their streams are joined.
+/// Converts a backend response for the client. On a protocol upgrade, splices the two connections.
 pub(super) fn relay_response(parts: &Parts, mut response: Response<Incoming>) -> Response<Body> {
     if response.status() == StatusCode::SWITCHING_PROTOCOLS
         && let Some(client) = parts.extensions.get::<OnUpgrade>().cloned()
@@ -341,7 +342,7 @@ pub(super) fn relay_response(parts: &Parts, mut response: Response<Incoming>) ->
     response.map(Body::new)
 }
 
-/// The headers that the other side gets.
+/// Copies request headers, without hop-by-hop and identity headers.
 pub(super) fn forwarded_headers(headers: &HeaderMap) -> HeaderMap {
     let is_upgrade = headers.contains_key(UPGRADE);
     let mut kept = headers.clone();

@@ -1,5 +1,5 @@
-//! `exec`, `attach` and `portforward` of pods: the client's connection is led to the kubelet of the
-//! pod's node, whatever the two speak on it: SPDY/3.1 or a WebSocket.
+//! Pod `exec`, `attach` and `portforward`: tunnels the client's connection to the kubelet, whether it uses
+//! SPDY/3.1 or WebSocket.
 
 use axum::body::Body;
 use coracle_api::meta;
@@ -19,26 +19,24 @@ use crate::registry::Registry;
 use crate::request::{Query, RequestInfo, Verb};
 use crate::server::config::Config;
 
-/// The parameters of `PodExecOptions` and `PodAttachOptions`, whether they hold by default, and what
-/// kubelets call them.
+/// The flags of `PodExecOptions` and `PodAttachOptions`: name, default, and the kubelet's parameter name.
 const STREAMS: [(&str, bool, &str); 4] =
     [("stdin", false, "input"), ("stdout", true, "output"), ("stderr", true, "error"), ("tty", false, "tty")];
 
-/// Whether a request is for such a stream.
+/// Whether a request is for one of these subresources.
 pub(super) fn is_stream_request(info: &RequestInfo) -> bool {
     info.group.is_empty()
         && info.plural == "pods"
         && matches!(info.subresource.as_deref(), Some("exec" | "attach" | "portforward"))
 }
 
-/// What a client must also be allowed to do: a WebSocket begins with a GET, and reading is not what
-/// it is for (kube-apiserver's AuthorizePodWebsocketUpgradeCreatePermission, since 1.35).
+/// The extra `create` check for a GET, with which a WebSocket starts (kube-apiserver's
+/// AuthorizePodWebsocketUpgradeCreatePermission, since 1.35).
 pub(super) fn extra_authorization(info: &RequestInfo) -> Option<RequestInfo> {
     (info.verb == Verb::Get).then(|| RequestInfo { verb: Verb::Create, ..info.clone() })
 }
 
-/// What policies and webhooks are told: `PodExecOptions`, `PodAttachOptions` or
-/// `PodPortForwardOptions`.
+/// The object passed to admission: `PodExecOptions`, `PodAttachOptions` or `PodPortForwardOptions`.
 fn connect_options(info: &RequestInfo, raw_query: &str) -> Value {
     let mut object = json!({"apiVersion": "v1"});
     if info.subresource.as_deref() == Some("portforward") {
@@ -64,11 +62,11 @@ fn connect_options(info: &RequestInfo, raw_query: &str) -> Value {
     object
 }
 
-/// Leads a client to the kubelet.
+/// Connects the client to the pod's kubelet.
 ///
 /// # Errors
-/// 404 for the pod, 400 for the container or a request that is not to be upgraded, 405 for methods
-/// that open no stream, 500 for a kubelet that cannot be reached.
+/// 404 for a missing pod, 400 for an invalid container or a non-upgrade request, 405 unless GET or POST, 500
+/// if the kubelet is unreachable.
 pub(super) async fn open(
     config: &Config,
     registry: &Registry,
@@ -105,14 +103,14 @@ pub(super) async fn open(
     }
     let response = kubelet::send(&config.kubelets, &endpoint, request).await?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        // As an object: kubectl takes a sentence with a colon in it for YAML, and shows nothing.
+        // Return a `Status`: kubectl parses plain text with a colon as YAML, and prints nothing.
         return Err(kubelet::error_status(response, "pods", name).await);
     }
     Ok(relay_response(parts, response))
 }
 
-/// Where the kubelet has the stream. The words of a command are taken from the raw query, which may
-/// have more parameters than others' requests.
+/// The kubelet's path and query. `command` is read from the raw query, since it may exceed the limit on
+/// parsed parameters.
 fn kubelet_path(pod: &Value, info: &RequestInfo, raw_query: &str) -> Result<String, Status> {
     let (namespace, name) = (meta::namespace(pod), meta::name(pod));
     let query = &info.query;

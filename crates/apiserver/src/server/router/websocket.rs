@@ -1,6 +1,5 @@
-//! Logs and watches over a WebSocket, which a browser can read where it cannot read an answer as it
-//! comes. A log comes in binary messages, or as base64 for those who ask for [`BASE64`]; a watch in one
-//! text message for each event.
+//! Logs and watches over WebSocket, for browsers that cannot read a streaming response. A log is sent as
+//! binary messages, or as base64 with [`BASE64`]; a watch as one text message per event.
 
 use std::time::Duration;
 
@@ -21,26 +20,26 @@ use crate::request::{RequestInfo, Verb};
 
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
-/// How the subprotocol begins that carries a token, as with kube-apiserver.
+/// The prefix of the subprotocol that carries a bearer token, as in kube-apiserver.
 const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
-/// Bytes of a message from a client, which has nothing to say; a longer one ends the connection. The buffer for them is
-/// cleared at each look at the socket, which is after each event.
+/// Clients have nothing to send, and a longer message closes the connection. Kept small, since the read
+/// buffer is cleared on every poll, which follows every event.
 const MESSAGE_BYTES_MAX: usize = 4096;
-/// How long a watch with the parameter `as` rests after it has sent. Its events are rendered for one client each, which
-/// costs less for many at once, and a person sees no more than this.
+/// The delay between sends of a watch with the `as` parameter. Its events are rendered per client, which is
+/// cheaper in batches, and a person needs no faster updates.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
-/// It does not rest after so many bytes, since more are probably waiting.
+/// No delay follows a chunk this large, since more is probably queued.
 const BACKLOG_BYTES: usize = 60 * 1024;
 
-/// A browser cannot set the headers of a WebSocket. This makes them of what it sends in their place: `Authorization`
-/// of a subprotocol, which no node or pod sees then, and for a watch `Accept` of the parameter `as`.
+/// Rebuilds the headers that a browser cannot set on a WebSocket: `Authorization` from a subprotocol, which
+/// is removed so that no node or pod sees it, and a watch's `Accept` from the `as` parameter.
 pub(super) fn restore_headers(parts: &mut Parts, info: &RequestInfo) {
     let offered =
         parts.headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
     let (tokens, others): (Vec<&str>, Vec<&str>) =
         offered.flat_map(|value| value.split(',')).map(str::trim).partition(|it| it.starts_with(BEARER));
     if let Some(encoded) = tokens.first() {
-        // What cannot be decoded is a token that nobody knows, not the absence of one.
+        // An undecodable token must fail authentication, not count as anonymous.
         let token = URL_SAFE_NO_PAD.decode(&encoded[BEARER.len()..]).ok().filter(|token| !token.is_empty());
         let value = token.and_then(|token| HeaderValue::from_bytes(&[b"Bearer ", &token[..]].concat()).ok());
         let others = HeaderValue::try_from(others.join(", ")).ok().filter(|others| !others.is_empty());
@@ -55,7 +54,7 @@ pub(super) fn restore_headers(parts: &mut Parts, info: &RequestInfo) {
     }
 }
 
-/// Hands a streamed answer on over a WebSocket, if the client has asked for one.
+/// Sends a streaming response over a WebSocket, if the client requested one.
 pub(super) async fn upgrade_if_requested(
     parts: &Parts,
     info: &RequestInfo,
@@ -84,12 +83,12 @@ pub(super) async fn upgrade_if_requested(
     }
 }
 
-/// Sends the answer until it ends or the client goes, with `pause` after all that was there.
+/// Forwards the body until it ends or the client disconnects, waiting `delay` between batches.
 async fn send(mut socket: WebSocket, body: Body, is_watch: bool, delay: Option<Duration>) {
     let in_base64 = socket.protocol().is_some_and(|chosen| chosen == BASE64);
     let mut body = body.into_data_stream();
     let mut buffer = BytesMut::new();
-    // An empty message tells that the log has been opened, however long it says nothing.
+    // An empty first message signals that the log is open, even if it stays silent.
     let mut messages = if is_watch { Vec::new() } else { vec![log_message(Bytes::new(), in_base64)] };
     let mut resumes = Instant::now();
     loop {
@@ -119,11 +118,11 @@ async fn send(mut socket: WebSocket, body: Body, is_watch: bool, delay: Option<D
             messages.push(log_message(bytes, in_base64));
         }
     }
-    // Who has gone already need not be told.
+    // The client may already have disconnected.
     let _ = socket.send(Message::Close(None)).await;
 }
 
-/// A timer would round a time that has passed up to its next tick.
+/// Skips the timer for a past deadline, which it would round up to its next tick.
 async fn wait_until(time: Instant) {
     if time > Instant::now() {
         tokio::time::sleep_until(time).await;
@@ -134,7 +133,7 @@ fn log_message(bytes: Bytes, in_base64: bool) -> Message {
     if in_base64 { Message::Text(STANDARD.encode(bytes).into()) } else { Message::Binary(bytes) }
 }
 
-/// Takes the events that are complete: each is a line.
+/// Takes the complete events, one per line, from the buffer.
 fn take_events(buffer: &mut BytesMut) -> Vec<Message> {
     let mut events = Vec::new();
     while let Some(end) = memchr::memchr(b'\n', buffer) {

@@ -19,7 +19,7 @@ pub(crate) enum EventType {
 }
 
 impl EventType {
-    /// The type as clients read it.
+    /// The type's name on the wire.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Added => "ADDED",
@@ -28,7 +28,7 @@ impl EventType {
         }
     }
 
-    /// What a watch is told of a change, by whether it selects the object as it was before and as it is now.
+    /// The event type for a watch, given whether it selects the object before and after the change.
     pub(crate) const fn of_change(before: bool, now: bool) -> Option<Self> {
         match (before, now) {
             (false, true) => Some(Self::Added),
@@ -48,7 +48,7 @@ impl EventType {
     }
 }
 
-/// A change. Shared by the ring and every watch that must hear of it.
+/// A change, shared by the ring and all watchers that receive it.
 #[derive(Debug)]
 pub(crate) struct Event {
     /// Its number among the kind's events: one revision may change several objects.
@@ -74,21 +74,18 @@ impl Event {
         Self { sequence, revision, new, old, deleted: OnceLock::new(), protobuf: OnceLock::new() }
     }
 
-    /// Bytes that the ring accounts for the event: its new version, or the old one when
-    /// that is what it keeps alive.
+    /// The bytes charged to the ring: the new version, or the old one for a deletion.
     pub(crate) fn cost(&self) -> usize {
         self.new.as_ref().or(self.old.as_ref()).map_or(0, |object| object.cost())
     }
 
-    /// What a watch that sees the new and the old version as `matches` says must be told:
-    /// the type of the event, or nothing.
+    /// The event type for a watch that selects by `matches`; `None` if neither version matches.
     pub(crate) fn type_for(&self, matches: impl Fn(&Object) -> bool) -> Option<EventType> {
         let before = self.old.as_deref().is_some_and(&matches);
         EventType::of_change(before, self.new.as_deref().is_some_and(&matches))
     }
 
-    /// The object that an event of type `change` shows: the new version, or the last one
-    /// under the revision of the change when it is gone.
+    /// The event's object: the new version or, for `DELETED`, the old one with this event's revision.
     pub(crate) fn body(&self, event_type: EventType) -> Bytes {
         match (event_type, &self.new) {
             (EventType::Added | EventType::Modified, Some(new)) => new.body(),
@@ -96,7 +93,7 @@ impl Event {
         }
     }
 
-    /// The frame of an event of type `change`.
+    /// The JSON frame for `event_type`.
     pub(crate) fn frame(&self, event_type: EventType) -> Bytes {
         match (event_type, &self.new) {
             (EventType::Added | EventType::Modified, Some(new)) => new.frame(event_type),
@@ -104,9 +101,9 @@ impl Event {
         }
     }
 
-    /// The protobuf frame of an event of type `change`. The first one that is asked for is kept
-    /// for every later watch, nearly all of which see the same type; it is smaller than the JSON
-    /// that the ring accounts for. `None` when the object has no protobuf form.
+    /// The protobuf frame for `event_type`; `None` if the object has no protobuf encoding. The first type
+    /// requested is cached, since nearly all watches see the same one. It is smaller than the JSON charged to
+    /// the ring.
     pub(crate) fn protobuf_frame(&self, event_type: EventType) -> Option<Bytes> {
         let make = || protobuf_frame_of(event_type, &self.body(event_type));
         let (cached_type, frame) = self.protobuf.get_or_init(|| (event_type, make()));

@@ -1,11 +1,9 @@
 //! All caches, and the one watch of the store that feeds them.
 //!
-//! A single watch serves every kind, so that one number, the progress, says for all of them
-//! up to which revision they are complete, also for kinds where nothing happens. In a store
-//! of our own it covers the whole keyspace for the same reason: a revision that touched
-//! nothing of ours still counts. In an etcd that others use too it covers our keys, and asks
-//! for progress when a reader needs it; where that cannot be relied on, readers who want the
-//! newest state go to the store unless the watch shows at once that the caches have it.
+//! A single watch serves every kind, so one revision, the progress, says how current all caches are, even
+//! those of idle kinds. On our own store it covers the whole keyspace, so that unrelated revisions also
+//! advance it. On a shared etcd it covers our keys and requests progress notifications when a reader needs
+//! them. Where those are unreliable, consistent reads go to the store unless the watch catches up promptly.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,24 +20,22 @@ use crate::storage::codec::Codec;
 use crate::storage::error::StorageError;
 use crate::storage::key;
 
-/// How long a lost watch of the store rests before it is opened again, in milliseconds.
+/// The delay before reopening a failed store watch.
 const REWATCH_DELAY_MS: u64 = 50;
 
 /// Everything that API servers keep in the store lies below this prefix.
 const OUR_KEYS: &[u8] = b"/coracle/";
 
-/// Number of the feed's watch when it is asked for progress.
+/// The watch group that identifies the feed in progress requests.
 const WATCH_GROUP: u64 = u64::MAX;
 
-/// How often the watch is asked for progress while a reader waits, in milliseconds: a store
-/// that is busy with older changes does not answer.
+/// The interval of progress requests while a reader waits. A store still sending older events ignores them.
 const PROGRESS_INTERVAL_MS: u64 = 100;
 
-/// How long a reader waits for changes of ours that are on their way, in milliseconds, where
-/// the watch cannot tell whether there are any.
+/// How long a reader waits for in-flight events when the watch cannot report progress.
 const EVENTS_WAIT_MS: u64 = 25;
 
-/// How often a reader tries to fill a cache that is closed under it or overtaken by changes.
+/// Maximum attempts to load a cache that is concurrently closed or overrun by changes.
 const LOAD_ATTEMPTS_MAX: usize = 3;
 
 /// The caches of all kinds; clones share them.
@@ -54,7 +50,7 @@ struct Shared {
 }
 
 impl Caches {
-    /// No caches yet; they fill when somebody asks.
+    /// Creates an empty set; each cache is loaded on first use.
     pub(crate) fn new(kv: Arc<dyn Kv>, history_bytes_max: usize) -> Self {
         Self(Arc::new(Shared {
             kv,
@@ -67,7 +63,7 @@ impl Caches {
     /// Opens the watch of the store and follows it until `shutdown`.
     ///
     /// # Errors
-    /// Of the store.
+    /// The store's error, if the watch cannot be opened.
     pub(crate) async fn start(&self, shutdown: CancellationToken) -> Result<(), coracle_store::Error> {
         let stream = self.open().await?;
         let caches = self.clone();
@@ -82,15 +78,15 @@ impl Caches {
         Ok(())
     }
 
-    /// The cache of a kind, filled.
+    /// Returns a kind's cache, loading it if necessary.
     ///
     /// # Errors
-    /// When the store does not answer while it fills.
+    /// If loading from the store fails.
     pub(crate) async fn get_or_load<C: Codec>(&self, kind: &Arc<C>) -> Result<Arc<KindCache>, StorageError> {
         if let Some(cache) = self.get_if_ready(kind.path()) {
             return Ok(cache);
         }
-        // Boxed, since it happens once for each kind, and every request would have to have room for it.
+        // Boxed: this runs once per kind, and would enlarge every request's future.
         Box::pin(self.load(kind.clone())).await
     }
 
@@ -111,7 +107,7 @@ impl Caches {
         Err(failure.into())
     }
 
-    /// The cache of a kind if it is filled already.
+    /// Returns a kind's cache if it is already loaded.
     pub(crate) fn get_if_ready(&self, path: &str) -> Option<Arc<KindCache>> {
         self.0.kinds.read().get(path).filter(|cache| cache.is_ready()).cloned()
     }
@@ -125,7 +121,7 @@ impl Caches {
             .clone()
     }
 
-    /// Forgets a kind; its watches end and the next reader fills a new cache.
+    /// Drops a kind's cache. Its watches end, and the next reader loads a new one.
     pub(crate) fn invalidate(&self, path: &str) {
         let cache = self.0.kinds.write().remove(path);
         if let Some(cache) = cache {
@@ -138,10 +134,10 @@ impl Caches {
         *self.0.progress.borrow()
     }
 
-    /// Waits until every cache is complete up to `revision`; false when that takes longer
-    /// than `patience`, or may never come about although the store has that revision.
+    /// Waits until all caches have reached `revision`. Returns `false` after `timeout`, or sooner if the
+    /// watch cannot report progress.
     pub(crate) async fn wait_for_revision(&self, revision: i64, timeout: Duration) -> bool {
-        // Hardly anybody has to wait; who does can afford a box.
+        // Waiting is rare, so box that path.
         self.progress() >= revision || Box::pin(self.wait_for(revision, timeout)).await
     }
 
@@ -162,20 +158,19 @@ impl Caches {
         matches!(waited, Ok(Ok(_)))
     }
 
-    /// Asks the watch how far it is, again and again.
+    /// Requests progress notifications in a loop.
     async fn request_progress(&self) -> std::convert::Infallible {
         loop {
-            // A store that does not answer shows as progress that does not come.
+            // Ignore errors; the waiter times out instead.
             let _ = self.0.kv.watch_progress(WATCH_GROUP).await;
             tokio::time::sleep(Duration::from_millis(PROGRESS_INTERVAL_MS)).await;
         }
     }
 
-    /// The store's revision now, as agreed by its members: the newest that any client may
-    /// have seen.
+    /// The store's current revision, read linearizably: the newest that any client may have seen.
     ///
     /// # Errors
-    /// Of the store.
+    /// The store's error, if the read fails.
     pub(crate) async fn store_revision(&self) -> Result<i64, StorageError> {
         Ok(revision_of(&*self.0.kv).await?)
     }
@@ -183,7 +178,7 @@ impl Caches {
     async fn open(&self) -> Result<WatchStream, coracle_store::Error> {
         let revision = revision_of(&*self.0.kv).await?;
         let stream = self.watch_after(revision).await?;
-        // Not before: a cache that is filled from now on has everything that the watch does not bring.
+        // Close only now: a cache loaded from here on includes everything before the watch's start.
         self.close_all();
         self.0.progress.send_replace(revision);
         Ok(stream)
@@ -203,8 +198,8 @@ impl Caches {
         self.0.kv.watch(request).await
     }
 
-    /// Follows the store for ever; a lost watch goes on where it ended, and where that is
-    /// no longer possible all caches start afresh.
+    /// Feeds the caches for ever. A failed watch resumes where it ended; if that is compacted, all caches are
+    /// reloaded.
     async fn run(&self, mut stream: WatchStream) {
         loop {
             match stream.recv().await {
@@ -267,7 +262,7 @@ impl Caches {
     }
 }
 
-/// A linearizable read of nothing, for its revision.
+/// Gets the current revision with a linearizable read of a nonexistent key.
 async fn revision_of(kv: &dyn Kv) -> Result<i64, coracle_store::Error> {
     let mut request = RangeRequest::new(KeyRange::Key(Bytes::from_static(b"/coracle/none")));
     request.count_only = true;

@@ -1,4 +1,4 @@
-//! The cache of one kind: its objects in key order, its past and its watchers.
+//! The watch cache of one kind: its objects in key order, its event history and its watchers.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -15,23 +15,22 @@ use crate::storage::cache::watchers::{INDEXED_FIELD, WatcherScope, Watchers};
 use crate::storage::codec::Codec;
 use crate::storage::key;
 
-/// Keys read at once while a cache fills: bounds one answer of the store.
+/// Keys per range request during a load, which bounds the response size.
 const LOAD_PAGE_KEYS: usize = 2_000;
-/// Changes that may arrive while a cache fills. Beyond it the load fails and the next reader
-/// starts it again.
+/// Maximum revisions buffered during a load. Beyond it the load fails, and the next reader retries.
 const PENDING_EVENTS_MAX: usize = 100_000;
-/// Past events handed to a resuming watch at once. The rest follows when it has sent them,
-/// so that a slow reader cannot pin the whole past in memory.
+/// Past events given to a resuming watch per batch, so that a slow reader cannot pin the whole history in
+/// memory.
 const BACKLOG_EVENTS_MAX: usize = 256;
 
-/// Which objects of a kind, by place.
+/// A range of a kind's keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum KeyScope {
     /// All.
     All,
     /// One namespace's.
     Namespace(String),
-    /// One object, by tail.
+    /// One object, by `<namespace>/<name>` or `<name>`.
     Object(String),
 }
 
@@ -52,23 +51,23 @@ struct State {
     sequence: u64,
     /// The revision of the newest change, or of the load.
     changed_at: i64,
-    /// The revision of the load. The feed may be behind it: changes up to there are known.
+    /// The revision of the load. The feed may lag behind it, so events up to it are skipped.
     loaded_at: i64,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// Nobody has asked yet; changes are not recorded.
+    /// Not loaded; changes are ignored.
     Cold,
-    /// The load is under way; changes wait for its end.
+    /// Loading; changes are buffered until the load ends.
     Loading(Vec<(i64, Vec<coracle_store::Event>)>),
     /// In step with the feed.
     Ready,
-    /// Out of use for good: the kind's schema changed or the feed lost its place.
+    /// Permanently invalid: the kind's schema changed, or the feed could not resume.
     Closed,
 }
 
-/// The state of a place of a kind at one moment.
+/// A point-in-time view of one key scope.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     /// The objects in key order.
@@ -77,22 +76,22 @@ pub(crate) struct Snapshot {
     pub(crate) changed_at: i64,
 }
 
-/// What a watch got when it asked to be hooked in.
+/// The result of attaching a watch.
 pub(crate) enum Attached {
-    /// The cache is out of use; the client must begin again.
+    /// The cache is closed; the client must start a new watch.
     Closed,
-    /// What it asks for is past.
+    /// The resume point is no longer in the history.
     TooOld {
         /// The oldest revision to resume from.
         floor: i64,
     },
-    /// There is more past than is given at once: send this, then ask again.
+    /// One batch of a longer backlog: send it, then attach again.
     Behind(Vec<Arc<Event>>),
-    /// Send this, then what the subscription brings.
+    /// Send this backlog, then the subscription's events.
     Live(Vec<Arc<Event>>, Subscription),
 }
 
-/// A watcher's place in the index, left when it is dropped.
+/// A watcher's registration, removed on drop.
 pub(crate) struct Subscription {
     cache: Arc<KindCache>,
     scope: WatcherScope,
@@ -101,13 +100,12 @@ pub(crate) struct Subscription {
 }
 
 impl Subscription {
-    /// The next event. `None`: unhooked because the queue was full or the cache is out of
-    /// use; ask to be attached again.
+    /// The next event. `None` if the queue overflowed or the cache closed; attach again.
     pub(crate) async fn next(&mut self) -> Option<Arc<Event>> {
         self.queue.recv().await
     }
 
-    /// An event that is there already.
+    /// The next event, if one is already queued.
     pub(crate) fn try_recv(&mut self) -> Option<Arc<Event>> {
         self.queue.try_recv().ok()
     }
@@ -134,7 +132,7 @@ impl KindCache {
         Self { kind, loaded: OnceCell::new(), history_bytes_max, state: RwLock::new(state) }
     }
 
-    /// What the keys of the kind's objects begin with.
+    /// The kind's key prefix.
     pub(crate) fn prefix(&self) -> &str {
         self.kind.prefix()
     }
@@ -160,7 +158,7 @@ impl KindCache {
         let state = self.state.read();
         let changed_at = state.changed_at;
         let objects = match scope {
-            // So it is with most kinds that every write asks for, such as policies and quotas.
+            // The usual case for kinds that every write lists, such as policies and quotas.
             _ if state.objects.is_empty() => Vec::new(),
             KeyScope::Object(tail) => state
                 .objects
@@ -179,7 +177,7 @@ impl KindCache {
         Snapshot { objects, changed_at }
     }
 
-    /// Hooks in a watch that has seen everything up to `resume`.
+    /// Attaches a watch that has seen everything up to `resume`.
     pub(crate) fn attach(self: &Arc<Self>, scope: &WatcherScope, resume: Resume) -> Attached {
         let mut state = self.state.write();
         if !matches!(state.phase, Phase::Ready) {
@@ -230,7 +228,7 @@ impl KindCache {
         self.state.write().apply(revision, decoded);
     }
 
-    /// Puts the cache out of use; its watches end.
+    /// Closes the cache and ends its watches.
     pub(crate) fn close(&self) {
         let mut state = self.state.write();
         state.phase = Phase::Closed;
@@ -241,7 +239,7 @@ impl KindCache {
     /// Fills the cache from the store, once; concurrent callers wait for the same load.
     ///
     /// # Errors
-    /// Of the store; the next caller tries again.
+    /// The store's error; the next caller retries.
     pub(crate) async fn load(&self, kv: &dyn Kv) -> Result<(), coracle_store::Error> {
         self.loaded.get_or_try_init(|| self.fill(kv)).await.map(|_| ())
     }
@@ -293,7 +291,7 @@ impl KindCache {
     ) -> Result<(), coracle_store::Error> {
         let mut state = self.state.write();
         let Phase::Loading(pending) = &mut state.phase else {
-            // Closed meanwhile, or more changes than may wait.
+            // Closed during the load, or the buffer overflowed.
             return Err(coracle_store::Error::WatchLagging);
         };
         let pending = std::mem::take(pending);
@@ -315,7 +313,7 @@ impl KindCache {
         let tail = self.tail(&event.kv.key)?;
         match event.kind {
             EventKind::Delete => Some(Decoded { tail, object: None }),
-            // What cannot be read is treated as absent, and said so in the log.
+            // An undecodable object is logged and treated as absent.
             EventKind::Put => Some(Decoded { tail, object: self.decode(&event.kv).map(Arc::new) }),
         }
     }
@@ -325,7 +323,7 @@ impl KindCache {
         std::str::from_utf8(tail).ok().map(Arc::from)
     }
 
-    /// Makes an object of a key-value of the store; `None`, logged, when it cannot be read.
+    /// Decodes a stored key-value; logs and returns `None` on failure.
     pub(crate) fn decode(&self, kv: &KeyValue) -> Option<Object> {
         let tail = self.tail(&kv.key)?;
         match self.kind.decode(kv) {
@@ -365,7 +363,7 @@ impl State {
     }
 }
 
-/// Turns a cache whose load was abandoned cold again.
+/// Resets the cache to `Cold` if its load fails or is cancelled.
 struct LoadGuard<'a>(&'a KindCache);
 
 impl Drop for LoadGuard<'_> {

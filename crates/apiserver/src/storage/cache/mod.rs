@@ -1,12 +1,12 @@
-//! The watch cache: the newest state of every kind that somebody reads, as the bytes that
-//! clients get, and a bounded ring of past events for watches that resume.
+//! The watch cache: the current objects of every kind in use, pre-serialised, and a bounded ring of past
+//! events for resuming watches.
 //!
 //! | concern | module |
 //! |---|---|
-//! | one object as bytes and facts | [`object`] |
+//! | one object as bytes and selection attributes | [`object`] |
 //! | one change | [`event`] |
 //! | past changes, bounded in bytes | [`ring`] |
-//! | who wants to hear of which change | [`watchers`] |
+//! | the index of watchers | [`watchers`] |
 //! | one kind | [`kind`] |
 //! | all kinds, and the one watch of the store that feeds them | [`feed`] |
 //!

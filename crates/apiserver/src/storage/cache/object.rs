@@ -1,7 +1,7 @@
 //! One version of one object, ready to be sent.
 //!
-//! The bytes are laid out as the watch frame that announced this version, and the object is
-//! a slice of that frame: a GET, a LIST and every watcher share one allocation.
+//! The bytes are laid out as this version's watch frame, with the object as a slice of it, so GET, LIST and
+//! all watchers share one allocation.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 use crate::storage::Stored;
 use crate::storage::cache::event::EventType;
 
-/// What selectors look at, parsed once per version.
+/// The labels and fields that selectors match, parsed once per version.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct SelectionAttributes {
     /// `metadata.labels`. A map would take ten times the memory, for a handful of them.
@@ -24,7 +24,7 @@ pub(crate) struct SelectionAttributes {
 }
 
 impl SelectionAttributes {
-    /// Of an object with these labels and selectable fields.
+    /// Collects an object's labels and selectable fields.
     pub(crate) fn new(labels: Option<&Map<String, Value>>, fields: Vec<(Cow<'static, str>, String)>) -> Self {
         let labels = labels.into_iter().flatten();
         Self {
@@ -56,15 +56,15 @@ pub(crate) struct Object {
     version_at: usize,
     version_len: usize,
     metadata_at: usize,
-    /// Revision of the store that made this version.
+    /// This version's mod revision.
     pub(crate) revision: i64,
-    /// Facts for selectors.
+    /// Its labels and selectable fields.
     pub(crate) attributes: SelectionAttributes,
 }
 
 impl Object {
-    /// Makes the bytes of `stored` as changed in `revision`. `tail` is the object's place in
-    /// its kind, and `change` the event that announces it.
+    /// Builds the frame of `stored` at `revision`, as an event of `event_type`. `tail` is its key without the
+    /// kind's prefix.
     pub(crate) fn new(
         tail: Arc<str>,
         event_type: EventType,
@@ -139,18 +139,17 @@ impl Object {
         Identity::deserialize(&mut parser).map(|identity| identity.uid).unwrap_or_default()
     }
 
-    /// As what this version of the object was announced.
+    /// The event type of the prebuilt frame.
     pub(crate) fn frame_type(&self) -> EventType {
         self.frame_type
     }
 
-    /// The frame that announces this object as `change`: shared when that is what it was
-    /// announced as in the first place.
+    /// This object's frame as `event_type`; shared if that is the prebuilt one.
     pub(crate) fn frame(&self, event_type: EventType) -> Bytes {
         if event_type == self.frame_type { self.frame.clone() } else { frame_of(event_type, self.json()) }
     }
 
-    /// The JSON of this version under another resourceVersion: what a deletion shows.
+    /// This version's JSON with another resourceVersion, for `DELETED` events.
     pub(crate) fn body_at(&self, revision: i64) -> Bytes {
         let digits = revision.to_string();
         let mut out = Vec::with_capacity(self.json().len() + digits.len());
@@ -161,21 +160,21 @@ impl Object {
         Bytes::from(out)
     }
 
-    /// The object without the brace it begins with, its kind and its `apiVersion`: how items
-    /// of built-in lists go on after a brace.
+    /// The JSON from `"metadata"` on. After a `{`, this is a built-in list item, which omits `kind` and
+    /// `apiVersion`.
     pub(crate) fn item(&self) -> &[u8] {
         self.json().get(self.metadata_at..).unwrap_or_default()
     }
 }
 
-/// What stands before the inside of the metadata, after the comma.
+/// The bytes that open the metadata object.
 const METADATA_OPEN: &[u8] = b"\"metadata\":{";
 /// What ends a frame.
 const FRAME_SUFFIX: &[u8] = b"}\n";
 /// Rough size of the structures around an object's bytes.
 const OBJECT_OVERHEAD_BYTES: usize = 256;
 
-/// A frame in protobuf; `None` when the object has no such form.
+/// Encodes a protobuf watch frame; `None` if the object has no protobuf encoding.
 pub(crate) fn protobuf_frame_of(event_type: EventType, body: &[u8]) -> Option<Bytes> {
     let object: Value = serde_json::from_slice(body).ok()?;
     match protobuf::encode_object(&object) {
@@ -187,7 +186,7 @@ pub(crate) fn protobuf_frame_of(event_type: EventType, body: &[u8]) -> Option<By
     }
 }
 
-/// A frame made for one watcher.
+/// Encodes a new JSON watch frame.
 pub(crate) fn frame_of(event_type: EventType, body: &[u8]) -> Bytes {
     let prefix = event_type.frame_prefix();
     let mut frame = Vec::with_capacity(prefix.len() + body.len() + FRAME_SUFFIX.len());

@@ -1,11 +1,11 @@
-//! The past of one kind: its last events, bounded in bytes.
+//! One kind's event history, bounded in bytes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::storage::cache::event::Event;
 
-/// Where a watch goes on.
+/// The point from which a watch resumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Resume {
     /// After this revision.
@@ -14,7 +14,7 @@ pub(crate) enum Resume {
     AfterSequence(u64),
 }
 
-/// Events in order; the oldest go first when the budget is spent.
+/// Events in order; the oldest are evicted when the byte budget is exceeded.
 #[derive(Debug)]
 pub(crate) struct Ring {
     events: VecDeque<Arc<Event>>,
@@ -25,8 +25,8 @@ pub(crate) struct Ring {
 }
 
 impl Ring {
-    /// An empty past of at most `bytes_max` bytes that begins after revision `floor`. One
-    /// event is kept whatever its size.
+    /// Creates an empty history of at most `bytes_max` that starts after revision `floor`. One event is kept
+    /// whatever its size.
     pub(crate) fn new(floor: i64, bytes_max: usize) -> Self {
         Self { events: VecDeque::new(), bytes: 0, bytes_max, floor_revision: floor, floor_sequence: 0 }
     }
@@ -49,7 +49,7 @@ impl Ring {
         }
     }
 
-    /// The events from there on, oldest first; `None` when some of them are gone.
+    /// The events after `resume`, oldest first; `None` if some were evicted.
     pub(crate) fn events_after(&self, resume: Resume) -> Option<impl Iterator<Item = &Arc<Event>>> {
         let at = match resume {
             Resume::AfterRevision(revision) if revision < self.floor_revision => return None,

@@ -1,5 +1,4 @@
-//! Who wants to hear of which change: an index, so that a change costs what its own watchers
-//! cost and nothing for those of other objects, namespaces or nodes.
+//! An index of watchers, so that an event costs nothing for those of other objects, namespaces or nodes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,15 +9,14 @@ use tokio::sync::mpsc::error::TrySendError;
 use crate::storage::cache::event::Event;
 use crate::storage::cache::object::Object;
 
-/// Events that may wait for one watcher. When it is full the watcher is unhooked: it drains
-/// what it has and comes back for the rest to the ring, or ends when that is past.
+/// A watcher's queue capacity. On overflow it is removed: it drains the queue and resumes from the ring, or
+/// ends if those events were evicted.
 pub(crate) const QUEUE_EVENTS_MAX: usize = 256;
 
-/// The field whose watchers are found by value: every kubelet watches the pods of its node.
+/// The field that watchers are indexed by, since every kubelet watches its node's pods.
 pub(crate) const INDEXED_FIELD: &str = "spec.nodeName";
 
-/// Which changes of a kind a watcher must hear of. A superset of what it wants is fine: the
-/// watcher applies its selectors itself.
+/// The events delivered to a watcher. A superset is fine, since the watcher applies its own selectors.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum WatcherScope {
     /// All.
@@ -48,7 +46,7 @@ pub(crate) struct Watchers {
 }
 
 impl Watchers {
-    /// Hooks in a watcher; answers its id and its queue.
+    /// Registers a watcher and returns its ID and queue.
     pub(crate) fn add(&mut self, scope: &WatcherScope) -> (u64, mpsc::Receiver<Arc<Event>>) {
         let (events, queue) = mpsc::channel(QUEUE_EVENTS_MAX);
         self.next_id += 1;
@@ -62,7 +60,7 @@ impl Watchers {
         (self.next_id, queue)
     }
 
-    /// Unhooks a watcher; unknown ids are fine.
+    /// Removes a watcher; unknown IDs are ignored.
     pub(crate) fn remove(&mut self, scope: &WatcherScope, id: u64) {
         let (map, key) = match scope {
             WatcherScope::All => return self.all.retain(|watcher| watcher.id != id),
@@ -78,19 +76,19 @@ impl Watchers {
         }
     }
 
-    /// Unhooks everybody: their queues end.
+    /// Removes all watchers, closing their queues.
     pub(crate) fn clear(&mut self) {
         *self = Self { next_id: self.next_id, ..Self::default() };
     }
 
-    /// How many are hooked in.
+    /// The number of watchers.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         let count = |map: &HashMap<Box<str>, Vec<Watcher>>| map.values().map(Vec::len).sum::<usize>();
         self.all.len() + count(&self.namespaces) + count(&self.objects) + count(&self.fields)
     }
 
-    /// Hands an event to those who must hear of it, without waiting.
+    /// Queues an event for all watchers in scope, without blocking.
     pub(crate) fn deliver(&mut self, event: &Arc<Event>) {
         let Some(object) = event.new.as_deref().or(event.old.as_deref()) else { return };
         offer(&mut self.all, event);
@@ -123,7 +121,7 @@ fn offer_keyed(map: &mut HashMap<Box<str>, Vec<Watcher>>, key: &str, event: &Arc
 fn offer(watchers: &mut Vec<Watcher>, event: &Arc<Event>) {
     watchers.retain(|watcher| match watcher.events.try_send(event.clone()) {
         Ok(()) => true,
-        // A full queue unhooks its watcher, which will notice when it has drained it.
+        // Remove a watcher whose queue is full; it notices after draining it.
         Err(TrySendError::Full(_) | TrySendError::Closed(_)) => false,
     });
 }

@@ -1,7 +1,7 @@
 //! One key of an `EncryptionConfiguration`, and how its provider seals a value.
 //!
-//! What a value is bound to (its place in the store, its header) is authenticated with every provider,
-//! also with those of which Kubernetes does not ask it.
+//! The associated data (storage key and envelope header) is authenticated with every provider, even those for
+//! which Kubernetes does not do so.
 
 use aes::cipher::block_padding::Pkcs7;
 use aes::cipher::{BlockCipher, BlockDecryptMut, BlockEncryptMut, KeyInit, KeyIvInit as _};
@@ -19,22 +19,21 @@ const LONG_NONCE_BYTES: usize = 24;
 /// Bytes of a digest or tag of SHA-256.
 const DIGEST_BYTES: usize = 32;
 
-/// How values are sealed, by the names of Kubernetes' providers.
+/// The encryption scheme, named after Kubernetes' providers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Method {
     /// AES in Galois/counter mode.
     AesGcm,
-    /// AES in cipher block chaining mode, with an HMAC over the outcome.
+    /// AES in cipher block chaining mode, with an HMAC over the ciphertext.
     AesCbc,
     /// XSalsa20 and Poly1305.
     Secretbox,
-    /// AES in Galois/counter mode, each value with a key of its own that is made of the secret. For
-    /// seeds that a key management service guards (`kms`).
+    /// AES-GCM with a per-value key derived from the secret by HKDF. Used for `kms` seeds.
     Seed,
 }
 
 impl Method {
-    /// A number by which a key is known in the store; never 0.
+    /// The key ID stored in the envelope; never 0.
     pub(super) fn id(self, secret: &[u8]) -> u32 {
         let digest = Sha256::new();
         let digest = match self {
@@ -48,15 +47,15 @@ impl Method {
     }
 }
 
-/// Why a secret is no key, as the end of a sentence that names it.
+/// An invalid key. The message is worded to follow the key's name.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The method takes secrets of other lengths.
+    /// The secret has the wrong length.
     #[error("has {bytes} bytes, not {expected}")]
     Length {
-        /// How long it is.
+        /// The actual length.
         bytes: usize,
-        /// How long it may be.
+        /// The accepted lengths.
         expected: &'static str,
     },
     /// The cipher refuses it.
@@ -64,7 +63,7 @@ pub enum KeyError {
     Unusable,
 }
 
-/// A key that seals and opens.
+/// A key for authenticated encryption.
 pub(super) enum SealingKey {
     AesGcm(Box<LessSafeKey>),
     AesCbc { secret: Vec<u8>, tags: Box<hmac::Key> },
@@ -73,10 +72,10 @@ pub(super) enum SealingKey {
 }
 
 impl SealingKey {
-    /// The key that a secret is for a method.
+    /// Builds the key for `method` from a secret.
     ///
     /// # Errors
-    /// Which lengths the method takes.
+    /// If `method` does not accept the secret's length.
     pub(super) fn new(method: Method, secret: &[u8]) -> Result<Self, KeyError> {
         let bad_length = |expected| KeyError::Length { bytes: secret.len(), expected };
         match method {
@@ -93,7 +92,7 @@ impl SealingKey {
                 if !matches!(secret.len(), 16 | 24 | 32) {
                     return Err(bad_length("16, 24 or 32"));
                 }
-                // Tags have a key of their own, made of the one that is given.
+                // Derive a separate MAC key from the secret.
                 let given = hmac::Key::new(hmac::HMAC_SHA256, secret);
                 let own = hmac::sign(&given, b"coracle aescbc tags");
                 Ok(Self::AesCbc {
@@ -115,7 +114,7 @@ impl SealingKey {
         }
     }
 
-    /// Encrypts `content`, which then opens only with the same `bound`; `None` when it is too long.
+    /// Encrypts `plaintext` with the associated data `aad`; `None` if it is too long.
     pub(super) fn seal(&self, plaintext: &[u8], aad: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::AesGcm(key) => seal_gcm(key, plaintext, aad),
@@ -133,7 +132,7 @@ impl SealingKey {
             }
             Self::Secretbox(cipher) => {
                 let nonce: [u8; LONG_NONCE_BYTES] = rand::random();
-                // There is no place beside the content for what it is bound to.
+                // Secretbox has no associated data, so prepend its digest to the plaintext.
                 let body = [&Sha256::digest(aad), plaintext].concat();
                 let body = cipher.encrypt(&nonce.into(), &body[..]).ok()?;
                 Some([&nonce[..], &body].concat())
@@ -146,8 +145,8 @@ impl SealingKey {
         }
     }
 
-    /// Decrypts what [`SealingKey::seal`] made; `None` when it was sealed with another key or bound to
-    /// something else, or anything was changed.
+    /// Decrypts the output of [`SealingKey::seal`]; `None` if the key or `aad` differs, or the data was
+    /// modified.
     pub(super) fn open(&self, sealed: &[u8], aad: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::AesGcm(key) => open_gcm(key, sealed, aad),

@@ -1,15 +1,15 @@
-//! Keys that a key management service guards: a plugin with the interface `v2` of KEP-3299.
+//! Envelope encryption with a KMS v2 plugin (KEP-3299).
 //!
-//! The plugin never sees an object. It seals *seeds*, of which each value gets a key of its own; the
-//! sealed seeds lie in the store, so that every master that reaches the plugin reads what others have
-//! written:
+//! The plugin never sees an object. It encrypts *seeds*, from which a key is derived for each value. The
+//! encrypted seeds are kept in the store, so every master that can reach the plugin can decrypt the others'
+//! writes:
 //!
 //! | key | value |
 //! |---|---|
 //! | `/coracle/encryption/<provider>/<digest of the plugin's key id>` | [`Record`] as JSON |
 //!
-//! When the plugin's key changes there is a new seed. It writes only after [`SPREAD`], when all
-//! masters know it.
+//! A new seed is created when the plugin's key rotates. It is used for writes only after
+//! [`PROPAGATION_DELAY`], when all masters have loaded it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,15 +31,15 @@ use tonic::transport::Channel;
 use super::key::{Method, SealingKey};
 use crate::storage::{self, StorageError, TxnOutcome};
 
-/// How often the plugin is asked for its key, and the store for seeds of other masters.
+/// How often the plugin's status and the stored seeds are polled.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a new seed lies in the store before it writes: all masters have looked by then.
+/// How long a new seed is stored before it is used for writes; all masters have polled by then.
 const PROPAGATION_DELAY: SignedDuration = SignedDuration::from_secs(150);
 /// Bytes of a seed.
 const SEED_BYTES: usize = 32;
-/// The largest answer of a plugin, in bytes: 32 KiB of annotations, a sealed seed, and room.
+/// The size limit of a plugin response: 32 KiB of annotations, an encrypted seed, and headroom.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
-/// How long a plugin may take for an answer, unless the configuration says.
+/// The default timeout of a plugin call.
 const TIMEOUT: SignedDuration = SignedDuration::from_secs(3);
 
 /// A provider `kms` of an `EncryptionConfiguration`.
@@ -53,7 +53,7 @@ pub(super) struct Settings {
     timeout: Option<SignedDuration>,
 }
 
-/// A provider `kms` that breaks a rule for its settings.
+/// Invalid settings of a `kms` provider.
 #[derive(Debug, thiserror::Error)]
 #[error("kms provider {name:?}: {rule}")]
 pub struct ProviderError {
@@ -62,7 +62,7 @@ pub struct ProviderError {
     rule: &'static str,
 }
 
-/// Why the keys of a plugin may be out of date.
+/// A failed key refresh.
 #[derive(Debug, thiserror::Error)]
 enum PluginError {
     #[error("it has not answered yet")]
@@ -81,55 +81,54 @@ enum PluginError {
     NoSeeds,
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// A [`Record`] is no JSON.
+    /// A [`Record`] is not valid JSON.
     #[error(transparent)]
     Record(#[from] serde_json::Error),
-    /// What a [`Record`] holds is not in base64.
+    /// A field of a [`Record`] is not valid base64.
     #[error(transparent)]
     Base64(#[from] base64::DecodeError),
 }
 
-/// A sealed seed, as it lies in the store.
+/// An encrypted seed, as stored.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Record {
-    /// The plugin's key that has sealed it.
+    /// The ID of the KMS key that encrypted it.
     key_id: String,
-    /// The seed, sealed; base64.
+    /// The encrypted seed, in base64.
     seed: String,
-    /// What the plugin wants to be told when it opens the seed; base64.
+    /// The plugin's annotations, passed back on decryption; values in base64.
     annotations: BTreeMap<String, String>,
-    /// Since when it may write.
+    /// The time from which it may be used for writes.
     writes_from: Timestamp,
 }
 
-/// A seed that the plugin has opened.
+/// A decrypted seed.
 #[derive(Clone)]
 struct Seed {
-    /// Where it lies in the store.
     storage_key: Bytes,
     id: u32,
     key: Arc<SealingKey>,
 }
 
-/// The seeds of one provider, and its plugin.
+/// One KMS provider: its plugin client and seeds.
 pub(crate) struct KmsProvider {
     name: String,
     timeout: Duration,
     client: KeyManagementServiceClient<Channel>,
-    /// The first one writes.
+    /// The first is the write key.
     seeds: ArcSwap<Vec<Seed>>,
-    /// Seeds that could not be opened, so that each is told of once.
+    /// Seeds that failed to decrypt, so that each is logged once.
     undecryptable: Mutex<BTreeSet<Bytes>>,
-    /// What is wrong with the plugin.
+    /// The error of the last refresh.
     last_error: Mutex<Option<PluginError>>,
 }
 
 impl KmsProvider {
-    /// The provider that the configuration describes; it is not asked yet.
+    /// Validates the settings and creates the provider, without connecting.
     ///
     /// # Errors
-    /// What cannot be followed.
+    /// If the settings are invalid.
     pub(super) fn new(settings: Settings) -> Result<Self, ProviderError> {
         let Settings { api_version, name, endpoint, timeout } = settings;
         let invalid = |rule| ProviderError { name: name.clone(), rule };
@@ -154,7 +153,7 @@ impl KmsProvider {
         })
     }
 
-    /// The key that writes, and its id.
+    /// The write key and its ID.
     pub(super) fn write_key(&self) -> Option<(u32, Arc<SealingKey>)> {
         self.seeds.load().first().map(|seed| (seed.id, seed.key.clone()))
     }
@@ -164,13 +163,13 @@ impl KmsProvider {
         self.seeds.load().iter().find(|seed| seed.id == id).map(|seed| seed.key.clone())
     }
 
-    /// What is wrong with the plugin, if anything.
+    /// The error of the last refresh, if it failed.
     pub(crate) fn health_error(&self) -> Option<String> {
         self.last_error.lock().as_ref().map(|why| format!("kms provider {:?}: {why}", self.name))
     }
 
-    /// Asks the plugin for its key, and opens the seeds that are new in the store; makes one where there
-    /// is none for that key. Answers whether another seed writes now.
+    /// Polls the plugin's key ID, creates a seed for it if there is none, and decrypts new stored seeds.
+    /// Returns whether the write key changed.
     pub(crate) async fn refresh(&self, kv: &dyn Kv, now: Timestamp) -> bool {
         let (is_changed, last_error) = match self.sync_seeds(kv, now).await {
             Ok(is_changed) => (is_changed, None),
@@ -211,7 +210,7 @@ impl KmsProvider {
         }
         let may_write =
             |seed: &Seed| records.get(&seed.storage_key).filter(|record| record.writes_from <= now);
-        // The plugin's own key if it is ready, else the one that was ready last.
+        // Prefer the current KMS key's seed if it is active, else the most recently activated.
         seeds.sort_by_key(|seed| {
             std::cmp::Reverse(
                 may_write(seed).map(|record| (seed.storage_key == storage_key, record.writes_from)),
@@ -231,7 +230,7 @@ impl KmsProvider {
         found.into_iter().map(|kv| Ok((kv.key, serde_json::from_slice(&kv.value)?))).collect()
     }
 
-    /// A new seed under the plugin's key; the first one of all writes at once.
+    /// Creates a seed under the plugin's key. The very first one is active immediately.
     async fn create_seed(
         &self,
         key_id: String,
@@ -254,8 +253,8 @@ impl KmsProvider {
         })
     }
 
-    /// Has the plugin open a seed. A key that the service has thrown away is no error: perhaps nothing
-    /// needs it any more.
+    /// Decrypts a seed. Failure is only logged, since the KMS may have deleted a key that nothing needs any
+    /// more.
     async fn load_seed(&self, storage_key: &Bytes, record: &Record) -> Option<Seed> {
         match self.decrypt(record).await {
             Ok(seed) => {

@@ -1,4 +1,4 @@
-//! What facts about a machine mean for a cluster. Nothing here looks at the machine.
+//! Turns facts about a machine into findings. Performs no I/O itself.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -10,26 +10,26 @@ use serde_json::Value;
 
 use crate::commands::certs::Certificate;
 
-/// Shares of a disk, in percent, below which nodes by default evict pods, and remove unused images.
+/// Default free-disk percentages below which nodes evict pods and garbage-collect images.
 const EVICTION_PERCENT: u64 = 5;
 const IMAGE_GC_PERCENT: u64 = 15;
-/// Open files below which a few hundred connections use up the gateway's half.
+/// Below this open-file limit, a few hundred connections exhaust the gateway's half of it.
 const FILES_MIN: u64 = 4096;
 /// Linux's default, which is enough for all containers of a node.
 const MEMORY_MAPS_MIN: u64 = 65_530;
-/// `vm.overcommit_memory` that counts every writable mapping.
+/// The `vm.overcommit_memory` mode that accounts for every writable mapping.
 const OVERCOMMIT_NEVER: u64 = 2;
-/// Seconds between two clocks from which tokens and Leases suffer.
+/// Clock skew in seconds beyond which tokens and Leases misbehave.
 const SKEW_S_MAX: u64 = 30;
-/// 2026-01-01: a machine without a battery believes in an earlier time until it has been told.
+/// 2026-01-01. A machine without an RTC battery reports an earlier time until it synchronises.
 const EARLIEST_TIME_S: i64 = 1_767_225_600;
 const SET_CLOCK: &str = "Set the clock: `timedatectl set-ntp true`.";
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Level {
     Ok,
-    /// A cluster runs, with less than its user may expect.
+    /// A cluster can run, but with limitations.
     Warning,
     Problem,
 }
@@ -40,7 +40,7 @@ pub(super) struct Finding {
     pub(super) level: Level,
     pub(super) subject: &'static str,
     pub(super) text: String,
-    /// What to do; empty where all is well.
+    /// The suggested fix; empty if none is needed.
     pub(super) advice: String,
 }
 
@@ -51,16 +51,16 @@ pub(super) enum PortUse {
     Gateway { fallback: u16 },
 }
 
-/// What an ordinary user has of a file system.
+/// File system capacity as seen by an unprivileged user.
 pub(super) struct Disk {
     pub(super) free_bytes: u64,
     pub(super) bytes: u64,
     pub(super) free_inodes: u64,
-    /// 0 where it has no fixed number.
+    /// 0 if the file system has no fixed inode count.
     pub(super) inodes: u64,
 }
 
-/// `None` is no limit, or none that is known.
+/// Resource limits. `None` means unlimited or unknown.
 #[derive(Default)]
 pub(super) struct Limits {
     pub(super) files: Option<u64>,
@@ -158,7 +158,7 @@ pub(super) fn limits(limits: &Limits) -> Vec<Finding> {
     )
 }
 
-/// The proxy's URL is not shown: it may have a password.
+/// Checks the proxy settings. The proxy URL is not printed, since it may contain a password.
 pub(super) fn proxy(server: &str, proxies: &Matcher) -> Finding {
     let is_proxied = |url: &str| url.parse().is_ok_and(|url| proxies.intercept(&url).is_some());
     if is_proxied(server) {
@@ -189,7 +189,8 @@ pub(super) fn clock(now: Timestamp, server: Option<Timestamp>) -> Finding {
     }
 }
 
-/// Those of nodes are renewed long before the last tenth of their lives.
+/// Checks certificate validity. Node certificates are normally renewed well before the last tenth of their
+/// lifetime.
 pub(super) fn certificates(certificates: &[Certificate], now: Timestamp) -> Vec<Finding> {
     let check = |Certificate { path, not_before, not_after }: &Certificate| {
         let (path, date) = (path.display(), |time: &Timestamp| time.strftime("%F %T UTC"));
@@ -224,7 +225,7 @@ pub(super) fn unreadable_certificates(error: &anyhow::Error) -> Finding {
     )
 }
 
-/// Judges a NodeList.
+/// Checks the conditions of each Node in a NodeList.
 pub(super) fn cluster(server: &str, nodes: anyhow::Result<Value>) -> Vec<Finding> {
     let nodes = match nodes {
         Ok(list) => list["items"].as_array().cloned().unwrap_or_default(),

@@ -1,5 +1,5 @@
-//! `coracle doctor`: what would keep a cluster from working on this machine, and what to do about it. It changes
-//! nothing. This module gathers facts; `findings` judges them.
+//! `coracle doctor`: read-only checks for problems that would keep a cluster from working on this machine.
+//! This module gathers facts; `findings` evaluates them.
 
 mod findings;
 
@@ -22,7 +22,7 @@ use super::certs::certificates;
 use crate::cli::{DoctorArgs, default_data_dir};
 use crate::kubeconfig::CurrentContext;
 
-/// For the cluster's answers together.
+/// Overall timeout for querying the cluster.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
@@ -73,18 +73,19 @@ fn report(all: &[Finding]) -> Result<()> {
     Ok(())
 }
 
-/// Unless one was chosen, that of the running cluster which wrote the kubeconfig: an ephemeral one is known by nothing else.
+/// Returns the data directory to check. Unless one was given, prefers that of the running cluster that wrote
+/// the kubeconfig, which is the only way to find an ephemeral cluster.
 fn data_dir<'a>(configured: &'a Path, kubeconfig: &'a Path) -> &'a Path {
     kubeconfig.parent().filter(|dir| configured == default_data_dir() && is_locked(dir)).unwrap_or(configured)
 }
 
-/// Whether a process runs on a data directory.
+/// Whether a process holds the data directory's lock.
 fn is_locked(dir: &Path) -> bool {
     File::open(dir.join("LOCK"))
         .is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
 }
 
-/// Of the directory, or of that in which it would be made.
+/// Returns the file system capacity for `dir`, or for its nearest existing ancestor.
 fn disk(dir: &Path) -> std::io::Result<Disk> {
     let dir = std::path::absolute(dir)?;
     let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(&dir);
@@ -111,7 +112,7 @@ fn limits() -> Limits {
     }
 }
 
-/// The cluster's Nodes. A refusal tells the server's time too.
+/// Lists the Nodes. Sets `server_time` from the `Date` header, even on an error response.
 async fn list_nodes(kubeconfig: &Path, server_time: &mut Option<Timestamp>) -> Result<Value> {
     let client = coracle_client::remote(kubeconfig, &crate::server::user_agent("doctor")).await?;
     let request = http::Request::get("/api/v1/nodes").body(kube::client::Body::empty())?;

@@ -1,4 +1,4 @@
-//! `etcd`, as envtest starts it: the store alone, one member, without TLS, on loopback.
+//! A drop-in `etcd` for envtest: a standalone single-member store on loopback, without TLS.
 
 use std::ffi::OsString;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -16,8 +16,8 @@ use crate::commands::block_on;
 use crate::logs;
 use crate::tasks::{Tasks, stop_deadline};
 
-/// What tunes an etcd, or is about peers, of which one member has none. Flags of TLS are not among them: who asks
-/// for that must not get less.
+/// Tuning flags and peer flags, which a single member does not need. TLS flags are rejected instead, so that
+/// a request for TLS is never silently ignored.
 const IGNORED: IgnoredFlags = IgnoredFlags {
     switches: "debug enable-grpc-gateway enable-pprof enable-v2 pre-vote",
     with_value: "auto-compaction-mode auto-compaction-retention backend-batch-interval backend-batch-limit
@@ -91,7 +91,7 @@ async fn serve(flags: Flags, shutdown: impl Future<Output = Result<()>>) -> Resu
     served
 }
 
-/// The address of a URL; of a name's addresses one of IPv4, as etcd chooses.
+/// Resolves a URL to a socket address, preferring IPv4 as etcd does.
 fn address(url: &str) -> Result<SocketAddr> {
     let host = url
         .strip_prefix("http://")

@@ -1,25 +1,25 @@
-//! Flags of another program that are known and have no effect here. They are taken out of a command line before it
-//! is parsed, and named in the log.
+//! Flags of the emulated program that are accepted but ignored. They are stripped from the command line
+//! before parsing, and logged.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
 use clap::Parser;
 
-/// Flags without effect, by their names without dashes, separated by white space.
+/// Whitespace-separated names of ignored flags, without leading dashes.
 pub(super) struct IgnoredFlags {
-    /// Those that are `--flag` or `--flag=false`.
+    /// Boolean flags: `--flag` or `--flag=false`.
     pub(super) switches: &'static str,
-    /// Those that are `--flag=value` or `--flag value`.
+    /// Flags with a value: `--flag=value` or `--flag value`.
     pub(super) with_value: &'static str,
 }
 
-/// The flags without effect that a command line had.
+/// The ignored flags that appeared on a command line.
 #[derive(Debug, Default)]
 pub(super) struct GivenFlags(BTreeSet<&'static str>);
 
 impl IgnoredFlags {
-    /// Parses the other flags. As clap does, it ends the process after `--help` or a mistake.
+    /// Parses the remaining flags. Like clap, exits the process on `--help` or a usage error.
     pub(super) fn parse<T: Parser>(&self, arguments: &[OsString]) -> (T, GivenFlags) {
         let (rest, given) = self.remove(arguments);
         let all: BTreeSet<&str> =
@@ -54,12 +54,12 @@ impl IgnoredFlags {
 }
 
 impl GivenFlags {
-    /// Adds a flag whose value asks for what is not here.
+    /// Adds a flag whose value is unsupported.
     pub(super) fn add(&mut self, name: &'static str) {
         self.0.insert(name);
     }
 
-    /// Names them, in one line.
+    /// Logs the flags in a single warning.
     pub(super) fn log(&self) {
         if !self.0.is_empty() {
             tracing::warn!("these flags have no effect in Coracle: {}", format_flags(&self.0));

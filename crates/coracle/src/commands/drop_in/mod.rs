@@ -1,5 +1,5 @@
-//! The program under the names of others: `etcd` and `kube-apiserver` for envtest, `k3s`, `ctr` and `cat` for
-//! Testcontainers. Each takes the command line of the program that it stands in for.
+//! Drop-in replacements selected by the program name: `etcd` and `kube-apiserver` for envtest; `k3s`, `ctr`
+//! and `cat` for Testcontainers. Each accepts the original's command line.
 
 mod etcd;
 mod flags;
@@ -14,10 +14,10 @@ use anyhow::Result;
 
 use super::shutdown_signal;
 
-/// How often a server of envtest checks that the test which started it still lives.
+/// How often an envtest server checks that its parent test process is still alive.
 const PARENT_POLL: Duration = Duration::from_millis(200);
 
-/// Runs the program that `arguments` ask for by their first, the name; `None` if that is Coracle itself.
+/// Dispatches on the program name in `arguments[0]`. Returns `None` if invoked as Coracle itself.
 #[must_use]
 pub fn run(arguments: &[OsString]) -> Option<Result<()>> {
     let (program, rest) = arguments.split_first()?;
@@ -33,8 +33,8 @@ pub fn run(arguments: &[OsString]) -> Option<Result<()>> {
     }
 }
 
-/// Waits for a signal, or until the process that is the parent now has ended. envtest gives its servers process
-/// groups of their own, so nothing else tells them when a test is killed.
+/// Waits for a shutdown signal or for the current parent process to exit. envtest puts its servers in their
+/// own process groups, so they get no signal when a test is killed.
 fn shutdown_signal_or_orphaned() -> impl Future<Output = Result<()>> {
     let parent = rustix::process::getppid();
     async move {

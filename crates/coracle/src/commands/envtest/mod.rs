@@ -1,5 +1,5 @@
-//! `coracle envtest`: hands this program to envtest under the names of its servers. What it does under those is in
-//! [`super::drop_in`].
+//! `coracle envtest`: provides this binary under the names of envtest's servers, which [`super::drop_in`]
+//! implements.
 
 mod serve;
 
@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use super::block_on;
 use crate::cli::{EnvtestArgs, EnvtestCommand};
 
-/// A name that envtest looks for, and the program that is meant.
+/// A file name that envtest expects, and the binary that provides it.
 type Asset = (&'static str, PathBuf);
 
 pub(super) fn run(arguments: EnvtestArgs) -> Result<()> {
@@ -41,7 +41,7 @@ fn assets(kubectl: Option<PathBuf>, dir: Option<&Path>) -> Result<Vec<Asset>> {
     match kubectl.or_else(|| on_path.map(|folder| folder.join("kubectl")).find(|file| file.is_file())) {
         Some(kubectl) => {
             ensure!(kubectl.is_file(), "{} is no file", kubectl.display());
-            // Links are not followed: version managers tell by the name which program is meant.
+            // Do not resolve symlinks: version managers dispatch on the program name.
             assets.push(("kubectl", std::path::absolute(kubectl)?));
         }
         None => tracing::warn!("there is no kubectl on PATH; only tests that run it miss it"),
@@ -49,7 +49,7 @@ fn assets(kubectl: Option<PathBuf>, dir: Option<&Path>) -> Result<Vec<Asset>> {
     Ok(assets)
 }
 
-/// Makes or replaces a link, in one step: tests of another package may be starting through it.
+/// Creates or replaces a symlink atomically, since another package's tests may be using it.
 fn link(program: &Path, link: &Path) -> Result<()> {
     if link.canonicalize().is_ok_and(|target| program.canonicalize().is_ok_and(|program| program == target)) {
         return Ok(());

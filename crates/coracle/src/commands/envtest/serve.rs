@@ -44,11 +44,11 @@ pub(super) async fn run(assets: &[Asset], port: u16, mut versions: Vec<String>) 
     }
 }
 
-/// The archive, in a file without a name: nothing is left of it however the process ends.
+/// Builds the archive in an unnamed temporary file, which disappears however the process exits.
 fn pack(assets: &[Asset]) -> Result<File> {
     let mut archive = tar::Builder::new(GzEncoder::new(tempfile::tempfile()?, Compression::none()));
     archive.mode(tar::HeaderMode::Deterministic);
-    // A file with holes would be no regular one.
+    // A sparse entry would not count as a regular file.
     archive.sparse(false);
     for (name, program) in assets {
         let added = archive.append_path_with_name(program, format!("controller-tools/envtest/{name}"));
@@ -68,7 +68,7 @@ fn sha512(file: &mut File) -> io::Result<String> {
     }
 }
 
-/// JSON, which is YAML as well. Platforms have the names that Go gives them.
+/// Builds the release index as JSON, which is valid YAML. Uses Go's platform names.
 fn index(versions: &[String], hash: &str, url: &str) -> Value {
     let os = if cfg!(target_os = "macos") { "darwin" } else { std::env::consts::OS };
     let arch = match std::env::consts::ARCH {
@@ -83,7 +83,7 @@ fn index(versions: &[String], hash: &str, url: &str) -> Value {
     json!({ "releases": releases })
 }
 
-/// Reads by position, since downloads share the file.
+/// Streams the file with positional reads, since concurrent downloads share it.
 fn body(file: Arc<File>) -> Body {
     Body::from_stream(futures::stream::try_unfold((file, 0), async |(file, offset)| {
         let read = tokio::task::spawn_blocking(move || {

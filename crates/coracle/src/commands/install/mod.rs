@@ -1,7 +1,7 @@
 //! `coracle agent install`: writes a systemd unit for an agent with the given flags, and starts it.
 //!
-//! The agent joins at its first start, so this needs no network. Its token, and proxies with their passwords, are in a
-//! file that only the owner reads, not in the unit.
+//! The agent joins on its first start, so installing needs no network. The token and proxy variables, which
+//! may contain passwords, go in an owner-only file instead of the unit.
 
 mod unit;
 
@@ -21,10 +21,10 @@ use unit::{ACCOUNT, Sandbox, Unit};
 const UNIT: &str = "coracle-agent.service";
 const SYSTEM_DATA_DIR: &str = "/var/lib/coracle";
 const SYSTEM_PROGRAM: &str = "/usr/local/bin/coracle";
-/// Variables that the service gets as they are now.
+/// Environment variables copied into the service's environment.
 const INHERITED: [&str; 6] =
     ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "NO_PROXY", "no_proxy"];
-/// Seconds that an agent has to stop, beyond the time of its pods.
+/// Seconds an agent has to stop, on top of its pods' shutdown grace period.
 const STOP_MARGIN_S: u64 = 30;
 
 pub(super) fn run(arguments: &InstallArgs) -> Result<()> {
@@ -51,7 +51,7 @@ struct Installation<'a> {
 }
 
 impl Installation<'_> {
-    /// Writes all files, and answers where the unit is.
+    /// Writes all files and returns the unit's path.
     fn write(&self) -> Result<PathBuf> {
         let agent = &self.arguments.agent;
         let has_own_dir =
@@ -102,7 +102,7 @@ impl Installation<'_> {
         }
         let path = self.prepare(&units.join(UNIT))?;
         fs::write(&path, text).with_context(|| path.display().to_string())?;
-        // What `systemctl enable` makes, also where that cannot run.
+        // Create the symlink directly, since `systemctl enable` cannot always run.
         let link = self.prepare(&units.join(format!("{}.wants/{UNIT}", unit.target())))?;
         if !link.is_symlink() {
             std::os::unix::fs::symlink(units.join(UNIT), link)?;
@@ -110,7 +110,7 @@ impl Installation<'_> {
         Ok(path)
     }
 
-    /// The agent's flags as they were given, with absolute paths, and without those that reach it in another way.
+    /// Returns the explicitly set agent flags with absolute paths, except those passed by other means.
     fn flags(&self) -> Result<Vec<String>> {
         let mut flags = Vec::new();
         for flag in Agent::augment_args(clap::Command::new("agent")).get_arguments() {
@@ -138,7 +138,8 @@ impl Installation<'_> {
         Ok(flags)
     }
 
-    /// The program of the unit. A service of the system sees no home, and must not run what a user can replace.
+    /// Returns the binary for the unit, installing a copy if needed. A system service cannot see home
+    /// directories and must not run a user-writable file.
     fn program(&self) -> Result<PathBuf> {
         if let Some(program) = &self.arguments.program {
             return Ok(absolute(program)?);
@@ -148,7 +149,7 @@ impl Installation<'_> {
         if !self.is_system || is_installed {
             return Ok(exe);
         }
-        // By a rename, since the one before may be running.
+        // Replace by renaming, since the old binary may be running.
         let copy = self.prepare(Path::new(SYSTEM_PROGRAM))?;
         let partial = copy.with_extension("new");
         fs::copy(&exe, &partial).with_context(|| partial.display().to_string())?;
@@ -157,7 +158,7 @@ impl Installation<'_> {
         Ok(SYSTEM_PROGRAM.into())
     }
 
-    /// Where a path of the machine is written.
+    /// Maps a path below `--root`, if set.
     fn rooted(&self, path: &Path) -> PathBuf {
         self.arguments
             .root
@@ -165,7 +166,7 @@ impl Installation<'_> {
             .map_or(path.to_owned(), |root| root.join(path.strip_prefix("/").unwrap_or(path)))
     }
 
-    /// The same, with its folder made.
+    /// Like `rooted`, and creates the parent directory.
     fn prepare(&self, path: &Path) -> Result<PathBuf> {
         let target = self.rooted(path);
         let folder = target.parent().unwrap_or(&target);
@@ -187,7 +188,7 @@ fn environment_file(token: Option<&str>) -> String {
         .collect()
 }
 
-/// The group that may open a device, by number; never root's, which would give much more.
+/// Returns the numeric group of a device. Never root's group, which would grant far more access.
 fn device_group(device: &Path) -> Option<String> {
     let found = device.metadata();
     let group = found.as_ref().ok().filter(|data| data.gid() != 0).map(|data| data.gid().to_string());

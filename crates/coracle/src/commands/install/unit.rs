@@ -4,10 +4,11 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-/// The account that a service of the system runs as.
+/// The account that the system service runs as.
 pub(super) const ACCOUNT: &str = "coracle";
 
-/// It does not wait for the network, since pods start without one, and it is never given up.
+/// The unit does not wait for the network to be online, since pods start without it, and has no restart
+/// limit.
 const HEAD: &str = "\
 # Written by `coracle agent install`, which replaces this file. Make changes with `systemctl edit`.
 [Unit]
@@ -16,7 +17,7 @@ After=network.target
 StartLimitIntervalSec=0
 ";
 
-/// What needs neither privileges nor namespaces, and so holds for a user's service too.
+/// Settings that need neither privileges nor namespaces, and so also apply to a user service.
 const COMMON_SETTINGS: &str = "\
 Restart=always
 RestartSec=2
@@ -34,7 +35,7 @@ SystemCallErrorNumber=EPERM
 # Not RestrictSUIDSGID: it takes openat2 away, which keeps guests inside their volumes.
 ";
 
-/// The one capability is for the gateway's ports 80 and 443.
+/// Hardening for the system service. The single capability lets the gateway bind ports 80 and 443.
 const SYSTEM_SETTINGS: &str = "\
 CapabilityBoundingSet=CAP_NET_BIND_SERVICE
 AmbientCapabilities=CAP_NET_BIND_SERVICE
@@ -52,29 +53,29 @@ ProtectKernelModules=yes
 ProtectKernelTunables=yes
 ";
 
-/// A service.
+/// A systemd service unit.
 pub(super) struct Unit<'a> {
     /// The program and its arguments.
     pub(super) command: Vec<String>,
     /// The file with the token.
     pub(super) environment: &'a Path,
-    /// Seconds that it may take to stop.
+    /// `TimeoutStopSec`.
     pub(super) stop_timeout_s: u64,
-    /// `None` for a user's.
+    /// `None` for a user service.
     pub(super) system: Option<Sandbox<'a>>,
 }
 
-/// What a service of the system gets of the machine.
+/// The paths and devices that the system service may access.
 pub(super) struct Sandbox<'a> {
     /// `None` is `/var/lib/coracle`.
     pub(super) data_dir: Option<&'a Path>,
-    /// Read by systemd, since the account may not.
+    /// Passed with `LoadCredential`, since the service account cannot read it.
     pub(super) kubeconfig: Option<&'a Path>,
     pub(super) readable: Vec<&'a Path>,
     pub(super) writable: Vec<&'a Path>,
-    /// With whether each is read-only.
+    /// Device paths, each with a read-only flag.
     pub(super) devices: Vec<(&'a Path, bool)>,
-    /// Of the devices.
+    /// The groups that own the devices.
     pub(super) groups: Vec<String>,
 }
 
@@ -102,7 +103,7 @@ impl Unit<'_> {
         Ok(format!("{HEAD}{mounts}\n[Service]\n{lines}\n{hardening}\n[Install]\nWantedBy={target}\n"))
     }
 
-    /// The target that starts it.
+    /// The `WantedBy` target.
     pub(super) fn target(&self) -> &'static str {
         if self.system.is_some() { "multi-user.target" } else { "default.target" }
     }
@@ -115,7 +116,8 @@ impl Sandbox<'_> {
             None => lines.extend([format!("StateDirectory={ACCOUNT}"), "StateDirectoryMode=0700".to_owned()]),
             Some(dir) => {
                 let dir = quote_path(dir)?;
-                // Outside of the sandbox, which is made anew for the next command and finds the directory then.
+                // `+` runs this outside the sandbox. The next command gets a fresh sandbox, which sees the
+                // directory.
                 lines.push(format!(
                     "ExecStartPre=+install -d -m 0700 -o {ACCOUNT} {}",
                     dir.replace('$', "$$")
@@ -146,7 +148,7 @@ impl Sandbox<'_> {
     }
 }
 
-/// One word of a setting (systemd.syntax(7)), without specifiers.
+/// Quotes one word of a setting (systemd.syntax(7)) and escapes `%` specifiers.
 fn quote(word: &str) -> Result<String> {
     ensure!(!word.contains(char::is_control), "{word:?} cannot be written into a unit");
     let word = word.replace('%', "%%");
@@ -159,7 +161,7 @@ fn quote_path(path: &Path) -> Result<String> {
     quote(&path.to_string_lossy())
 }
 
-/// The value of a setting that takes no quotes.
+/// Escapes a path for a setting that does not support quoting.
 fn unquoted_path(path: &Path) -> Result<String> {
     let text = path.to_string_lossy();
     ensure!(

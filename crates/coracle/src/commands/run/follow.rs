@@ -1,4 +1,4 @@
-//! Follows an application from its objects to its first answer, and says on the way what it waits for.
+//! Waits until a deployed application responds, reporting what it is waiting for.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::objects::{Application, NAME_LABEL};
 
-/// The pause between two looks is a tenth of the time so far, within these.
+/// The poll interval is a tenth of the elapsed time, clamped to this range.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// What passes sooner is not worth a line.
+/// No progress is printed before this much time has passed.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
-/// How long [`Stage::Stuck`] is given to pass.
+/// How long [`Stage::Stuck`] may persist before the command fails.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Reasons for which a container waits that more waiting does not fix.
+/// Container waiting reasons that are treated as permanent failures.
 const FATAL_REASONS: [&str; 5] = [
     "CrashLoopBackOff",
     "ImagePullBackOff",
@@ -32,17 +32,17 @@ const FATAL_REASONS: [&str; 5] = [
     "CreateContainerConfigError",
 ];
 
-/// How far an application is.
+/// The rollout state of an application.
 enum Stage {
-    /// For what.
+    /// Waiting for the described condition.
     Waiting(String),
-    /// For something that does not come by itself, unless that was said of an earlier run.
+    /// Blocked on something that will not resolve by itself, unless the report is from an earlier run.
     Stuck(String),
-    /// At these URLs.
+    /// Serving at these URLs.
     Serving(Vec<String>),
 }
 
-/// The URLs of an application, once the pods of `image` have replaced all others and a gateway leads to them.
+/// Waits until `image` is rolled out and a gateway routes to it. Returns the application's URLs.
 pub(super) async fn until_serving(
     client: &kube::Client,
     application: &Application<'_>,
@@ -107,7 +107,7 @@ async fn current_stage(client: &kube::Client, application: &Application<'_>, ima
     Ok(Stage::Serving(urls.collect()))
 }
 
-/// `None` where the application has its certificate, or asks for none.
+/// Returns `None` if the application has its certificate or does not need one.
 async fn certificate_stage(
     client: &kube::Client,
     application: &Application<'_>,
@@ -129,7 +129,7 @@ async fn certificate_stage(
     }))
 }
 
-/// As `kubectl rollout status` decides it.
+/// Whether the rollout is complete, by the rules of `kubectl rollout status`.
 fn is_rolled_out(deployment: &Deployment) -> bool {
     let status = deployment.status.clone().unwrap_or_default();
     let desired = deployment.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
@@ -138,10 +138,10 @@ fn is_rolled_out(deployment: &Deployment) -> bool {
         && counts.iter().all(|it| it.unwrap_or(0) == desired)
 }
 
-/// What a rollout waits for.
+/// Describes what the rollout is waiting for.
 ///
 /// # Errors
-/// When it would wait in vain.
+/// If a container is waiting for one of the `FATAL_REASONS`.
 fn rollout_blocker(deployment: &Deployment, pods: &[Pod], image: &str) -> Result<String> {
     let conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
     if let Some(failure) =
@@ -174,7 +174,7 @@ fn rollout_blocker(deployment: &Deployment, pods: &[Pod], image: &str) -> Result
     }
 }
 
-/// The reason for which a container waits, and a sentence.
+/// Returns a waiting container's reason and a message.
 fn waiting_reason(container: &ContainerStatus) -> Option<(&str, String)> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let message = match container.last_state.as_ref().and_then(|state| state.terminated.as_ref()) {
@@ -184,7 +184,7 @@ fn waiting_reason(container: &ContainerStatus) -> Option<(&str, String)> {
     Some((waiting.reason.as_deref()?, message))
 }
 
-/// Where the first gateway with both ports open answers without TLS, and its port with it.
+/// Returns the HTTP address and HTTPS port of the first gateway that has both ports open.
 fn gateway_ports(ingress: &Ingress) -> Option<(SocketAddr, u16)> {
     ingress.status.as_ref()?.load_balancer.as_ref()?.ingress.iter().flatten().find_map(|node| {
         let mut open = node
@@ -197,8 +197,8 @@ fn gateway_ports(ingress: &Ingress) -> Option<(SocketAddr, u16)> {
     })
 }
 
-/// Asks a gateway for `/`; what it says if it answers itself. Any answer of the application will do, and so does a
-/// gateway that cannot be reached from here.
+/// Requests `/` and returns the body if the gateway generated the response itself. Returns `None` if the
+/// application responded or the gateway is unreachable from here.
 async fn probe_gateway(gateway: SocketAddr, host: &str) -> Result<Option<String>> {
     let Ok(Ok(mut stream)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(gateway)).await else {
         eprintln!("the pods are ready, but the gateway at {gateway} cannot be reached from this machine");
@@ -207,7 +207,7 @@ async fn probe_gateway(gateway: SocketAddr, host: &str) -> Result<Option<String>
     let request =
         format!("GET / HTTP/1.1\r\nhost: {host}\r\nuser-agent: coracle-run\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.context("asking the gateway")?;
-    // The gateway's own answers are short, and come in one piece.
+    // The gateway's own responses are short and arrive in one read.
     let mut response = Vec::with_capacity(4096);
     stream.read_buf(&mut response).await.context("asking the gateway")?;
     let response = String::from_utf8_lossy(&response);

@@ -1,5 +1,5 @@
-//! `coracle run`: from a module or an image to an address. It makes ordinary objects by server-side apply, so that
-//! running it again changes only what differs, and kubectl can take over from there.
+//! `coracle run`: deploys a module or image and prints its URL. It creates ordinary objects with server-side
+//! apply, so a rerun changes only what differs and kubectl can take over.
 
 mod follow;
 mod objects;
@@ -21,7 +21,7 @@ use super::shutdown_signal;
 use crate::cli::{DryRun, Output, RunArgs};
 use crate::images::{open_images, puller, use_cluster_registry};
 
-/// How often a watched file is looked at. It is taken when it was the same twice, so not while it is written.
+/// Poll interval for a watched file. It must be unchanged across two polls, to avoid reading a partial write.
 const WATCH_PERIOD: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(arguments: RunArgs) -> Result<()> {
@@ -63,8 +63,8 @@ struct Deployer<'a> {
 }
 
 impl Deployer<'_> {
-    /// Deploys each version of a file. One that fails is reported and the one before goes on serving; a newer one does
-    /// not wait for either.
+    /// Redeploys whenever the file changes. A failure is reported and leaves the previous version serving. A
+    /// newer version cancels the deployment in progress.
     async fn watch(&self, file: &Path) {
         let mut deployed = version(file);
         loop {
@@ -94,7 +94,7 @@ impl Deployer<'_> {
             let pushed = self.registry.push_module(module.into(), &image, &self.credentials, &progress).await;
             pushed.with_context(|| format!("pushing {image}"))?;
         }
-        // First as a dry run, so that a mistake in one leaves none behind.
+        // Dry-run all objects first, so that an invalid one does not leave the others behind.
         for options in ["&dryRun=All", ""] {
             for object in &objects {
                 self.apply(object, options).await?;
@@ -107,10 +107,10 @@ impl Deployer<'_> {
         Ok(out.flush()?)
     }
 
-    /// The older Ingress would go on answering for a host.
+    /// Fails if another Ingress already serves one of the hosts, since the older one would win.
     async fn check_hosts(&self) -> Result<()> {
         let Application { namespace, name, hosts, .. } = &self.application;
-        // Who may not see other namespaces learns of it by an event.
+        // A user who cannot list all namespaces learns of the conflict from an Event.
         let Ok(ingresses) = Api::<Ingress>::all(self.client.clone()).list(&ListParams::default()).await
         else {
             return Ok(());
@@ -126,7 +126,7 @@ impl Deployer<'_> {
     }
 
     async fn check_owner(&self, object: &Value) -> Result<()> {
-        // Other failures are those of applying it too, and are told then.
+        // Errors other than NotFound recur on apply and are reported then.
         let Ok(existing) =
             self.client.request_text(http::Request::get(self.path(object)).body(Vec::new())?).await
         else {
@@ -166,7 +166,7 @@ fn kind(object: &Value) -> &str {
     object["kind"].as_str().unwrap_or_default()
 }
 
-/// A module's tag is made of its content, so that a changed one is rolled out and the same one is not.
+/// Returns the image reference. A module is tagged by its digest, so only a changed one triggers a rollout.
 fn image(application: &Application<'_>, arguments: &RunArgs, module: Option<&[u8]>) -> String {
     let Some(module) = module else { return arguments.source.clone() };
     let digest = coracle_images::Digest::of(module).to_hex();
@@ -194,7 +194,7 @@ fn print(objects: &[Value], output: Output) -> Result<()> {
     Ok(std::io::stdout().write_all(text.as_bytes())?)
 }
 
-/// What tells one version of a file from the next; `None` while it is not there.
+/// A file's modification time and size; `None` while it does not exist.
 type FileVersion = Option<(SystemTime, u64)>;
 
 fn version(file: &Path) -> FileVersion {

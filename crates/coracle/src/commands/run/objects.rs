@@ -5,14 +5,14 @@ use serde_json::{Value, json};
 
 use crate::cli::{Issuer, RunArgs};
 
-/// The label that all its objects and pods have.
+/// The label set on all of an application's objects and pods.
 pub(super) const NAME_LABEL: &str = "app.kubernetes.io/name";
-/// The label, and its value, by which its objects are told from others of the same name.
+/// The label and value that mark objects as created by `coracle run`.
 pub(super) const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "coracle-run");
-/// Bytes of a Service's name.
+/// Maximum length of a Service name.
 const NAME_BYTES_MAX: usize = 63;
 
-/// What the command line says, with its defaults.
+/// The application described by the command line, with defaults applied.
 pub(super) struct Application<'a> {
     pub(super) name: String,
     pub(super) namespace: String,
@@ -42,7 +42,7 @@ impl<'a> Application<'a> {
         [self.deployment(image), self.service(), self.ingress()]
     }
 
-    /// The Secret of its certificate, if it asks for one.
+    /// The name of the TLS Secret, if a certificate was requested.
     pub(super) fn secret_name(&self) -> Option<String> {
         self.arguments.issuer.map(|_| format!("{}-tls", self.name))
     }
@@ -63,7 +63,7 @@ impl<'a> Application<'a> {
             container["args"] = json!(arguments);
         }
         let labels = json!({NAME_LABEL: self.name});
-        // Beside some hundred Services their variables are more than many programs have room for.
+        // With hundreds of Services, the service link variables are too large for many programs.
         let spec = json!({"containers": [container], "enableServiceLinks": false});
         let template = json!({"metadata": {"labels": labels}, "spec": spec});
         let mut deployment = self.object(

@@ -1,5 +1,5 @@
-//! `coracle upgrade`: of a cluster in waves, or of this machine alone. Each machine checks and tries a release by itself
-//! ([`crate::upgrade`]); this command only says when.
+//! `coracle upgrade`: upgrades a cluster in waves, or only this machine. Each machine verifies and trial-runs
+//! the release itself ([`crate::upgrade`]); this command only triggers that.
 
 mod waves;
 
@@ -16,7 +16,7 @@ use crate::upgrade::staging::{self, TrialRequest};
 use crate::upgrade::state::Releases;
 use crate::upgrade::wire::TrialCriteria;
 
-/// How often an outcome is looked for.
+/// How often to poll for an outcome.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(arguments: UpgradeArgs) -> Result<()> {
@@ -33,7 +33,7 @@ pub(super) async fn run(arguments: UpgradeArgs) -> Result<()> {
     if arguments.local { local(&arguments, request).await } else { waves::run(&arguments, request).await }
 }
 
-/// The list of the release in `folder`, and its signature.
+/// Reads the checksum file of the release in `folder`, and its signature.
 fn read_release(folder: &Path) -> Result<(Vec<u8>, String)> {
     let read = |name: &str| {
         std::fs::read(folder.join(name))
@@ -72,7 +72,7 @@ async fn local(arguments: &UpgradeArgs, request: TrialRequest) -> Result<()> {
     Ok(())
 }
 
-/// The process that runs on a data directory.
+/// Returns the process that holds the data directory's lock, if any.
 fn lock_holder(data_dir: &Path) -> Result<Option<Pid>> {
     match datadir::lock(data_dir) {
         Ok(_) => Ok(None),

@@ -1,5 +1,6 @@
-//! An upgrade of a cluster: masters one by one, then one node, then the others in waves; a rollback takes nodes first.
-//! The first failure ends it. Nodes that are away get their order last, and carry it out when they return.
+//! Rolling upgrade of a cluster: masters one by one, then a canary node, then the rest in waves. A rollback
+//! does nodes first. The first failure stops it. Offline nodes get their order last and execute it when they
+//! reconnect.
 
 use std::path::Path;
 
@@ -20,13 +21,13 @@ use crate::upgrade::staging::TrialRequest;
 use crate::upgrade::transfer;
 use crate::upgrade::wire::{self, Action, Order, Phase, Report};
 
-/// Requests for the machines of one wave that are under way at the same time.
+/// Maximum number of concurrent API requests within a wave.
 const REQUESTS_MAX: usize = 16;
 
 /// A master or a node that takes part in upgrades.
 #[derive(Debug, Clone)]
 struct Machine {
-    /// Of its object.
+    /// The name of its Node, or of its ConfigMap for a master.
     name: String,
     is_master: bool,
     is_offline: bool,
@@ -88,7 +89,7 @@ fn print_status(machines: &[Machine]) {
     }
 }
 
-/// Checks the release in `folder` as far as that needs no key, and pushes it.
+/// Checks the release in `folder`, except for its signature, and pushes it to the registry.
 async fn publish(client: &kube::Client, folder: &Path, machines: &[Machine]) -> Result<Action> {
     let (checksums, signature) = read_release(folder)?;
     let mut tarballs = release::tarballs(&checksums);
@@ -141,7 +142,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// All that report a version.
+    /// Lists all masters and nodes that report a version.
     async fn machines(&self, arguments: &UpgradeArgs) -> Result<Vec<Machine>> {
         let mut all = Vec::new();
         for master in self.masters.list_metadata(&ListParams::default().labels(wire::MASTER_LABEL)).await? {
@@ -197,7 +198,7 @@ impl Cluster {
         stream::iter(writes).buffer_unordered(REQUESTS_MAX).try_collect().await
     }
 
-    /// Waits until all have carried out the order or failed, and prints that.
+    /// Waits until every machine has completed or failed the order, and reports the results.
     async fn wait_for_outcomes(&self, order: &Order, mut waiting: Vec<&Machine>) -> Result<()> {
         let mut failures = Vec::new();
         while !waiting.is_empty() {
@@ -222,7 +223,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// None also while the master that is asked restarts.
+    /// Fetches a machine's report. Also `None` if the request fails, as it does while a master restarts.
     async fn fetch_report(&self, machine: &Machine) -> Option<Report> {
         let meta = match machine.is_master {
             true => self.masters.get_metadata(&machine.name).await.ok()?.metadata,

@@ -1,4 +1,4 @@
-//! Devices that nobody can reach: behind routers, on bad links, behind a proxy. They are used as people use them,
+//! Tests of devices without inbound connectivity: behind NAT, on lossy links, behind a proxy. They are driven
 //! with kubectl.
 
 mod network;
@@ -16,7 +16,8 @@ use self::network::{Home, sh};
 use crate::failover::in_own_network;
 use crate::{Process, coracle, output, spawn_until_line};
 
-/// Longest wait. TCP doubles its pauses with each loss, so on the worst link here a request can take a minute.
+/// TCP doubles its retransmission timeout with each loss, so on the worst link here a request can take a
+/// minute.
 const TIMEOUT: Duration = Duration::from_secs(240);
 const TOOLBOX: &str = "coracle.local/samples/toolbox:latest";
 
@@ -25,7 +26,7 @@ fn may_run(name: &str) -> bool {
         && in_own_network(&format!("edge::{name}"))
 }
 
-/// Tries until it works.
+/// Retries `attempt` until it succeeds.
 fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
     let started_at = Instant::now();
     loop {
@@ -50,7 +51,7 @@ fn containing(text: String, part: &str) -> Result<(), String> {
     if text.contains(part) { Ok(()) } else { Err(text) }
 }
 
-/// kubectl, for the master that keeps its state here.
+/// kubectl for the master with this data directory.
 struct Kubectl(PathBuf);
 
 impl Kubectl {
@@ -101,7 +102,8 @@ impl Kubectl {
         until("pods to be ready", || self.run("wait --for=condition=Ready pods --all --timeout=10s"));
     }
 
-    /// A pod of one node asks the Service of another by its name. So this needs the kubelet of the first too.
+    /// Fetches the Service of node `to` by name from a pod on `from`. Uses exec, so it also needs the kubelet
+    /// of `from`.
     fn fetch(&self, from: &str, to: &str) -> Result<(), String> {
         let response = self.run(&format!("exec box-{from} -- wget -q -T 15 -O - http://web-{to}/"))?;
         containing(response, &format!("web-{to}"))
@@ -111,7 +113,7 @@ impl Kubectl {
         until(&format!("{from} to reach {to}"), || self.fetch(from, to));
     }
 
-    /// What changes when a pod is replaced, is about to be, or starts again.
+    /// Returns a pod listing that changes if a pod is replaced, terminating or restarted.
     fn pods(&self) -> String {
         let columns = ":.metadata.uid,:.metadata.deletionTimestamp,:.status.containerStatuses[0].state,\
             :.status.containerStatuses[0].restartCount";
@@ -119,7 +121,7 @@ impl Kubectl {
     }
 }
 
-/// An agent on the device of a home, which has joined by `url`.
+/// Builds the command for an agent on a home's device that joins through `url`.
 fn device(home: &Home, dir: &Path, name: &str, (url, token): (&str, &str)) -> Command {
     let mut agent = home.device.command(env!("CARGO_BIN_EXE_coracle"));
     agent.args(["agent", "--compile-on-master", "--node-name", name, "--server", url, "--token", token]);
@@ -127,7 +129,7 @@ fn device(home: &Home, dir: &Path, name: &str, (url, token): (&str, &str)) -> Co
     agent
 }
 
-/// Masters at these addresses, and a token for agents.
+/// Starts masters at these addresses. Also returns an agent join token.
 fn masters(dir: &Path, addresses: &[&str], first_url: &str) -> (Vec<(Process, Kubectl)>, String) {
     let first = dir.join("master-0");
     let start = |(index, address): (usize, &&str)| {
@@ -155,7 +157,7 @@ fn devices_behind_routers_are_nodes_like_others() {
     let agents = [
         coracle(&dir.path().join("near"), &near),
         device(&homes[0], dir.path(), "a", (url, &token)),
-        // The two devices are at different masters.
+        // The two devices connect to different masters.
         device(&homes[1], dir.path(), "b", ("https://192.0.2.2:443", &token)),
     ];
     let _agents = agents.map(|agent| spawn_until_line(agent, "node ").0);
@@ -178,7 +180,7 @@ fn devices_behind_routers_are_nodes_like_others() {
     kubectl.connects("b", "a");
     assert_eq!(kubectl.pods(), pods);
 
-    // A device whose Node is deleted is cut off, from the relay and from the node that it has dialled itself.
+    // Deleting a device's Node cuts off both its relay and the direct tunnel that it dialled.
     kubectl.connects("b", "near");
     let own_port = |port: u16| {
         run(homes[1].device.command("curl").args(["-fsS", "-m", "3", &format!("http://127.0.0.1:{port}/")]))
@@ -207,7 +209,7 @@ fn kubelets_answer(kubectl: &Kubectl, dir: &Path) {
 }
 
 fn pods_reach_each_other(kubectl: &Kubectl, homes: &[Home; 2]) {
-    // Masters, pods and images have all come through one connection, and no port is open.
+    // API, pod and image traffic all shared one connection, and no port is listening.
     for home in homes {
         assert_eq!((home.sockets("established").len(), home.sockets("listening")), (1, Vec::new()));
     }
@@ -216,7 +218,7 @@ fn pods_reach_each_other(kubectl: &Kubectl, homes: &[Home; 2]) {
     }
     let has_direct_tunnel =
         |home: &Home| containing(format!("{:?}", home.sockets("established")), "192.0.2.10:");
-    // The first was asked through a master, and has dialled back.
+    // The first device was contacted through a master and dialled back.
     until("direct tunnels", || homes.iter().try_for_each(has_direct_tunnel));
 
     let curl = |url| ["-fsS", "-m", "10", url];
@@ -321,7 +323,7 @@ fn masters_are_reached_over_ipv6_and_through_a_proxy() {
     kubectl.connects("near", "a");
 }
 
-/// Serves one `CONNECT` of a client that knows the password.
+/// Serves one `CONNECT` request with basic authentication.
 fn tunnel(client: TcpStream) -> std::io::Result<()> {
     let mut from_client = BufReader::new(client.try_clone()?);
     let head: Vec<String> =

@@ -1,5 +1,5 @@
-//! Homes with a router and a device each, as network namespaces. The test's own namespace is the internet, and has
-//! the masters.
+//! Simulated home networks, each with a router and a device in network namespaces. The test's own namespace
+//! acts as the internet and hosts the masters.
 //!
 //! ```text
 //! device 192.168.1.2 ── router (NAT) 198.51.N.2 ── delay.py ── 198.51.N.1 the internet, 192.0.2.0/24
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::{Process, spawn_until_line};
 
-/// A router lets out what its home sends, and lets in only the answers.
+/// NAT rules: allow outbound traffic and only the replies inbound.
 const ROUTER_RULES: &str = "
     table ip router {
         chain out { type nat hook postrouting priority 100; oifname wan masquerade; }
@@ -43,14 +43,14 @@ impl Namespace {
         self.0.0.id()
     }
 
-    /// A program that runs inside.
+    /// Builds a command that runs in the namespace.
     pub(super) fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/proc/{}/ns/net", self.pid())).arg(program);
         command
     }
 
-    /// What a shell script prints inside.
+    /// Runs a shell script in the namespace and returns its output.
     pub(super) fn sh(&self, script: &str) -> String {
         let output = self.command("sh").args(["-ec", script]).output().unwrap();
         assert!(output.status.success(), "{script}: {output:?}");
@@ -67,7 +67,7 @@ pub(super) struct Home {
 }
 
 impl Home {
-    /// Each home needs a number of its own.
+    /// `n` must be unique per home.
     pub(super) fn new(n: u8) -> Self {
         let (device, router) = (Namespace::new(), Namespace::new());
         sh(&format!(
@@ -96,7 +96,7 @@ impl Home {
         Self { number: n, device, router, wire }
     }
 
-    /// The router forgets the connections that are open now, and drops their packets without a word.
+    /// Simulates lost NAT mappings: silently drops the packets of all currently open connections.
     pub(super) fn drop_mappings(&self) {
         let ports: Vec<String> = self.sockets("established").into_iter().map(|(own, _)| own).collect();
         let ports: Vec<&str> = ports.iter().filter_map(|own| Some(own.rsplit_once(':')?.1)).collect();
@@ -106,7 +106,7 @@ impl Home {
         ));
     }
 
-    /// The router gets another address from its provider, and the device another from the router.
+    /// Changes the router's public address and the device's private one.
     pub(super) fn change_addresses(&self) {
         let n = self.number;
         self.router.sh(&format!(
@@ -115,7 +115,7 @@ impl Home {
         self.device.sh("ip address flush dev eth0; ip address add 192.168.1.3/24 dev eth0; ip route add default via 192.168.1.1");
     }
 
-    /// From now on so many of a hundred packets are lost, in each direction.
+    /// Sets the packet loss in each direction.
     pub(super) fn set_loss(&self, percent: u8) {
         self.router.sh("nft flush chain ip router faults");
         if percent > 0 {
@@ -126,12 +126,12 @@ impl Home {
         }
     }
 
-    /// From now on a round trip takes so much longer.
+    /// Sets the added round-trip latency.
     pub(super) fn set_latency(&mut self, round_trip: Duration) {
         writeln!(self.wire.0.stdin.as_mut().unwrap(), "{}", round_trip.as_secs_f64() / 2.0).unwrap();
     }
 
-    /// The device's TCP sockets in this state, but for those of its loopback: own address, and the peer's.
+    /// Returns the local and peer addresses of the device's non-loopback TCP sockets in this state.
     pub(super) fn sockets(&self, state: &str) -> Vec<(String, String)> {
         let listed = self.device.sh(&format!("ss -Htn state {state}"));
         let pairs = listed.lines().filter_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {

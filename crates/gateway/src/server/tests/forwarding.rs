@@ -1,4 +1,4 @@
-//! Requests and answers on their way: protocols, streams, retries, timeouts, and what is told of them.
+//! Forwarding: protocols, streaming, retries, timeouts and telemetry.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ async fn connections_are_kept_on_both_sides_and_survive_being_idle() {
     assert_eq!(forwarded, ["a:81", "81", "http"].map(Some));
     read_until(&mut stream, "\nend").await;
     assert_eq!(gateway.seen.connections.load(Ordering::Relaxed), 1);
-    // Long enough to be taken from hyper: once within a head, once between two.
+    // Idle long enough to be taken back from hyper: once within a head, once between requests.
     for rest in ["TP/1.1\r\nhost: a\r\n\r\n", "GET /4 HTTP/1.1\r\nhost: a\r\n\r\n"] {
         tokio::time::sleep(Duration::from_millis(2500)).await;
         stream.write_all(rest.as_bytes()).await.unwrap();

@@ -1,5 +1,5 @@
-//! A gateway on real sockets before a backend of the test's, without a cluster. Clients write bytes, so that they can
-//! say what no library would.
+//! Runs a gateway on real sockets in front of a test backend, without a cluster. Clients write raw bytes, so
+//! they can send requests that no library would.
 
 mod attacks;
 mod forwarding;
@@ -52,7 +52,7 @@ struct Seen {
 }
 
 impl Gateway {
-    /// With one route, for every request.
+    /// Starts a gateway with one catch-all route.
     async fn with_rule(rule: Rule) -> Self {
         Self::start(vec![route(Host::Any, PathMatch::default(), rule)], Settings::default()).await
     }
@@ -100,7 +100,7 @@ impl Gateway {
         TcpStream::connect(self.http).await.unwrap()
     }
 
-    /// All that comes back for these bytes until the connection closes.
+    /// Sends raw bytes and reads until the connection closes.
     async fn send(&self, request: &str) -> String {
         let mut stream = self.connect().await;
         // A refusal may come before all is written.
@@ -108,7 +108,7 @@ impl Gateway {
         read_to_end(&mut stream).await
     }
 
-    /// The answer to a GET; `headers` are whole lines.
+    /// Sends a GET and returns the response; `headers` are whole lines.
     async fn get(&self, host: &str, path: &str, headers: &str) -> String {
         self.send(&format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n{headers}connection: close\r\n\r\n")).await
     }
@@ -177,7 +177,7 @@ fn status(answer: &str) -> u16 {
     answer.get(9..12).and_then(|code| code.parse().ok()).unwrap_or_else(|| panic!("no status in {answer:?}"))
 }
 
-/// The first line of an answer that begins with the name: of its own head, or of the request that it echoes.
+/// The first value of the header `name`, in the response head or the echoed request.
 fn field<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
     answer.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
 }

@@ -1,10 +1,10 @@
-//! Which route a request has, and what filters make of it.
+//! Route matching and filters.
 
 use coracle_plan::gateway::table::{Cors, Filter, PathChange, Redirect};
 
 use super::*;
 
-/// A rule that answers with its name.
+/// A rule that redirects to its name.
 fn named(name: &str) -> Rule {
     Rule { filters: vec![Filter::RedirectTo { url: name.into(), status: 302 }], ..Rule::default() }
 }

@@ -1,4 +1,4 @@
-//! Public keys of those who sign: ECDSA (what cosign makes), Ed25519 and RSA.
+//! Signature verification keys: ECDSA (cosign's default), Ed25519 and RSA.
 
 use ring::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use rustls::pki_types::SubjectPublicKeyInfoDer;
@@ -13,7 +13,7 @@ const P384: &[Algorithm] = &[&signature::ECDSA_P384_SHA256_ASN1, &signature::ECD
 const ED25519: &[Algorithm] = &[&signature::ED25519];
 const RSA: &[Algorithm] = &[&signature::RSA_PKCS1_2048_8192_SHA256];
 
-/// A key, and how signatures by it are made.
+/// A public key and its signature algorithms.
 pub(super) struct PublicKey {
     bytes: Vec<u8>,
     algorithms: &'static [Algorithm],
@@ -23,7 +23,7 @@ impl PublicKey {
     /// Every key in a PEM text.
     ///
     /// # Errors
-    /// When there is none, or one of an unknown sort.
+    /// If there is no key, or one of an unsupported type.
     pub(super) fn from_pem(pem: &[u8]) -> Result<Vec<Self>, String> {
         let found = SubjectPublicKeyInfoDer::pem_slice_iter(pem);
         let keys: Vec<Self> = found

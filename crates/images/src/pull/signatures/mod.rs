@@ -1,5 +1,5 @@
-//! Whose signature an image needs, and whether it has it: cosign's signatures, checked with given
-//! public keys and without asking anybody but the image's registry.
+//! Image signature policy: verifies cosign signatures with configured public keys, contacting only the
+//! image's registry.
 //!
 //! The policy file is that of podman, CRI-O and skopeo (containers-policy.json(5)):
 //!
@@ -16,10 +16,9 @@
 //! }
 //! ```
 //!
-//! The most precise scope counts: `host/path:tag`, `host/path`, what is before each slash,
-//! `*.example`, then `""`, then `default`. All its requirements must hold. Of their types there are
-//! `insecureAcceptAnything`, `reject` and `sigstoreSigned` with keys; others (GPG, certificates of
-//! Fulcio, Rekor's log) are refused when the file is read. The file is read at each pull.
+//! The most specific scope applies: `host/path:tag`, `host/path`, each parent path, `*.example`, `""`, then
+//! `default`. All its requirements must hold. Supported types are `insecureAcceptAnything`, `reject` and
+//! `sigstoreSigned` with keys; others (GPG, Fulcio, Rekor) are a parse error. The file is read on every pull.
 
 mod key;
 mod policy;
@@ -37,17 +36,17 @@ use crate::{Digest, Reference};
 use key::PublicKey;
 use policy::{Identity, Policy, Requirement};
 
-/// Where a signature is, among the annotations of its layer.
+/// The layer annotation that holds a signature.
 const SIGNATURE: &str = "dev.cosignproject.cosign/signature";
-/// What a signature says that it is.
+/// The required `type` of a signature's payload.
 const TYPE: &str = "cosign container image signature";
 /// Signatures of one image that are looked at; more are ignored.
 const SIGNATURES_MAX: usize = 32;
 
-/// The policy does not let an image in.
+/// The signature policy does not admit an image.
 #[derive(Debug, thiserror::Error)]
 pub enum SignatureError {
-    /// The policy itself cannot be used; then no image is let in.
+    /// The policy is unusable, so no image is admitted.
     #[error("the image policy {file} cannot be used: {problem}")]
     Policy {
         /// Its file.
@@ -55,7 +54,7 @@ pub enum SignatureError {
         /// What is wrong with it.
         problem: String,
     },
-    /// Images like this one are not wanted.
+    /// A `reject` requirement applies to the image.
     #[error("the image policy rejects {0}")]
     Rejected(String),
     /// There is no signature by one of the keys.
@@ -68,7 +67,7 @@ pub enum SignatureError {
     },
 }
 
-/// Lets the manifest `digest` of an image pass, or says why not.
+/// Checks the image with manifest `digest` against the policy.
 pub(crate) async fn check(
     inner: &Inner,
     session: &Session,
@@ -105,7 +104,7 @@ struct SignedPayload {
     signature: Vec<u8>,
 }
 
-/// Everything that cosign has put beside an image.
+/// Fetches an image's cosign signatures.
 async fn fetch(session: &Session, digest: Digest) -> Result<Vec<SignedPayload>, RegistryError> {
     let tag = format!("sha256-{}.sig", digest.to_hex());
     let body = match session.manifest(&tag).await {
@@ -151,7 +150,7 @@ struct SignedImage {
     digest: String,
 }
 
-/// Whether one of the signatures is by one of the keys, for this image, under this name.
+/// Checks that some signature is by one of `keys`, for this digest and name.
 fn verify(
     found: &[SignedPayload],
     keys: &[PublicKey],

@@ -1,4 +1,4 @@
-//! The policy file as a value. Pure, except that keys may lie in files of their own.
+//! The parsed policy file. No I/O, except for reading key files.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::PublicKey;
 use crate::Reference;
 
-/// The transport that registries are.
+/// The transport name for registries.
 const DOCKER_TRANSPORT: &str = "docker";
 
 #[derive(Debug, Deserialize)]
@@ -47,7 +47,7 @@ pub(super) struct SigstoreSigned {
 #[derive(Debug, Deserialize)]
 #[serde(tag = "type", rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub(super) enum Identity {
-    /// The very name; for one with a digest, its repository. The default.
+    /// The exact reference, or only the repository when pulling by digest. The default.
     MatchRepoDigestOrExact,
     MatchExact,
     /// Any tag of the repository: what cosign signs unless told otherwise.
@@ -58,7 +58,7 @@ pub(super) enum Identity {
     ExactRepository {
         docker_repository: String,
     },
-    /// As the default, with another beginning of the name.
+    /// Like the default, after replacing `prefix` with `signed_prefix`.
     #[serde(rename = "remapIdentity")]
     Remap {
         prefix: String,
@@ -76,7 +76,7 @@ impl Policy {
         Ok(policy)
     }
 
-    /// What is wanted of an image, by the most precise scope.
+    /// Returns the requirements of the most specific matching scope.
     pub(super) fn requirements(&self, name: &Reference) -> &[Requirement] {
         let Some(scopes) = self.transports.get(DOCKER_TRANSPORT) else { return &self.default };
         let found = scopes_of(name).into_iter().find_map(|scope| scopes.get(&scope));
@@ -107,7 +107,7 @@ fn scopes_of(name: &Reference) -> Vec<String> {
 }
 
 impl SigstoreSigned {
-    /// The keys, those in files relative to the policy's folder.
+    /// Loads the keys. Paths are relative to `folder`, the policy's directory.
     pub(super) fn keys(&self, folder: &Path) -> Result<Vec<PublicKey>, String> {
         let mut keys = Vec::new();
         for path in self.key_path.iter().chain(&self.key_paths) {
@@ -128,7 +128,7 @@ impl Identity {
     pub(super) fn accepts(&self, name: &Reference, signed: &str) -> bool {
         let Ok(reference) = signed.parse::<Reference>() else { return false };
         let same_repository = |repository: &str| reference.repository() == repository;
-        // Parsing completes a name without a tag: one that was not there is not signed.
+        // Parsing defaults a missing tag, which must not count as signed.
         let has_tag = signed.rsplit_once(':').is_some_and(|(_, tag)| !tag.contains('/'));
         let exact = |expected: &Reference| has_tag && reference == *expected;
         let default = |name: &Reference| match name.digest() {

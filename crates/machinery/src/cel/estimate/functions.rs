@@ -1,5 +1,5 @@
-//! What operators and functions cost beside their arguments, and how large their results are: cel-go's figures for
-//! its own (`checker/cost.go` and its extensions), and kube-apiserver's for those of Kubernetes
+//! Costs (excluding arguments) and result sizes of operators and functions: cel-go's figures for its own
+//! (`checker/cost.go` and its extensions), and kube-apiserver's for those of Kubernetes
 //! (`pkg/cel/library/cost.go`).
 
 use cel::common::ast::operators;
@@ -7,22 +7,22 @@ use cel::common::ast::operators;
 use super::super::types::Type;
 use super::{LIST_COST, STRUCT_COST, Value};
 
-/// Steps that it takes to look at a character or a byte.
+/// The cost of traversing one character or byte.
 const TEXT_FACTOR: f64 = 0.1;
-/// Parts of a regular expression that a character of it makes.
+/// Estimated subexpressions per character of a regular expression.
 const REGEX_FACTOR: f64 = 0.25;
 /// Length of the longest regular expression that a name format is checked with.
 const NAME_FORMAT_REGEX: f64 = 128.0;
 /// Length of the longest name of a format.
 const FORMAT_NAME_MAX: u64 = 64;
-/// An authorizer's answer: there may be two of them in an expression.
+/// The cost of an authorization check; it allows two per expression.
 const CHECK_COST: u64 = 350_000;
-/// The most bytes that a number, a truth value or a time takes as text.
+/// Maximum length of a formatted number, boolean or time.
 const SCALAR_BYTES: u64 = 40;
 /// Bytes of the longest address.
 const ADDRESS_BYTES: u64 = 16;
 
-/// So many items or bytes, at least and at most.
+/// The minimum and maximum number of items or bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) struct Range {
     pub(super) min: u64,
@@ -37,7 +37,7 @@ impl Range {
         Self { min: count as u64, max: count as u64 }
     }
 
-    /// One of the two.
+    /// The range that covers both.
     pub(super) fn union(self, other: Self) -> Self {
         Self { min: self.min.min(other.min), max: self.max.max(other.max) }
     }
@@ -51,21 +51,21 @@ impl Range {
     }
 }
 
-/// What all of these may be as large as.
+/// The range that covers the sizes of all `values`.
 pub(super) fn union(values: &[Value<'_>]) -> Range {
     values.iter().map(Value::size).reduce(Range::union).unwrap_or(Range { min: 0, max: 0 })
 }
 
-/// Whether a value of a type is of one size always.
+/// Whether values of the type have a fixed size.
 pub(super) fn is_scalar(ty: &Type<'_>) -> bool {
     matches!(ty, Type::Bool | Type::Double | Type::Duration | Type::Int | Type::Timestamp | Type::Uint)
 }
 
-/// What a call comes to.
+/// The estimate for one call.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cost {
     pub(super) steps: u64,
-    /// Of its result, where that is known.
+    /// The size of the result, if known.
     pub(super) size: Option<Range>,
 }
 
@@ -79,7 +79,7 @@ impl Cost {
     }
 }
 
-/// Steps for so many units, of which each costs a part of one.
+/// `count * factor`, rounded up.
 #[expect(
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
@@ -90,12 +90,12 @@ fn scaled(count: u64, factor: f64) -> u64 {
     (count as f64 * factor).ceil() as u64
 }
 
-/// Steps to look through text.
+/// The cost of traversing a string.
 fn traversal_cost(size: Range) -> u64 {
     scaled(size.max, TEXT_FACTOR)
 }
 
-/// Steps to match text with a regular expression.
+/// The cost of matching a string against a regular expression.
 fn regex_cost(text: Range, regex: Range) -> u64 {
     traversal_cost(text.plus(Range::ONE)).saturating_mul(scaled(regex.max, REGEX_FACTOR))
 }
@@ -108,8 +108,8 @@ fn is_dynamic(ty: &Type<'_>) -> bool {
     matches!(ty, Type::Dyn | Type::Free)
 }
 
-/// What a call costs beside its receiver and its arguments. `space` is that of a function such as `sets.contains`, and
-/// `literal` gives an argument that is written as a number.
+/// Estimates a call, excluding its receiver and arguments. `namespace` is the `sets` of `sets.contains`;
+/// `literal` returns the argument at an index if it is an integer literal.
 pub(super) fn cost(
     name: &str,
     namespace: Option<&str>,
@@ -141,13 +141,13 @@ fn sets_cost(name: &str, arguments: &[Value<'_>]) -> Option<Cost> {
     Some(Cost::new(one.size().times(other.size()).max.saturating_mul(factor).saturating_add(1)))
 }
 
-/// A call that makes a list of so many items, each of which costs so many steps.
+/// A call that allocates a list of `count` items at `steps` each.
 fn allocation_cost(steps: u64, count: u64) -> Cost {
     Cost::new(count.saturating_mul(steps).saturating_add(LIST_COST + 1))
         .with_size(Range { min: count, max: count })
 }
 
-/// Operators, and functions that are called on nothing.
+/// Operators and global functions.
 fn function_cost(name: &str, arguments: &[Value<'_>]) -> Option<Cost> {
     let size = arguments.first()?.size();
     let cost = match (name, arguments) {
@@ -179,7 +179,8 @@ fn function_cost(name: &str, arguments: &[Value<'_>]) -> Option<Cost> {
         ("bytes", [operand]) if matches!(operand.ty, Type::String) => Cost::new(traversal_cost(size))
             .with_size(Range { min: size.min, max: size.max.saturating_mul(4) }),
         ("string" | "bytes", [operand]) if is_dynamic(&operand.ty) => Cost::new(traversal_cost(size).max(1)),
-        // kube-apiserver takes this text for unbounded, and refuses messages that name a number.
+        // kube-apiserver treats this string as unbounded and rejects message expressions that format a
+        // number.
         ("string", [operand]) if is_scalar(&operand.ty) => {
             Cost::new(1).with_size(Range { min: 1, max: SCALAR_BYTES })
         }
@@ -193,7 +194,7 @@ fn function_cost(name: &str, arguments: &[Value<'_>]) -> Option<Cost> {
     Some(cost)
 }
 
-/// Both may be text, lists or numbers.
+/// `+` on strings, lists or numbers.
 fn add_cost(one: &Value<'_>, other: &Value<'_>) -> Option<Cost> {
     let size = one.size().plus(other.size());
     let types = [&one.ty, &other.ty];
@@ -206,12 +207,12 @@ fn add_cost(one: &Value<'_>, other: &Value<'_>) -> Option<Cost> {
     Some(Cost::new(steps).with_size(size))
 }
 
-/// As far as the shorter of the two goes.
+/// A comparison traverses at most the shorter operand.
 fn comparison_cost(one: &Value<'_>, other: &Value<'_>) -> Cost {
     Cost::new(scaled(one.size().max.min(other.size().max), TEXT_FACTOR))
 }
 
-/// Whether two values of one of Kubernetes' types are equal.
+/// `==` on two values of a Kubernetes library type.
 fn opaque_equality_cost(one: &Type<'_>, other: &Type<'_>) -> Option<Cost> {
     match (one, other) {
         (Type::Named("type" | "JSONPatch" | "Object"), _) => None,
@@ -230,7 +231,7 @@ fn sort_cost(by: &Value<'_>) -> Cost {
     Cost::new(scaled(squared.max, factor).saturating_add(LIST_COST + 1)).with_size(squared)
 }
 
-/// Functions that are called on a value.
+/// Member functions.
 fn method_cost(
     name: &str,
     receiver: &Value<'_>,
@@ -267,7 +268,7 @@ fn method_cost(
         ("join", separator) => join_cost(receiver, separator),
         ("isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf", _) => scan_cost(receiver),
         ("containsIP", Some(other)) | ("containsCIDR", Some(other)) => {
-            // Both addresses, and of a range the mask as well.
+            // Compares both addresses, and for a CIDR the mask as well.
             let mask = if name == "containsCIDR" { scaled(ADDRESS_BYTES, TEXT_FACTOR) + 1 } else { 0 };
             let parsed = if matches!(arguments[0].ty, Type::Named(_)) { 0 } else { traversal_cost(other) };
             Cost::new((scaled(2 * ADDRESS_BYTES, TEXT_FACTOR) + mask).saturating_add(parsed))
@@ -287,13 +288,13 @@ fn method_cost(
     Some(cost)
 }
 
-/// The items of a list as their place declares them.
+/// The declared size of a list's items.
 fn item_size(list: &Value<'_>) -> Range {
     let declared = list.declared.as_ref().and_then(super::Size::item);
     declared.map_or(Range::UNKNOWN, |item| Range { min: 0, max: item.count() })
 }
 
-/// Every item is looked at, text as a whole; or the text in which is searched.
+/// Scans every item of a list, strings in full, or else the receiver string.
 fn scan_cost(receiver: &Value<'_>) -> Cost {
     let each = match &receiver.ty {
         Type::List(item) if is_text(item) => traversal_cost(item_size(receiver)).saturating_add(1),
@@ -316,10 +317,10 @@ fn join_cost(list: &Value<'_>, separator: Option<Range>) -> Cost {
     Cost::new(traversal_cost(size)).with_size(size)
 }
 
-/// How long a text may be in which `old` was replaced by `new`.
+/// The size of a string after replacing `old` with `new`.
 fn replaced_size(text: Range, old: Range, new: Range) -> Range {
     let (times, rest) = match old.min {
-        // Nothing is between all characters.
+        // The empty string matches between all characters.
         0 => (text.max.saturating_add(1), text.max),
         _ if new.max <= old.min => (0, text.max),
         shortest => (text.max.div_ceil(shortest), 0),

@@ -180,7 +180,7 @@ fn what_may_be_absent_costs_what_kube_apiserver_says() {
     }
 }
 
-/// A schema, where `N` stands for a limit that is not there or is so many.
+/// Parses a schema, replacing the placeholder `N` with `limit`, or dropping it for `None`.
 fn schema(text: &str, limit: Option<u64>) -> Value {
     let limits = ["maxItems", "maxProperties", "maxLength"];
     let mut schema: Value = serde_json::from_str(text).unwrap();

@@ -1,12 +1,11 @@
-//! How fast to scale, as the annotation has it: under the names of Go's fields. Readers take any
-//! case of them.
+//! The scaling behaviour annotation. It uses Go's field names, which are read case-insensitively.
 
 use serde_json::{Map, Value};
 
 use super::{array, ordered_object};
 use crate::view::{at, list};
 
-/// Scaling rules as the annotation writes them.
+/// Serialises `spec.behavior` for the annotation.
 pub(super) fn to_annotation(behavior: &Value) -> String {
     ordered_object(&[
         ("ScaleUp", Some(rules_text(at(behavior, "scaleUp")))),
@@ -38,7 +37,7 @@ fn rules_text(rules: &Value) -> String {
     ])
 }
 
-/// The scaling rules that an annotation says; what is `null` is left out.
+/// Converts the parsed annotation to `spec.behavior`, dropping `null`s.
 pub(super) fn from_annotation(annotation: &Value) -> Value {
     let Value::Object(members) = annotation else { return annotation.clone() };
     let mut out = Map::new();
@@ -53,7 +52,7 @@ pub(super) fn from_annotation(annotation: &Value) -> Value {
     Value::Object(out)
 }
 
-/// The name of a field in the new form, whatever its case.
+/// Returns the v2 spelling of a field name, ignoring case.
 fn field(name: &str) -> String {
     const FIELDS: [&str; 9] = [
         "scaleUp",

@@ -1,4 +1,4 @@
-//! Metrics in the form of `autoscaling/v1`, which only annotations have.
+//! Metrics in their `autoscaling/v1` form, which occurs only in annotations.
 
 use coracle_api::quantity::Quantity;
 use serde_json::{Map, Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use super::{copy, json_if_set, ordered_object};
 use crate::view::{at, has, list, text};
 
-/// The field in which a metric of a type says more.
+/// The name of the source field for a metric's type.
 fn field(metric: &Value) -> &'static str {
     match text(metric, "type") {
         "Object" => "object",
@@ -18,7 +18,7 @@ fn field(metric: &Value) -> &'static str {
     }
 }
 
-/// A wanted metric as the old form writes it.
+/// Serialises a v2 `MetricSpec` in v1 form.
 pub(super) fn spec_to_v1(metric: &Value) -> String {
     let field = field(metric);
     let source = at(metric, field);
@@ -53,7 +53,7 @@ pub(super) fn spec_to_v1(metric: &Value) -> String {
     ordered_object(&[("type", json_if_set(at(metric, "type"))), (field, Some(body))])
 }
 
-/// A present metric as the old form writes it.
+/// Serialises a v2 `MetricStatus` in v1 form.
 pub(super) fn status_to_v1(metric: &Value) -> String {
     let field = field(metric);
     let source = at(metric, field);
@@ -88,7 +88,7 @@ pub(super) fn status_to_v1(metric: &Value) -> String {
     ordered_object(&[("type", json_if_set(at(metric, "type"))), (field, Some(body))])
 }
 
-/// The wanted metric that the old form writes so.
+/// Converts a v1 `MetricSpec` to v2.
 pub(super) fn spec_from_v1(old: &Value) -> Value {
     let field = field(old);
     let source = at(old, field);
@@ -121,7 +121,7 @@ pub(super) fn spec_from_v1(old: &Value) -> Value {
     v2_metric(old, field, source, "target", target, metric)
 }
 
-/// The present metric that the old form writes so.
+/// Converts a v1 `MetricStatus` to v2.
 pub(super) fn status_from_v1(old: &Value) -> Value {
     let field = field(old);
     let source = at(old, field);
@@ -146,7 +146,7 @@ pub(super) fn status_from_v1(old: &Value) -> Value {
     v2_metric(old, field, source, "current", Value::Object(current), metric)
 }
 
-/// A metric of the new form: what the old `source` says, with its numbers and its identifier.
+/// Builds a v2 metric from the v1 `source`, its target or current value, and its identifier.
 fn v2_metric(
     old: &Value,
     field: &str,
@@ -167,7 +167,7 @@ fn v2_metric(
     Value::Object(whole)
 }
 
-/// A target: its type is that of the number which is there.
+/// Builds a `MetricTarget`; its type follows from which value is set.
 fn target(value: Option<&Value>, average: Option<&Value>, utilization: Option<&Value>) -> Value {
     let kind = match (value, average, utilization) {
         (_, _, Some(_)) => "Utilization",
@@ -182,8 +182,8 @@ fn target(value: Option<&Value>, average: Option<&Value>, utilization: Option<&V
     Value::Object(out)
 }
 
-/// A number that is there. The old form writes a zero for one that is not; beside another number
-/// (`beside`) it is no number.
+/// Returns a quantity if it is set. v1 writes zero for an unset one, so next to another value
+/// (`zero_is_unset`) a zero is ignored.
 fn quantity_if_set<'a>(source: &'a Value, name: &str, zero_is_unset: bool) -> Option<&'a Value> {
     let is_zero = |value: &Value| Quantity::from_value(value).is_ok_and(|q| q.is_zero());
     source.get(name).filter(|value| !(value.is_null() || zero_is_unset && is_zero(value)))

@@ -1,4 +1,4 @@
-//! What the old form cannot say survives it.
+//! Fields that v1 lacks survive a round trip through it.
 
 use super::*;
 

@@ -1,7 +1,7 @@
-//! Unknown and duplicate fields in the order of a JSON document, as `sigs.k8s.io/json` tells them.
+//! Unknown and duplicate fields in document order, as `sigs.k8s.io/json` reports them.
 //!
-//! This is a second look at a body, of which the first one has found that there are such fields: values do not
-//! keep the order of their members.
+//! This is a second pass over a body in which the first found such fields: parsed values do not keep their
+//! field order.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -10,21 +10,21 @@ use coracle_api::FieldPath;
 use coracle_api::schema::{Schema, Type};
 use serde::de::{Deserialize as _, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-/// Fields that are told; more are passed over.
+/// Maximum number of fields reported.
 const REPORTED_MAX: usize = 100;
 
-/// What Kubernetes reads a value into, and so which members it can have.
+/// The type that Kubernetes decodes a value into, which determines the allowed fields.
 #[derive(Clone, Copy)]
 pub(crate) enum Shape<'a> {
     /// A built-in type.
     Typed(&'a Schema),
-    /// A map of anything.
+    /// An untyped map.
     Untyped,
     /// The operations of a JSON Patch.
     PatchOperations,
-    /// One of them.
+    /// One JSON Patch operation.
     PatchOperation,
-    /// A type with a decoder of its own, which tells nothing.
+    /// A type with its own decoder, which reports nothing.
     Opaque,
 }
 
@@ -61,11 +61,11 @@ impl<'a> Shape<'a> {
     }
 }
 
-/// The fields of a JSON document that strict decoding refuses, each told once.
+/// Returns the strict decoding errors of a JSON document, without repeats.
 pub(crate) fn field_errors(json: &[u8], shape: Shape<'_>) -> Vec<String> {
     let mut errors = Vec::new();
     let walk = Walk { shape, path: FieldPath::ROOT, errors: &mut errors };
-    // What does not parse was refused before.
+    // The first pass has already rejected invalid JSON.
     let _ = walk.deserialize(&mut serde_json::Deserializer::from_slice(json));
     errors
 }

@@ -1,5 +1,5 @@
-//! What strict decoding has against a body that is decoded all the same: members that no type has, and members that
-//! are there twice. Each kind of body has its own words for them, and its own order.
+//! Strict decoding errors: unknown and duplicate fields in a body that otherwise decodes. Their wording and
+//! order depend on the body's format.
 
 mod fields;
 mod yaml;
@@ -15,15 +15,14 @@ pub(crate) use fields::{Shape, field_errors};
 /// The errors of strict decoding, in the words of Kubernetes' libraries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StrictErrors {
-    /// Keys of a YAML document that are there twice: its library tells them as one error, with their lines.
+    /// Duplicate YAML keys. The YAML library reports them as one error, with line numbers.
     keys: Vec<String>,
     /// Unknown and duplicate fields.
     fields: Vec<String>,
 }
 
 impl StrictErrors {
-    /// Those of a body that fits `schema` apart from the `unknown` fields. `has_duplicates` says that there are
-    /// members which are there twice.
+    /// Collects the errors of a body that matches `schema` apart from the `unknown` fields.
     pub(super) fn for_object(
         bytes: &[u8],
         format: Format,
@@ -38,7 +37,7 @@ impl StrictErrors {
             Format::Json if !schema.from_crd => {
                 Self { keys: Vec::new(), fields: field_errors(bytes, Shape::Typed(schema)) }
             }
-            // Read as it comes, and pruned afterwards.
+            // A custom resource is decoded untyped and pruned afterwards.
             Format::Json => {
                 let mut fields =
                     if has_duplicates { field_errors(bytes, Shape::Untyped) } else { Vec::new() };
@@ -48,18 +47,18 @@ impl StrictErrors {
         }
     }
 
-    /// Those of a YAML document that has no schema.
+    /// Collects the errors of a YAML document without a schema.
     pub(super) fn for_yaml(bytes: &[u8], has_duplicates: bool) -> Self {
         let keys = if has_duplicates { yaml::duplicate_keys(bytes) } else { Vec::new() };
         Self { keys, fields: Vec::new() }
     }
 
-    /// Whether there are none.
+    /// Whether there are no errors.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.fields.is_empty()
     }
 
-    /// The same as warnings, one for each.
+    /// Converts each error to a warning.
     pub fn into_warnings(self) -> Vec<String> {
         self.keys.into_iter().chain(self.fields).collect()
     }

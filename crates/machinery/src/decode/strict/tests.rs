@@ -1,4 +1,4 @@
-//! Tables of bodies and what strict decoding says of them.
+//! Table tests of strict decoding.
 
 use super::super::{FieldValidation, Format, object, yaml_document};
 use coracle_api::schema::{self, Schema};
@@ -8,7 +8,7 @@ fn builtin(name: &str) -> &'static Schema {
     schema::builtin(&format!("io.k8s.api.{name}")).unwrap()
 }
 
-/// The warnings about a body, and the errors in the refusal of it.
+/// Returns a body's warnings under `Warn` and its errors under `Strict`.
 fn warnings_and_error(body: &str, format: Format, schema: &Schema) -> (Vec<String>, String) {
     let decode = |validation| object(body.as_bytes(), format, schema, validation);
     let refused = decode(FieldValidation::Strict).unwrap_err();

@@ -1,5 +1,5 @@
-//! Keys that are in a mapping of a YAML document twice, as Go's library (`yaml.v2`) tells them: by the line of the
-//! later value, those of inner mappings first.
+//! Duplicate keys in YAML mappings, as Go's `yaml.v2` reports them: by the line of the later value, inner
+//! mappings first.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -10,30 +10,30 @@ use serde_saphyr::{Location, Spanned};
 
 use super::super::parse;
 
-/// Keys that are told; more are passed over.
+/// Maximum number of keys reported.
 const REPORTED_MAX: usize = 100;
 
-/// The keys of the first document that are there more than once.
+/// Returns an error message for each duplicate key in the first document.
 pub(super) fn duplicate_keys(bytes: &[u8]) -> Vec<String> {
     let text = std::str::from_utf8(bytes).unwrap_or_default();
-    // What does not parse was refused before.
+    // The first pass has already rejected invalid YAML.
     let node =
         parse::first_document(bytes, |document| document.deserialize_any(NodeVisitor)).unwrap_or_default();
     let report = |key: &DuplicateKey| format!("line {}: key {} already set in map", key.line(text), key.name);
     node.duplicates.iter().map(report).collect()
 }
 
-/// A key that its mapping has already.
+/// A repeated key of a mapping.
 struct DuplicateKey {
     /// The key as Go shows it.
     name: String,
     value_at: Location,
-    /// Where the key is, if its value is a text.
+    /// The key's location, if its value is a string.
     text_key_at: Option<Location>,
 }
 
 impl DuplicateKey {
-    /// The line on which Go sees the value begin: a block of text begins with its header, beside the key.
+    /// The line that Go reports for the value. A block scalar starts at its header, beside the key.
     fn line(&self, document: &str) -> u64 {
         let rest = |key: Location| document.get(usize::try_from(key.span().byte_offset()?).ok()?..);
         let key = self.text_key_at.filter(|key| key.line() < self.value_at.line());
@@ -42,13 +42,13 @@ impl DuplicateKey {
     }
 }
 
-/// Whether a line ends with the header of a block of text, such as `|` or `>-`.
+/// Whether a line ends with a block scalar header, such as `|` or `>-`.
 fn opens_block(line: &str) -> bool {
     let line = line.split(" #").next().unwrap_or(line).trim_end();
     line.trim_end_matches(['+', '-', '1', '2', '3', '4', '5', '6', '7', '8', '9']).ends_with(['|', '>'])
 }
 
-/// What there is to tell of a node.
+/// The duplicate keys found in a YAML node.
 #[derive(Default)]
 struct Node {
     duplicates: Vec<DuplicateKey>,
@@ -82,7 +82,7 @@ impl<'de> Visitor<'de> for NodeVisitor {
         while let Some(key) = map.next_key::<Spanned<Value>>()? {
             let node: Spanned<Node> = map.next_value()?;
             report.extend(node.value.duplicates);
-            // Numbers and texts are different keys, and shown as such.
+            // A number and a string are different keys, and are printed differently.
             let name = key.value.to_string();
             if seen.contains(&name) {
                 let text_key_at = node.value.is_text.then_some(key.referenced);

@@ -1,4 +1,4 @@
-//! Groups of the Kubernetes community: a definition there must name who approved it.
+//! CRDs in the protected groups `k8s.io` and `kubernetes.io` need an API approval annotation.
 
 use coracle_api::{FieldError, FieldErrors};
 use serde_json::Value;
@@ -8,8 +8,8 @@ use crate::view::{at, text};
 const ANNOTATION: &str = "api-approved.kubernetes.io";
 const MORE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
 
-/// Whether somebody approved a definition: status, reason and message of its condition
-/// `KubernetesAPIApprovalPolicyConformant`. `None` where nobody has to.
+/// Returns the status, reason and message of a CRD's `KubernetesAPIApprovalPolicyConformant` condition;
+/// `None` outside the protected groups.
 #[must_use]
 pub fn api_approval(definition: &Value) -> Option<(&'static str, &'static str, String)> {
     let group = text(definition, "spec.group");
@@ -45,7 +45,7 @@ fn is_url(value: &str) -> bool {
         && !rest.contains(|one: char| one.is_control() || one == ' ')
 }
 
-/// Finds a missing or wrong approval, unless it was so before.
+/// Reports a missing or invalid approval annotation, unless `old` had the same problem.
 pub(super) fn validate(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     let Some((_, reason, detail)) = api_approval(definition) else { return };
     if old.and_then(api_approval).is_some_and(|(_, before, _)| before == reason) {

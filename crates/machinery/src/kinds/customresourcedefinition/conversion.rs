@@ -1,5 +1,5 @@
-//! How objects are converted between versions. Paths are those of kube-apiserver's own form, in which the
-//! webhook's settings lie beside the strategy.
+//! Validation of `spec.conversion`. Error paths follow kube-apiserver's internal type, where the webhook's
+//! settings are next to the strategy.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +15,7 @@ const STRATEGIES: [&str; 2] = ["None", "Webhook"];
 const VERSIONS: &str = "webhook.conversionReviewVersions";
 const BUNDLE: &str = "webhook.clientConfig.caBundle";
 
-/// Finds what is wrong with the conversion of a definition, which is at `path`. `old` is the stored one.
+/// Validates a CRD's conversion settings at `path`; `old` is the stored CRD.
 pub(super) fn validate(
     definition: &Value,
     old: Option<&Value>,
@@ -59,13 +59,13 @@ pub(super) fn validate(
     webhooks::review_versions(versions, allow_unknown, &at_versions, errors);
 }
 
-/// Whether a stored definition is in effect with authorities that are some, or with none: then others must
-/// be some, too.
+/// Whether the stored CRD is established with a valid or empty CA bundle. Only then must the new bundle be
+/// valid.
 fn requires_valid_ca_bundle(old: &Value) -> bool {
     is_established(old) && ca_bundle_error(text(at(old, "spec.conversion"), BUNDLE)).is_none()
 }
 
-/// Why a bundle of authorities is none; an empty one is fine.
+/// Returns why a CA bundle is invalid; an empty one is valid.
 fn ca_bundle_error(bundle: &str) -> Option<&'static str> {
     if bundle.is_empty() {
         return None;

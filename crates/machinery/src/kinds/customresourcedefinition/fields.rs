@@ -1,4 +1,4 @@
-//! What leads to fields of the objects by JSON paths: printer columns, the scale, selectable fields.
+//! Validation of a CRD's JSON paths: printer columns, the scale subresource, selectable fields.
 
 use std::collections::HashSet;
 
@@ -9,12 +9,12 @@ use super::super::check;
 use super::schema::subschema;
 use crate::view::{at, has, text};
 
-/// Fields by which objects may be selected.
+/// Maximum number of selectable fields.
 const SELECTABLE_MAX: usize = 8;
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const COLUMN_FORMATS: [&str; 8] =
     ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
-/// The paths of a scale, what they must begin with, and how that is put.
+/// The scale subresource's paths, each with its allowed prefixes and error message.
 const SCALE_PATHS: [(&str, &[&str], &str); 3] = [
     ("specReplicasPath", &[".spec."], "should be a json path under .spec"),
     ("statusReplicasPath", &[".status."], "should be a json path under .status"),
@@ -22,7 +22,7 @@ const SCALE_PATHS: [(&str, &[&str], &str); 3] = [
 ];
 const SIMPLE: &str = "must be a simple json path starting with .";
 
-/// Finds what is wrong with the parts that a version serves besides whole objects.
+/// Validates a version's subresources.
 pub(super) fn subresources(subresources: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (scale, at_scale) = (at(subresources, "scale"), path.child("scale"));
     for (name, above, detail) in SCALE_PATHS.into_iter().filter(|_| !scale.is_null()) {
@@ -39,7 +39,7 @@ pub(super) fn subresources(subresources: &Value, path: &FieldPath<'_>, errors: &
     }
 }
 
-/// Finds what is wrong with the columns that objects are printed in.
+/// Validates `additionalPrinterColumns`.
 pub(super) fn columns(columns: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (i, column) in columns.iter().enumerate() {
         let item = path.index(i);
@@ -64,8 +64,8 @@ pub(super) fn columns(columns: &[Value], path: &FieldPath<'_>, errors: &mut Fiel
     }
 }
 
-/// Finds what is wrong with the fields by which objects can be selected. `is_stored` says whether they
-/// were the same before, and so may be too many.
+/// Validates `selectableFields`. `is_stored` means that they are unchanged, which waives the limit on their
+/// number.
 pub(super) fn selectable(
     fields: &[Value],
     schema: &Value,
@@ -109,11 +109,11 @@ pub(super) fn selectable(
     }
 }
 
-/// Follows a path such as `.spec.replicas` or `.spec['a.b']` through a schema: answers the names on the
-/// way, and the schema that it leads to.
+/// Resolves a path such as `.spec.replicas` or `.spec['a.b']` in a schema. Returns its field names and the
+/// schema at its end.
 ///
 /// # Errors
-/// Why it leads nowhere.
+/// If the path is malformed or names no field.
 pub(super) fn resolve_path<'s>(
     path: &str,
     schema: &'s Value,
@@ -149,7 +149,7 @@ pub(super) fn resolve_path<'s>(
     Ok((names, found))
 }
 
-/// The parts of a path: dots, brackets, texts in quotes, and what is between.
+/// Splits a path into dots, brackets, quoted strings and names.
 fn tokens(path: &str) -> impl Iterator<Item = &str> {
     let mut rest = path;
     std::iter::from_fn(move || {

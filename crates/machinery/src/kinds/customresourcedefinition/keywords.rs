@@ -1,5 +1,5 @@
-//! One walk through all that a schema says: keywords that may not be there, how lists merge, the texts
-//! of rules; and the rules themselves where nothing else is wrong.
+//! One pass over a schema that validates its keywords, list types and rule fields, and compiles the CEL rules
+//! where there are no other errors.
 
 use coracle_api::schema::Schema;
 use coracle_api::{FieldError, FieldErrors, FieldPath};
@@ -13,8 +13,7 @@ use crate::view::{at, entries, flag, has, list, text};
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 
-/// Finds what is wrong with the keywords of a whole object's schema. Its rules are looked at if `values`
-/// says what they are about.
+/// Validates the keywords of a root schema. CEL rules are compiled only if `structural` is given.
 pub(super) fn validate(
     schema: &Value,
     structural: Option<&Schema>,
@@ -34,18 +33,17 @@ pub(super) fn validate(
     errors.append(&mut rule_errors);
 }
 
-/// Where a schema stands.
+/// The position of a schema in the tree.
 #[derive(Clone, Copy, Default)]
 struct SchemaContext<'a> {
     is_root: bool,
     /// Whether it describes metadata or a part of it.
     in_metadata: bool,
-    /// Why it may have no default.
+    /// The reason why a default is forbidden here, if it is.
     no_default: Option<&'a str>,
-    /// The schema above it whose values cannot be found again in an older object.
+    /// The path of the enclosing list whose items cannot be correlated with those of the old object.
     uncorrelatable: Option<&'a FieldPath<'a>>,
-    /// The values, and how many an object may have, if that has a limit. Rules that others combine have
-    /// none.
+    /// The structural schema and its maximum cardinality, if bounded. `None` inside `allOf` and the like.
     structural: Option<(&'a Schema, Option<u64>)>,
 }
 
@@ -127,7 +125,7 @@ impl Walk<'_> {
             let is_meta = META_FIELDS.contains(&name.as_str()) && (context.is_root || flag(schema, EMBEDDED));
             let detail = (is_meta && context.is_root).then(|| format!("in top-level {name}"));
             let structural = context.structural.and_then(|(structural, count)| {
-                // Of metadata rules see what all objects have, whatever a schema says of it.
+                // Rules see the standard metadata, whatever the schema declares for it.
                 let field = structural.field(name).filter(|_| !(is_meta && name == "metadata"))?;
                 Some((field.schema(), count))
             });
@@ -203,7 +201,7 @@ impl Walk<'_> {
     }
 }
 
-/// How many values there may be in so many others that have at most `max` each.
+/// The cardinality of `count` collections of at most `max` items; `None` if unbounded.
 fn product(count: Option<u64>, max: Option<u64>) -> Option<u64> {
     max.zip(count).map(|(max, count)| max.saturating_mul(count))
 }

@@ -1,4 +1,4 @@
-//! How lists and maps merge under server-side apply, as a schema says it.
+//! Validation of a schema's list and map types, which control merging in server-side apply.
 
 use std::collections::HashSet;
 
@@ -15,16 +15,16 @@ const KEYS: &str = "x-kubernetes-list-map-keys";
 const LIST_TYPES: [&str; 3] = ["atomic", "set", "map"];
 const MAP_TYPES: [&str; 2] = ["atomic", "granular"];
 
-/// What a stored definition may have though a new one may not.
+/// Violations that are allowed because the stored CRD already has them.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ValidationOptions {
-    /// Sets whose items are not replaced whole.
+    /// Sets whose items are not atomic.
     pub(super) allow_non_atomic_sets: bool,
-    /// Sets and lists by keys whose items or keys may be missing.
+    /// Sets and map lists with nullable items, or with nullable or optional keys.
     pub(super) allow_optional_keys: bool,
 }
 
-/// Finds what is wrong with how the values of a schema merge.
+/// Validates a schema's list type, map type and list map keys.
 pub(super) fn validate(
     schema: &Value,
     options: ValidationOptions,
@@ -47,7 +47,7 @@ pub(super) fn validate(
     }
 }
 
-/// The member `name` says how values of the type `ty` merge.
+/// Validates the extension `name`, which is allowed only on the type `ty`.
 fn merge_type(
     schema: &Value,
     (name, ty, known): (&str, &str, &[&str]),
@@ -66,12 +66,12 @@ fn merge_type(
     }
 }
 
-/// Whether a set has items that are not replaced whole.
+/// Whether the schema is a set whose items are not atomic.
 pub(super) fn is_non_atomic_set(schema: &Value) -> bool {
     non_atomic_extension(schema).is_some()
 }
 
-/// Which member of the items of a set says that they are not replaced whole.
+/// Returns the extension that makes a set's items non-atomic, if any.
 fn non_atomic_extension(schema: &Value) -> Option<&'static str> {
     let items = subschema(schema, "items").filter(|_| text(schema, LIST_TYPE) == "set")?;
     match text(items, "type") {
@@ -134,7 +134,7 @@ fn keys(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// Whether items that must be told apart, or what tells them apart, may be missing.
+/// Whether a set or map list has nullable items, or nullable or optional keys.
 pub(super) fn has_optional_keys(schema: &Value) -> bool {
     let mut found = FieldErrors::new();
     required_keys(schema, &FieldPath::ROOT, &mut found);

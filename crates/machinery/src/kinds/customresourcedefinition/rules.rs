@@ -1,4 +1,4 @@
-//! What a schema says of its CEL rules, apart from the expressions themselves.
+//! Validation of `x-kubernetes-validations` entries, short of compiling them.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
@@ -10,7 +10,7 @@ pub(super) const NAME: &str = "x-kubernetes-validations";
 const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
-/// Finds what is wrong with the texts of a schema's rules.
+/// Validates the string fields of a schema's rules.
 pub(super) fn validate(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let at_rules = path.child(NAME);
     for (i, rule) in list(schema, NAME).iter().enumerate() {

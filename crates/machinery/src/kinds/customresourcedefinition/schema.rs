@@ -1,5 +1,5 @@
-//! The schema of a version: what its root may say, whether it is structural, whether its defaults fit,
-//! and then each keyword. Rules are looked at last, and only where nothing else is wrong.
+//! Validates a version's schema: the root's keywords, whether it is structural, its defaults, and then each
+//! keyword. CEL rules come last, and only where there are no other errors.
 
 use coracle_api::schema::{Schema, builtin, from_crd};
 use coracle_api::{FieldError, FieldErrors, FieldPath};
@@ -14,12 +14,12 @@ use crate::view::{at, entries, flag, list, text};
 
 pub(super) const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 pub(super) const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
-/// The fields that every whole object has.
+/// The fields that every resource has.
 pub(super) const META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
-/// Keywords of JSON schemas that no schema here may have.
+/// JSON Schema keywords that CRDs do not support.
 pub(super) const UNSUPPORTED: [&str; 6] =
     ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
-/// Where a schema has others inside: one or a list, or as here some under names.
+/// Keywords that hold subschemas: a map of them if `true`, otherwise one or a list.
 const SUBSCHEMA_KEYWORDS: [(&str, bool); 11] = [
     ("items", false),
     ("allOf", false),
@@ -33,12 +33,11 @@ const SUBSCHEMA_KEYWORDS: [(&str, bool); 11] = [
     ("definitions", true),
     ("dependencies", true),
 ];
-/// Those of them where something else than a schema may stand, so that bodies are read without a look
-/// inside.
+/// Keywords that may also hold something other than a schema, so the body's schema leaves them untyped.
 const UNION_KEYWORDS: [&str; 4] = ["items", "additionalProperties", "additionalItems", "dependencies"];
-/// What there is to say in a schema.
+/// The definition that lists a schema's keywords.
 const SCHEMA_PROPS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
-/// What the root may say beside a status that is a part of its own, and how Go calls it.
+/// Keywords allowed at the root when the status subresource is enabled, with their Go names.
 const ROOT_KEYWORDS_WITH_STATUS: [(&str, &str); 22] = [
     ("description", "Description"),
     ("type", "Type"),
@@ -64,23 +63,23 @@ const ROOT_KEYWORDS_WITH_STATUS: [(&str, &str); 22] = [
     (rules::NAME, "XValidations"),
 ];
 
-/// What the validation of a schema depends on.
+/// Options for validating a schema.
 #[derive(Clone, Copy)]
 pub(super) struct SchemaOptions {
-    /// Whether the status is a part of its own.
+    /// Whether the status subresource is enabled.
     pub(super) has_status: bool,
-    /// Whether it is stored as it is.
+    /// Whether the schema equals the stored one.
     pub(super) is_stored: bool,
-    /// What it may go on with.
+    /// The existing violations that it may keep.
     pub(super) tolerated: ValidationOptions,
 }
 
-/// The schema that stands under a name; `None` for what else may stand there.
+/// Returns the subschema under the keyword `name`; `None` if that is not an object.
 pub(super) fn subschema<'s>(schema: &'s Value, name: &str) -> Option<&'s Value> {
     schema.get(name).filter(|inner| inner.is_object())
 }
 
-/// The schemas that a schema has inside, wherever it may have some.
+/// Returns all direct subschemas.
 pub(super) fn subschemas(schema: &Value) -> Vec<&Value> {
     let mut found: Vec<&Value> = Vec::new();
     for (name, is_map) in SUBSCHEMA_KEYWORDS {
@@ -94,12 +93,12 @@ pub(super) fn subschemas(schema: &Value) -> Vec<&Value> {
     found
 }
 
-/// Whether a schema is so, or one inside it.
+/// Whether `predicate` holds for a schema or any schema nested in it.
 pub(super) fn any(schema: &Value, predicate: fn(&Value) -> bool) -> bool {
     predicate(schema) || subschemas(schema).into_iter().any(|one| any(one, predicate))
 }
 
-/// Brings a schema into the form in which it is kept. A default of `null` is none.
+/// Normalises a schema for storage. A `null` default is removed.
 pub(super) fn normalize(schema: &mut Value) {
     let Some(schema) = schema.as_object_mut() else { return };
     if schema.get("default") == Some(&Value::Null) {
@@ -116,7 +115,7 @@ pub(super) fn normalize(schema: &mut Value) {
     }
 }
 
-/// Settles a schema that was taken as it came: what nobody knows in it goes without a word.
+/// Normalises a schema that was decoded untyped, silently pruning unknown keywords.
 fn normalize_untyped(schema: &mut Value) {
     if let Some(keywords) = builtin(SCHEMA_PROPS).filter(|_| schema.is_object()) {
         decode::prune(schema, keywords);
@@ -124,13 +123,13 @@ fn normalize_untyped(schema: &mut Value) {
     normalize(schema);
 }
 
-/// Whether a schema says something under a name; an empty text is nothing.
+/// Whether a keyword is set; an empty string counts as unset.
 pub(super) fn has_keyword(schema: &Value, name: &str) -> bool {
     let value = at(schema, name);
     !value.is_null() && value.as_str() != Some("")
 }
 
-/// Finds what is wrong with a schema; `path` is what it lies in.
+/// Validates a schema; `path` is the parent of `openAPIV3Schema`.
 pub(super) fn validate(
     schema: &Value,
     options: SchemaOptions,
@@ -144,7 +143,7 @@ pub(super) fn validate(
     if flag(schema, "nullable") {
         errors.push(FieldError::forbidden(path.child("nullable"), "nullable cannot be true at the root"));
     }
-    // What has such keywords can be no structural schema, and is not looked at as one.
+    // A schema with such keywords cannot be structural, and is not validated as one.
     let is_unsupported = any(schema, has_unsupported_keywords);
     let structural = if is_unsupported { None } else { to_structural(schema, &path, errors) };
     let mut costs = Costs::new(options.is_stored);
@@ -155,7 +154,7 @@ pub(super) fn validate(
     costs.validate_total(&path, errors);
 }
 
-/// Beside a status of its own a root may say only what holds without it.
+/// With the status subresource enabled, the root may have only `ROOT_KEYWORDS_WITH_STATUS`.
 fn root_with_status(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let names = schema.as_object().into_iter().flatten().map(|(name, _)| name.as_str());
     let forbidden: Vec<&str> = names
@@ -163,7 +162,7 @@ fn root_with_status(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErro
         .filter(|name| !ROOT_KEYWORDS_WITH_STATUS.iter().any(|(known, _)| known == name))
         .collect();
     let ty = text(schema, "type");
-    // Only the first is told, and these come before the type.
+    // Only the first error is reported, and these keywords come before `type`.
     let is_first = forbidden.iter().any(|name| matches!(*name, "id" | "$schema" | "$ref"));
     if !is_first && !matches!(ty, "" | "object") {
         let detail = "only \"object\" is allowed as the type at the root of the schema if the status subresource is enabled";
@@ -184,7 +183,7 @@ fn has_unsupported_keywords(schema: &Value) -> bool {
         || schema.get(PRESERVE_UNKNOWN) == Some(&Value::Bool(false))
 }
 
-/// What a schema says of values, where it is structural and its defaults fit; else that is told.
+/// Returns the structural schema. If it is not structural or a default is invalid, reports that instead.
 fn to_structural(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) -> Option<Schema> {
     let mut found = structural::validate(schema, path);
     if found.is_empty() {
@@ -210,15 +209,15 @@ fn to_structural(schema: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors)
     None
 }
 
-/// Finds defaults that are no values of their own schemas.
+/// Validates defaults against their own schemas.
 struct DefaultsValidator<'e> {
-    /// What the rules for all of them may still cost.
+    /// The CEL cost budget shared by all defaults.
     budget: Budget,
     errors: &'e mut FieldErrors,
 }
 
 impl DefaultsValidator<'_> {
-    /// Looks inside a schema, of which `rules` are compiled if it lies in one that has a default.
+    /// `rules` holds the schema's compiled rules if it or an ancestor has a default.
     fn validate_subschemas(
         &mut self,
         schema: &Value,
@@ -231,7 +230,7 @@ impl DefaultsValidator<'_> {
         }
         let at_properties = path.child("properties");
         for (name, property) in entries(schema, "properties") {
-            // Those of whole objects may have none, or are judged with the rest of the metadata.
+            // A resource's meta fields may have no defaults, or are validated with the rest of the metadata.
             if structural.embedded && META_FIELDS.contains(&name.as_str()) {
                 continue;
             }
@@ -256,7 +255,7 @@ impl DefaultsValidator<'_> {
             self.validate_subschemas(schema, structural, rules, path);
             return;
         };
-        // Once for all defaults below: to compile is expensive.
+        // Compiling is expensive, so do it once for all nested defaults.
         let compiled;
         let rules = match rules {
             Some(rules) => rules,

@@ -1,5 +1,5 @@
-//! Whether a schema is structural: it says of every value what it is, and the rules that combine others
-//! only narrow that.
+//! Checks that a schema is structural: it declares the type of every value, and the logical junctors
+//! (`allOf`, `anyOf`, `oneOf`, `not`) only add constraints.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::{Value, json};
@@ -9,10 +9,10 @@ use crate::pattern;
 use crate::view::{at, entries, flag, has, list, text};
 
 const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
-/// What compiling a pattern may take. One that needs more is well-formed all the same.
+/// The size limit when compiling a pattern. One that exceeds it still counts as valid.
 const PATTERN_BYTES_MAX: usize = 1 << 16;
 
-/// What rules that combine others may not say, and what it must be instead.
+/// Keywords that are forbidden inside junctors, with the state that the error message asks for.
 const FORBIDDEN_IN_JUNCTORS: [(&str, &str); 13] = [
     ("type", "empty"),
     ("title", "empty"),
@@ -37,7 +37,7 @@ enum Level {
     Field,
 }
 
-/// Everything that keeps a schema from being structural, in the order of the messages.
+/// Returns the violations of the structural schema rules, sorted by message.
 pub(super) fn validate(schema: &Value, path: &FieldPath<'_>) -> FieldErrors {
     let mut errors = FieldErrors::new();
     invariants(schema, Level::Root, path, &mut errors);
@@ -46,7 +46,7 @@ pub(super) fn validate(schema: &Value, path: &FieldPath<'_>) -> FieldErrors {
     errors
 }
 
-/// Validates what says what values are: a schema, and those of its items, fields and members.
+/// Validates the schema outside of junctors, recursing into items and properties.
 fn invariants(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match subschema(schema, "items") {
         Some(items) => invariants(items, Level::Item, &path.child("items"), errors),
@@ -72,8 +72,7 @@ fn invariants(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut F
     meta_fields(schema, level, path, errors);
 }
 
-/// Whether a schema says in the usual way that a value is an integer or text. There alone rules may name
-/// types.
+/// Whether a schema has the standard int-or-string `anyOf`, the only junctor that may name types.
 fn is_int_or_string_any_of(schema: &Value) -> bool {
     let any_of = list(schema, "anyOf");
     any_of.len() == 2 && any_of[0] == json!({"type": "integer"}) && any_of[1] == json!({"type": "string"})
@@ -110,7 +109,7 @@ fn value_type(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut F
     }
 }
 
-/// Validates the fields that every whole object has.
+/// Validates the schemas of `apiVersion`, `kind` and `metadata`.
 fn meta_fields(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (properties, at_properties) = (at(schema, "properties"), path.child("properties"));
     let is_embedded = flag(schema, EMBEDDED);
@@ -134,7 +133,7 @@ fn meta_fields(schema: &Value, level: Level, path: &FieldPath<'_>, errors: &mut 
     }
 }
 
-/// Whether a schema of metadata speaks of names at most.
+/// Whether a metadata schema constrains at most `name` and `generateName`.
 fn constrains_only_names(metadata: &Value) -> bool {
     metadata.as_object().into_iter().flatten().all(|(name, value)| match name.as_str() {
         "type" | "default" | "example" | "externalDocs" => true,
@@ -156,8 +155,8 @@ fn is_non_zero(value: &Value) -> bool {
     }
 }
 
-/// Validates the rules of a schema. `passed_over` says whether its `anyOf`, and that of the first in its
-/// `allOf`, may name types.
+/// Validates a schema's junctors and pattern. `exempt` is whether its `anyOf`, and that of its first `allOf`
+/// entry, may name types.
 fn value_validation(schema: &Value, exempt: (bool, bool), path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in ["anyOf", "allOf", "oneOf"] {
         let at_list = path.child(name);
@@ -184,7 +183,7 @@ fn value_validation(schema: &Value, exempt: (bool, bool), path: &FieldPath<'_>, 
     }
 }
 
-/// Validates one of the schemas that a rule combines: it may not say what only the schema outside may.
+/// Validates a schema inside a junctor, where some keywords are forbidden.
 fn nested_value_validation(
     schema: &Value,
     may_name_types: bool,
@@ -219,7 +218,7 @@ fn nested_value_validation(
     }
 }
 
-/// Finds what the rules of `schema` speak of and `described`, which is at `place`, does not know.
+/// Checks that every field and item in the junctors of `schema` is also declared in `structure`.
 fn completeness(
     schema: &Value,
     structure: &Value,

@@ -1,8 +1,8 @@
-//! What is told of definitions: tables of what they say and of the causes that clients see.
+//! Table tests of CRD validation and the causes that clients see.
 
 use super::*;
 
-/// A definition of lamps with these versions, as it is before it is stored.
+/// A CRD for lamps with these versions, defaulted and prepared for creation.
 fn lamp_crd(versions: Value) -> Value {
     let mut object = json!({"metadata": {"name": "lamps.gold.test"}, "spec": {"group": "gold.test",
         "scope": "Namespaced", "names": {"plural": "lamps", "kind": "Lamp"}, "versions": versions}});
@@ -11,7 +11,7 @@ fn lamp_crd(versions: Value) -> Value {
     object
 }
 
-/// The version `v1` with a schema, and what else it says.
+/// The version `v1` with a schema and further fields.
 fn version(schema: Value, more: Value) -> Value {
     let mut version =
         json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
@@ -21,7 +21,7 @@ fn version(schema: Value, more: Value) -> Value {
     version
 }
 
-/// Causes in the order in which they are told: `Required spec.group`.
+/// The causes in order, each like `Required spec.group`.
 fn causes(errors: &FieldErrors) -> Vec<String> {
     let cause = |error: &FieldError| {
         format!("{} {}", error.kind.reason().trim_start_matches("FieldValue"), error.path)

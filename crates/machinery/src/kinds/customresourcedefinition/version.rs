@@ -1,5 +1,5 @@
-//! The versions of a definition. What all of them say alike kube-apiserver keeps at the top of `spec`, and
-//! that is where it tells of it.
+//! Validation of a CRD's versions. kube-apiserver moves fields that are equal in all versions to the top of
+//! `spec`, and reports their errors there.
 
 use std::collections::{HashMap, HashSet};
 
@@ -12,20 +12,20 @@ use super::schema::{self, SchemaOptions};
 use super::{fields, label};
 use crate::view::{at, flag, has, text};
 
-/// Bytes that the warning of a deprecated version may have.
+/// Maximum length of `deprecationWarning`.
 const WARNING_BYTES_MAX: usize = 256;
-/// What versions say of their objects.
+/// The per-version fields that may be common to all versions.
 const VERSION_FIELDS: [&str; 4] = ["schema", "subresources", "additionalPrinterColumns", "selectableFields"];
 
-/// The versions of a definition that is written.
+/// The versions of the CRD being validated.
 pub(super) struct Versions<'a> {
     all: &'a [Value],
-    /// Those of the stored definition, by name.
+    /// The versions of the stored CRD, by name.
     old: HashMap<&'a str, &'a Value>,
-    /// The parts that all of them say alike.
+    /// The fields that are equal in all versions.
     common: Vec<&'static str>,
     tolerated: ValidationOptions,
-    /// Whether unknown fields are kept whatever the schemas say.
+    /// `spec.preserveUnknownFields`.
     preserves_unknown: bool,
 }
 
@@ -34,7 +34,7 @@ fn schema_of(version: &Value) -> &Value {
 }
 
 impl<'a> Versions<'a> {
-    /// Those of a definition, of which `old` is stored.
+    /// `old` is the stored CRD on update.
     pub(super) fn new(definition: &'a Value, old: Option<&'a Value>) -> Self {
         let (all, old) = (super::versions(definition), old.map(super::versions).unwrap_or_default());
         let had = |predicate: fn(&Value) -> bool| {
@@ -53,7 +53,7 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// Validates them one by one, and at their names; `path` is the spec's.
+    /// Validates each version, and that their names are unique; `path` is the spec's.
     pub(super) fn validate_each(&self, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let at_versions = path.child("versions");
         for (i, _) in self.all.iter().enumerate().filter(|(_, version)| schema_of(version).is_null()) {
@@ -82,7 +82,7 @@ impl<'a> Versions<'a> {
             let detail = "must have exactly one version marked as storage version";
             errors.push(FieldError::invalid(at_versions, self.all.to_vec(), detail));
         }
-        // The name of the first is kept at the top as well.
+        // The first version's name is also `spec.version` in kube-apiserver's internal type.
         if let Some(first) = self.all.first().map(|version| text(version, "name")).filter(|n| !n.is_empty()) {
             label(first, &path.child("version"), errors);
         }
@@ -100,7 +100,7 @@ impl<'a> Versions<'a> {
         self.old.get(text(version, "name")).copied()
     }
 
-    /// Validates what a version says of its objects: what all say alike, or the rest.
+    /// Validates a version's `VERSION_FIELDS`: those `common` to all versions, or the others.
     fn validate_fields(&self, version: &Value, common: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let own = |name: &str| {
             Some(at(version, name)).filter(|own| !own.is_null() && self.common.contains(&name) == common)
@@ -146,7 +146,7 @@ impl<'a> Versions<'a> {
     }
 }
 
-/// Only a deprecated version may have a warning, which must be one line to read.
+/// Only a deprecated version may have a warning, which must be one printable line.
 fn deprecation(version: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Some(warning) = at(version, "deprecationWarning").as_str() else { return };
     let mut messages = Vec::new();

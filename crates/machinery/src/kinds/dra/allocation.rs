@@ -1,4 +1,4 @@
-//! What a claim got: the devices that the scheduler found for its requests.
+//! Validation of a claim's allocation: the devices that the scheduler chose for its requests.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
@@ -11,8 +11,7 @@ use crate::view::{at, has, list, text};
 const RESULTS_MAX: usize = 32;
 const SOURCES: [&str; 2] = ["FromClaim", "FromClass"];
 
-/// Finds what is wrong with an allocation that is new. One that was there before may not change, and was
-/// perhaps made under other rules.
+/// Validates a new allocation. An existing one is immutable, and may predate the current rules.
 pub(super) fn validate(
     allocation: &Value,
     requests: &RequestNames<'_>,
@@ -26,7 +25,7 @@ pub(super) fn validate(
         result(one, requests, &at_results.index(i), errors);
     }
     let at_configs = at_devices.child("config");
-    // Those of the claim and those of its classes.
+    // The configs of the claim plus those of its classes.
     let configs =
         limit_items(list(allocation, "devices.config"), 2 * claim::CONFIGS_MAX, &at_configs, errors);
     for (i, one) in configs.iter().enumerate() {
@@ -51,7 +50,7 @@ fn result(result: &Value, requests: &RequestNames<'_>, path: &FieldPath<'_>, err
     share_id(result, path, errors);
 }
 
-/// The rule of the id of a share in a device, if there is one.
+/// A `shareID`, if set, must be a lower-case UUID.
 pub(super) fn share_id(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !has(device, "shareID") {
         return;

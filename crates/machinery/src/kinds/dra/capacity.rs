@@ -1,5 +1,5 @@
-//! How much of a device's capacity one may ask for, where several may have the device: some amounts, or
-//! a range in steps.
+//! Validation of the `requestPolicy` of a shareable device's capacity: a list of values, or a range with a
+//! step.
 
 use coracle_api::quantity::Quantity;
 use coracle_api::{FieldError, FieldErrors, FieldPath};
@@ -8,10 +8,10 @@ use serde_json::Value;
 use super::super::check;
 use crate::view::{at, has, list};
 
-/// Amounts that may be listed.
+/// Maximum number of `validValues`.
 const VALUES_MAX: usize = 10;
 
-/// Finds what is wrong with the policy of a capacity, which is at `path`.
+/// Validates the request policy of the capacity at `path`.
 pub(super) fn policy(capacity: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (policy, path) = (at(capacity, "requestPolicy"), path.child("requestPolicy"));
     let (values, range) = (list(policy, "validValues"), at(policy, "validRange"));

@@ -1,5 +1,4 @@
-//! What claims, templates of claims and classes of devices share: requests, constraints, and settings
-//! for drivers.
+//! Validation shared by claims, claim templates and device classes: requests, constraints and driver configs.
 
 use std::collections::{HashMap, HashSet};
 
@@ -12,14 +11,14 @@ use crate::view::{at, has, int, list, list_mut, set_default, text};
 
 const REQUESTS_MAX: usize = 32;
 const CONSTRAINTS_MAX: usize = 32;
-/// Settings that one claim or class may have.
+/// Maximum number of configs per claim or class.
 pub(super) const CONFIGS_MAX: usize = 32;
 const SUBREQUESTS_MAX: usize = 8;
-/// Bytes of an object that only a driver understands.
+/// Maximum size of opaque driver data.
 const RAW_BYTES_MAX: usize = 10 * 1024;
 const MODES: [&str; 2] = ["All", "ExactCount"];
 
-/// A request for a number of devices that says none is for one.
+/// Defaults the requests at `path` to `ExactCount` with a count of one.
 pub(super) fn default_counts(object: &mut Value, path: &str) {
     for request in list_mut(object, path) {
         let Some(request) = request.as_object_mut() else { continue };
@@ -44,7 +43,7 @@ fn default_count(request: &mut Value) {
     }
 }
 
-/// Finds what is wrong with the settings that a driver gets.
+/// Validates an opaque driver config.
 pub(super) fn opaque(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let at_opaque = path.child("opaque");
     if !has(config, "opaque") {
@@ -55,7 +54,7 @@ pub(super) fn opaque(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
     raw_extension(at(config, "opaque.parameters"), &at_opaque.child("parameters"), errors);
 }
 
-/// The rules of an object that only a driver understands.
+/// Validates opaque driver data: a JSON object of limited size.
 pub(super) fn raw_extension(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if value.is_null() {
         errors.push(FieldError::required(path, ""));
@@ -66,11 +65,11 @@ pub(super) fn raw_extension(value: &Value, path: &FieldPath<'_>, errors: &mut Fi
     }
 }
 
-/// The names of a claim's requests, each with those of the choices that it offers.
+/// The names of a claim's requests, each with the names of its subrequests.
 pub(super) struct RequestNames<'a>(HashMap<&'a str, HashSet<&'a str>>);
 
 impl<'a> RequestNames<'a> {
-    /// Those of the devices that a claim is for.
+    /// Collects the names from a claim's `devices`.
     pub(super) fn new(devices: &'a Value) -> Self {
         let subrequests = |request| {
             list(request, "firstAvailable").iter().map(|subrequest| text(subrequest, "name")).collect()
@@ -80,7 +79,7 @@ impl<'a> RequestNames<'a> {
         Self(named.collect())
     }
 
-    /// What a part of a claim is about must be requests of the claim.
+    /// The `requests` of a constraint or config must name requests of the claim.
     pub(super) fn references(&self, part: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let path = path.child("requests");
         let references = limit_items(list(part, "requests"), REQUESTS_MAX, &path, errors);
@@ -90,7 +89,7 @@ impl<'a> RequestNames<'a> {
         unique(references, |reference| reference.as_str().unwrap_or_default(), &path, errors);
     }
 
-    /// The rule of one such reference: `request`, or `request/choice`.
+    /// Validates one reference: `request`, or `request/subrequest`.
     pub(super) fn reference(&self, reference: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let parts: Vec<&str> = reference.split('/').collect();
         if parts.len() <= 2 {
@@ -112,7 +111,7 @@ impl<'a> RequestNames<'a> {
     }
 }
 
-/// Finds what is wrong with the devices that a claim is for.
+/// Validates a claim's `devices`.
 pub(super) fn devices(devices: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let known = RequestNames::new(devices);
     let at_requests = path.child("requests");
@@ -137,7 +136,7 @@ pub(super) fn devices(devices: &Value, path: &FieldPath<'_>, errors: &mut FieldE
     }
 }
 
-/// A constraint names an attribute, with its domain, that devices must have alike or each their own.
+/// A constraint names a fully qualified attribute that must match, or be distinct, across devices.
 fn constraint(constraint: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Some(name) = ["matchAttribute", "distinctAttribute"].into_iter().find(|name| has(constraint, name))
     else {

@@ -1,4 +1,4 @@
-//! Counters that devices share: the sets of them that a slice offers, and what a device takes of them.
+//! Validation of shared counters: a slice's counter sets, and what devices consume of them.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
@@ -7,12 +7,12 @@ use super::super::check;
 use super::{limit_items, unique};
 use crate::view::{at, list, text};
 
-/// Counters that one set may have.
+/// Maximum number of counters per set.
 const COUNTERS_MAX: usize = 32;
-/// Sets that one device may take from.
+/// Maximum number of sets that one device consumes from.
 const CONSUMPTIONS_MAX: usize = 2;
 
-/// Finds what is wrong with a set of counters that is called by the field `name`.
+/// Validates a counter set whose name is in the field `name`.
 pub(super) fn set(set: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let set_name = check::required(set, name, path, errors);
     if !set_name.is_empty() {
@@ -32,7 +32,7 @@ pub(super) fn set(set: &Value, name: &str, path: &FieldPath<'_>, errors: &mut Fi
     }
 }
 
-/// Finds what is wrong with what a device takes of shared counters.
+/// Validates a device's `consumesCounters`.
 pub(super) fn consumed(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("consumesCounters");
     let sets = limit_items(list(device, "consumesCounters"), CONSUMPTIONS_MAX, &path, errors);

@@ -1,5 +1,4 @@
-//! The devices that a driver offers in a `ResourceSlice`: what they are known by, and the nodes that
-//! reach them.
+//! Validation of the devices in a `ResourceSlice`: attributes, capacities and node selection.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -13,15 +12,15 @@ use super::super::{check, naming, pod};
 use super::{capacity, counters, limit_items, slice, taint};
 use crate::view::{at, flag, has, list, text};
 
-/// Most attributes and capacities of one device.
+/// Maximum number of attributes and capacities per device.
 const ATTRIBUTES_MAX: usize = 32;
-/// Longest text of an attribute, in bytes.
+/// Maximum length of a string or version attribute.
 const TEXT_BYTES_MAX: usize = 64;
 /// Longest name of an attribute or a capacity without its domain, in bytes.
 const ID_BYTES_MAX: usize = 32;
 /// Longest name of one with its domain, in bytes.
 const KEY_BYTES_MAX: usize = 63 + 1 + ID_BYTES_MAX;
-/// Conditions that a device may wait for, and that may end the wait.
+/// Maximum number of binding conditions, and of binding failure conditions.
 const CONDITIONS_MAX: usize = 4;
 /// By semver.org: three numbers, then perhaps a pre-release and a build.
 static SEMANTIC_VERSION: LazyLock<Option<Regex>> = LazyLock::new(|| {
@@ -33,7 +32,7 @@ static SEMANTIC_VERSION: LazyLock<Option<Regex>> = LazyLock::new(|| {
 const NOT_ONE_NODE: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when \
                             `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
 
-/// Removes what a device may say only where features are on that are not offered.
+/// Drops the device fields of disabled features.
 pub(super) fn drop_disabled_fields(device: &mut Value) {
     let Some(device) = device.as_object_mut() else { return };
     device.remove("nodeAllocatableResourceMappings");
@@ -46,8 +45,8 @@ pub(super) fn drop_disabled_fields(device: &mut Value) {
     }
 }
 
-/// Finds what is wrong with a device of a slice, which was `old` before. `is_placed` says whether the
-/// slice leaves it to its devices to tell which nodes reach them.
+/// Validates a device; `old` is its previous state. `per_device_nodes` is the slice's
+/// `perDeviceNodeSelection`.
 pub(super) fn validate(
     device: &Value,
     old: Option<&Value>,
@@ -89,7 +88,7 @@ pub(super) fn validate(
     binding_conditions(device, path, errors);
 }
 
-/// The name of a fact as errors show it: without the middle of a long one.
+/// Elides the middle of an overlong attribute or capacity name, for error paths.
 fn truncate_key(name: &str) -> Cow<'_, str> {
     const DOTS: &str = "...";
     if name.len() <= KEY_BYTES_MAX {
@@ -101,8 +100,8 @@ fn truncate_key(name: &str) -> Cow<'_, str> {
     Cow::Owned(format!("{}{DOTS}{}", &name[..first], &name[last..]))
 }
 
-/// The rule of the names of facts: `domain/name`, or a name alone, which is the driver's. What has more
-/// slashes passes, as by kube-apiserver.
+/// Validates an attribute or capacity name: `domain/name`, or a bare name in the driver's domain. Names with
+/// more slashes pass, as in kube-apiserver.
 pub(super) fn qualified_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match name.split('/').collect::<Vec<_>>()[..] {
         [id] => identifier(id, path, errors),
@@ -154,7 +153,7 @@ fn attribute_value(attribute: &Value, path: &FieldPath<'_>, errors: &mut FieldEr
     }
 }
 
-/// A device says which nodes reach it just if its slice leaves that to devices.
+/// A device selects its nodes if and only if its slice sets `perDeviceNodeSelection`.
 fn node_selection(device: &Value, per_device_nodes: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let fields = ["nodeName", "nodeSelector", "allNodes"];
     if !per_device_nodes {
@@ -187,7 +186,7 @@ fn node_selection(device: &Value, per_device_nodes: bool, path: &FieldPath<'_>, 
     }
 }
 
-/// The rules of the conditions that a device waits for, and of those that end the wait.
+/// Validates `bindingConditions` and `bindingFailureConditions`.
 pub(super) fn binding_conditions(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let [wanted, failed] = ["bindingConditions", "bindingFailureConditions"];
     for name in [wanted, failed] {

@@ -1,4 +1,4 @@
-//! `resource.k8s.io/v1`: devices, classes of them, and claims to them.
+//! `resource.k8s.io/v1`: the kinds of dynamic resource allocation (DRA).
 
 use std::hash::Hash;
 
@@ -158,8 +158,8 @@ impl Kind for ResourceSlice {
     }
 }
 
-/// The items of a list that may have `max` of them. Of a longer one nothing is said but that: it may be
-/// there to keep the server busy.
+/// Returns `items`, or reports `TooMany` and returns none if there are more than `max`. An oversized list is
+/// not validated further, since it may be meant to overload the server.
 fn limit_items<'a, T>(items: &'a [T], max: usize, path: &FieldPath<'_>, errors: &mut FieldErrors) -> &'a [T] {
     if items.len() > max {
         errors.push(FieldError::too_many(path, items.len(), max));
@@ -168,7 +168,7 @@ fn limit_items<'a, T>(items: &'a [T], max: usize, path: &FieldPath<'_>, errors: 
     items
 }
 
-/// Tells of items that are there before, after all that is wrong with each.
+/// Reports duplicate items. Called after the items themselves are validated.
 fn unique<'a, K: Eq + Hash + Into<Value> + Copy>(
     items: &'a [Value],
     key: impl Fn(&'a Value) -> K,

@@ -1,4 +1,4 @@
-//! The expressions that choose devices (KEP-4381): whether they compile, and what they may cost.
+//! Validation of CEL device selectors (KEP-4381): compilation and cost.
 
 use std::rc::Rc;
 
@@ -11,16 +11,16 @@ use crate::view::{has, text};
 
 const SELECTORS_MAX: usize = 32;
 const EXPRESSION_BYTES_MAX: usize = 10 * 1024;
-/// Steps that an expression may take for the largest device.
+/// The cost limit of an expression on the largest possible device.
 const COST_MAX: u64 = 1_000_000;
-/// Domains that a device's facts may be of, and facts of one domain.
+/// Maximum number of domains per device, and of attributes or capacities per domain.
 const ATTRIBUTES_MAX: u64 = 32;
-/// Bytes of a domain, a name and the value of a fact.
+/// Maximum lengths of an attribute's domain, name and value.
 const DOMAIN_BYTES_MAX: u64 = 63;
 const NAME_BYTES_MAX: u64 = 32;
 const VALUE_BYTES_MAX: u64 = 64;
 
-/// Finds what is wrong with expressions that choose devices.
+/// Validates a list of device selectors.
 pub(super) fn validate(selectors: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (i, one) in limit_items(selectors, SELECTORS_MAX, path, errors).iter().enumerate() {
         let item = path.index(i);
@@ -53,7 +53,7 @@ fn expression(source: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     errors.push(FieldError::invalid(path, source, detail));
 }
 
-/// What expressions know of a device.
+/// The type of the variable `device`.
 fn device_type() -> Type<'static> {
     let by_domain = |value: Type<'static>| {
         let named = Type::Map(Box::new(Type::String), Box::new(value));

@@ -1,4 +1,4 @@
-//! The rules of a `ResourceSlice`: whose devices it tells of, where they are, and what they share.
+//! Validation of a `ResourceSlice`: driver, pool, node selection, devices and shared counters.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
@@ -8,12 +8,12 @@ use super::{counters, device, limit_items, unique};
 use crate::view::{at, flag, has, int, list, text};
 
 const DEVICES_MAX: usize = 128;
-/// The same where devices are tainted or share something, which costs the scheduler more.
+/// The limit if any device has taints or consumes counters, which costs the scheduler more.
 const COMPLEX_DEVICES_MAX: usize = 64;
 const COUNTER_SETS_MAX: usize = 8;
 const POOL_BYTES_MAX: usize = 253;
 
-/// Drops an empty list of a slice, unless there is the other list too: which of them is meant must be clear.
+/// Drops an empty `devices` or `sharedCounters`, unless both are set, which validation rejects.
 pub(super) fn drop_empty_lists(slice: &mut Value) {
     let names = ["devices", "sharedCounters"];
     let Some(spec) = slice.get_mut("spec").and_then(Value::as_object_mut) else { return };
@@ -24,7 +24,7 @@ pub(super) fn drop_empty_lists(slice: &mut Value) {
     }
 }
 
-/// Finds what is wrong with the spec of a slice, which was `old` before.
+/// Validates a slice's spec; `old` is the stored spec on update.
 pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     let path = FieldPath::new("spec");
     naming::csi_driver(text(spec, "driver"), &path.child("driver"), errors);
@@ -79,7 +79,7 @@ fn pool(pool: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// The rules of the name of a pool: subdomains with slashes between.
+/// Validates a pool name: DNS subdomains separated by slashes.
 pub(super) fn pool_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
@@ -93,7 +93,7 @@ pub(super) fn pool_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErro
     }
 }
 
-/// A slice must say in one way from where its devices can be reached.
+/// Exactly one of a slice's node selection fields must be set.
 fn node_selection(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     const ONE: &str =
         "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
@@ -134,7 +134,7 @@ fn node_selection(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
     }
 }
 
-/// A flag may not be given as false. Answers it.
+/// A flag must be `true` or unset. Returns its value.
 pub(super) fn true_or_unset(
     object: &Value,
     name: &str,

@@ -1,4 +1,4 @@
-//! The status of a claim: who uses it, what it got, and what drivers tell of its devices.
+//! Validation of a claim's status: consumers, allocation and device statuses.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ const INTERFACE_BYTES_MAX: usize = 256;
 const HARDWARE_ADDRESS_BYTES_MAX: usize = 128;
 const ADDRESSES_MAX: usize = 16;
 
-/// What makes a device of an allocation that one.
+/// Identifies an allocated device: driver, pool, device and share ID.
 type DeviceId<'a> = [&'a str; 4];
 
 fn id(device: &Value) -> DeviceId<'_> {
@@ -28,7 +28,7 @@ fn allocated(claim: &Value) -> HashSet<DeviceId<'_>> {
     list(claim, "status.allocation.devices.results").iter().map(id).collect()
 }
 
-/// Removes what drivers told of devices that the claim has no longer.
+/// Drops the statuses of devices that are no longer allocated to the claim.
 pub(super) fn drop_deallocated(new: &mut Value, old: &Value) {
     let mut gone = allocated(old);
     {
@@ -43,7 +43,7 @@ pub(super) fn drop_deallocated(new: &mut Value, old: &Value) {
     }
 }
 
-/// Finds what is wrong with a new status.
+/// Validates a status update.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     let (status, before, path) = (at(new, "status"), at(old, "status"), FieldPath::new("status"));
     let at_consumers = path.child("reservedFor");
@@ -117,7 +117,7 @@ fn device(device: &Value, allocated: &HashSet<DeviceId<'_>>, path: &FieldPath<'_
     unique(addresses, |address| address.as_str().unwrap_or_default(), &at_addresses, errors);
 }
 
-/// Whether a text is an address and how many bits of it name its network, in the one way of writing them.
+/// Whether `text` is an address with a prefix length, in canonical form.
 fn is_interface_address(text: &str) -> bool {
     let Some((address, bits)) = text.split_once('/') else { return false };
     let (Ok(ip), Ok(width)) = (address.parse::<IpAddr>(), bits.parse::<u8>()) else { return false };

@@ -1,4 +1,4 @@
-//! Taints of devices, and the tolerations of those who ask for devices.
+//! Validation of device taints and tolerations.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
@@ -7,11 +7,11 @@ use super::super::check;
 use super::limit_items;
 use crate::view::{list, text};
 
-/// Taints that one device may have.
+/// Maximum number of taints per device.
 const TAINTS_MAX: usize = 16;
 const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 
-/// Finds what is wrong with the taints of a device.
+/// Validates a device's taints.
 pub(super) fn taints(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("taints");
     for (i, taint) in limit_items(list(device, "taints"), TAINTS_MAX, &path, errors).iter().enumerate() {
@@ -23,7 +23,7 @@ pub(super) fn taints(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
     }
 }
 
-/// Finds what is wrong with the tolerations of a request, or of what was found for one.
+/// Validates the tolerations of a request or an allocation result.
 pub(super) fn tolerations(request: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("tolerations");
     for (i, one) in list(request, "tolerations").iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Tables of what is wrong with classes, claims and slices.
+//! Table tests of class, claim and slice validation.
 
 use super::*;
 use serde_json::json;

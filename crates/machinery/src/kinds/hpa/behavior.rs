@@ -1,4 +1,4 @@
-//! The rules of how fast an autoscaler scales.
+//! Validation of an autoscaler's `spec.behavior`.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
@@ -6,14 +6,14 @@ use serde_json::Value;
 use super::super::check;
 use crate::view::{at, has, int, list, text};
 
-/// The longest time that is looked back at, in seconds.
+/// The maximum stabilisation window, in seconds.
 const WINDOW_MAX_S: i64 = 3_600;
 /// The longest period of a policy, in seconds.
 const PERIOD_MAX_S: i64 = 1_800;
 const SELECTIONS: [&str; 3] = ["Disabled", "Max", "Min"];
 const POLICIES: [&str; 2] = ["Percent", "Pods"];
 
-/// Finds what is wrong with scaling rules; `Null` is fine.
+/// Validates the scale-up and scale-down rules; `null` is valid.
 pub(super) fn validate(behavior: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in ["scaleUp", "scaleDown"] {
         if has(behavior, name) {

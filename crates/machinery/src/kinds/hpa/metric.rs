@@ -1,5 +1,5 @@
-//! The rules of an autoscaler's metrics: each carries exactly the block that its type names, with a
-//! usable target.
+//! Validation of an autoscaler's metrics: each has exactly the source that its type names, with a valid
+//! target.
 
 use coracle_api::quantity::Quantity;
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
@@ -9,9 +9,9 @@ use super::super::{check, naming, resource};
 use super::{ApiVersionRule, reference};
 use crate::view::{at, has, int, text};
 
-/// The types, in the order of their names.
+/// The metric types, sorted by name.
 const TYPES: [&str; 5] = ["ContainerResource", "External", "Object", "Pods", "Resource"];
-/// The fields that they are said in, in the order in which they are looked at.
+/// The source field of each type, in validation order.
 const FIELDS: [(&str, &str); 5] = [
     ("Object", "object"),
     ("External", "external"),
@@ -20,7 +20,7 @@ const FIELDS: [(&str, &str); 5] = [
     ("ContainerResource", "containerResource"),
 ];
 
-/// Finds what is wrong with a metric.
+/// Validates a `MetricSpec`.
 pub(super) fn validate(metric: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let kind = text(metric, "type");
     let at_type = path.child("type");
@@ -37,7 +37,7 @@ pub(super) fn validate(metric: &Value, path: &FieldPath<'_>, errors: &mut FieldE
     }
     let expected = FIELDS.into_iter().find(|(name, _)| *name == kind).map_or("", |(_, field)| field);
     if expected.is_empty() {
-        // Once more, as from kube-apiserver.
+        // Reported a second time, as in kube-apiserver.
         errors.push(FieldError::not_supported(at_type, kind, &TYPES));
     } else if !present.contains(&expected) {
         let detail = "must populate information for the given metric source";

@@ -1,5 +1,4 @@
-//! `autoscaling HorizontalPodAutoscaler`, in the form of `autoscaling/v2`: the other one is
-//! converted.
+//! `autoscaling HorizontalPodAutoscaler`, validated as `autoscaling/v2`; v1 is converted.
 
 use coracle_api::resource::split_api_version;
 use coracle_api::{FieldError, FieldErrors, FieldPath};
@@ -11,9 +10,9 @@ use crate::view::{at, int, list, object_mut, set_default, text};
 mod behavior;
 mod metric;
 
-/// The fewest replicas that may be asked for.
+/// The lowest allowed `minReplicas`.
 const REPLICAS_MIN: i64 = 1;
-/// What an autoscaler without any metric keeps the processor at, in percent.
+/// The target CPU utilisation of an autoscaler without metrics, in percent.
 const DEFAULT_CPU_PERCENT: i64 = 80;
 
 /// `autoscaling HorizontalPodAutoscaler`.
@@ -46,7 +45,7 @@ impl Kind for HorizontalPodAutoscaler {
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        // The only kind that scales and is in no group.
+        // The only scalable kind in the core group.
         let is_core = text(object, "spec.scaleTargetRef.kind") == "ReplicationController";
         self::spec(
             at(object, "spec"),
@@ -105,18 +104,18 @@ fn spec(spec: &Value, target: ApiVersionRule, errors: &mut FieldErrors) {
     behavior::validate(at(spec, "behavior"), &path.child("behavior"), errors);
 }
 
-/// What is expected of the version in a reference.
+/// What is required of a reference's `apiVersion`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ApiVersionRule {
-    /// It names a group.
+    /// It must name a group.
     Grouped,
     /// It may be of the core group, which has no name.
     Any,
-    /// Nothing: it was there before.
+    /// It is unchanged, and not validated.
     Unchanged,
 }
 
-/// The rules of a reference to an object of any kind.
+/// Validates a `CrossVersionObjectReference`.
 fn reference(reference: &Value, expected: ApiVersionRule, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     naming::path_segment(text(reference, "kind"), "", &path.child("kind"), errors);
     naming::path_segment(text(reference, "name"), "", &path.child("name"), errors);

@@ -1,4 +1,4 @@
-//! The rules of a job's `podFailurePolicy`.
+//! Validation of a job's `podFailurePolicy`.
 
 use std::collections::HashSet;
 
@@ -18,7 +18,7 @@ const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
 const OPERATORS: [&str; 2] = ["In", "NotIn"];
 const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 
-/// Finds what is wrong with the failure policy of a job's spec.
+/// Validates the `podFailurePolicy` of a job's spec.
 pub(super) fn validate(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let rules = list(spec, "podFailurePolicy.rules");
     let at_rules = path.child("rules");

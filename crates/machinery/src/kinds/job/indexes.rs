@@ -1,7 +1,6 @@
 //! Lists of the indexes of a job's pods, such as `1,3-5,7`.
 
-/// Reads the intervals of a list of indexes below `completions`, which must rise. The error says
-/// what is wrong with it.
+/// Parses an index list into inclusive intervals. Indexes must be ascending and below `completions`.
 pub(super) fn parse(text: &str, completions: i64) -> Result<Vec<(i64, i64)>, String> {
     let mut intervals: Vec<(i64, i64)> = Vec::new();
     if text.is_empty() {
@@ -22,7 +21,7 @@ pub(super) fn count(intervals: &[(i64, i64)]) -> i64 {
     intervals.iter().map(|(first, last)| last - first + 1).sum()
 }
 
-/// Whether two lists of rising intervals have an index in common.
+/// Returns the first index that two ascending interval lists have in common.
 pub(super) fn overlap(a: &[(i64, i64)], b: &[(i64, i64)]) -> Option<i64> {
     let (mut i, mut j) = (0, 0);
     while let (Some(x), Some(y)) = (a.get(i), b.get(j)) {

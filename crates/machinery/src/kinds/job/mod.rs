@@ -1,5 +1,4 @@
-//! `batch/v1 Job`: its selector and the labels of its pods come from its uid, unless
-//! `manualSelector` says that the client made them.
+//! `batch/v1 Job`. Its selector and pod labels are generated from its UID, unless `manualSelector` is set.
 
 use coracle_api::selector::LabelSelector;
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
@@ -92,7 +91,7 @@ impl Kind for Job {
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
-        // Once more, as from kube-apiserver.
+        // Validated a second time, as in kube-apiserver.
         spec_with_selector(at(new, "spec"), errors);
         update::validate(new, old, errors);
     }
@@ -136,7 +135,7 @@ impl Kind for Job {
     }
 }
 
-/// The rules of a spec with its selector.
+/// Validates a job's spec, including its selector.
 fn spec_with_selector(spec: &Value, errors: &mut FieldErrors) {
     let path = FieldPath::new("spec");
     spec::validate(spec, &path, errors);
@@ -149,7 +148,7 @@ fn spec_with_selector(spec: &Value, errors: &mut FieldErrors) {
     selector::matches_template(spec, &path, errors);
 }
 
-/// What a client should be warned of whose indexed job, with its spec at `place`, is very large.
+/// Returns a warning for a very large indexed job whose spec is at `path`.
 pub(super) fn size_warning(spec: &Value, path: &str) -> Option<String> {
     let above = |name: &str, limit: i64| int(spec, name).is_some_and(|count| count > limit);
     let is_huge = text(spec, "completionMode") == "Indexed"
@@ -175,7 +174,7 @@ fn inherit_template_labels(object: &mut Value) {
     }
 }
 
-/// A generated selector and the labels that belong to it may not be of another making.
+/// Without `manualSelector`, the selector and the template's labels must match the generated ones.
 fn generated_selector(object: &Value, errors: &mut FieldErrors) {
     let selector = at(object, "spec.selector");
     if flag(object, "spec.manualSelector") || selector.is_null() {

@@ -1,4 +1,4 @@
-//! The rules of a job's spec, of a Job or in a CronJob's template.
+//! Validation of a job spec, in a Job or in a CronJob's template.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
@@ -7,18 +7,18 @@ use super::super::{check, naming, template};
 use super::{failure_policy, success_policy};
 use crate::view::{at, has, int, text};
 
-/// Pods of an indexed job that may run at the same time.
+/// The maximum `parallelism` of an indexed job.
 const PARALLELISM_MAX: i64 = 100_000;
-/// Indexes that may fail before an indexed job does.
+/// The maximum `maxFailedIndexes`.
 const FAILED_INDEXES_MAX: i64 = 100_000;
-/// Beyond so many completions, a job with a limit per index must bound more.
+/// Above this many completions, a job with `backoffLimitPerIndex` has tighter limits.
 pub(super) const COMPLETIONS_SOFT_MAX: i64 = 100_000;
-/// What such a job may have of pods at the same time, and of failed indexes.
+/// The limit on `parallelism` and `maxFailedIndexes` for such a job.
 pub(super) const LARGE_JOB_MAX: i64 = 10_000;
-/// Bytes that the name of a job's manager may have.
+/// Maximum length of `managedBy`.
 const MANAGER_BYTES_MAX: usize = 63;
 
-/// Finds what is wrong with a job's spec; its selector is not looked at.
+/// Validates a job spec, except for its selector.
 pub(in crate::kinds) fn validate(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for name in [
         "parallelism",
@@ -130,7 +130,7 @@ fn indexed(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 
 fn restart_policy(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match text(spec, "template.spec.restartPolicy") {
-        // What a template says that says nothing.
+        // `Always` is the default of a template that sets no policy.
         "" | "Always" => {
             errors.push(FieldError::required(path, "valid values: \"OnFailure\", \"Never\""));
         }

@@ -1,6 +1,5 @@
-//! The rules of a job's status. Controllers other than ours write it too (`managedBy`), so that a
-//! status must make sense by itself and follow from the one before. What a write does not touch is
-//! not held against it.
+//! Validation of a job's status. External controllers write it too (`managedBy`), so it must be consistent in
+//! itself and with the previous status. Most checks apply only to fields that the update changes.
 
 use std::collections::HashSet;
 
@@ -13,14 +12,14 @@ use crate::view::{at, flag, has, int, list, text};
 
 const CONDITIONS: &str = "status.conditions";
 
-/// The two states of a job that a write of the status leads from and to.
+/// The new and old status of a job, and its spec.
 struct StatusUpdate<'a> {
     new: &'a Value,
     old: &'a Value,
     spec: &'a Value,
 }
 
-/// Finds what is wrong with a new status.
+/// Validates a status update.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     let update = StatusUpdate { new: at(new, "status"), old: at(old, "status"), spec: at(new, "spec") };
     pod_counts(&update, errors);
@@ -73,7 +72,7 @@ impl StatusUpdate<'_> {
         is_finished(self.new) != is_finished(self.old)
     }
 
-    /// When the job was completed, and that it was.
+    /// Checks `completionTime` and the terminal conditions against each other.
     fn validate_completion(&self, errors: &mut FieldErrors) {
         let (complete, failed) = (is_true(self.new, "Complete"), is_true(self.new, "Failed"));
         let completed = at(self.new, "completionTime");
@@ -121,7 +120,7 @@ impl StatusUpdate<'_> {
         }
     }
 
-    /// What a finished job must have, and may not have any more.
+    /// A finished job must have a start time, and no active or uncounted pods.
     fn validate_finished(&self, errors: &mut FieldErrors) {
         let finished = is_finished(self.new);
         if !finished {
@@ -214,7 +213,7 @@ impl StatusUpdate<'_> {
         }
     }
 
-    /// What was so must stay so.
+    /// Terminal conditions, counters and timestamps must not be reverted.
     fn validate_transition(&self, errors: &mut FieldErrors) {
         for condition in ["Failed", "Complete", "FailureTarget"] {
             if is_true(self.old, condition) && !is_true(self.new, condition) {

@@ -1,4 +1,4 @@
-//! The rules of an indexed job's `successPolicy`.
+//! Validation of an indexed job's `successPolicy`.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
@@ -9,10 +9,10 @@ use crate::view::{has, int, list, text};
 
 /// Rules that a policy may have.
 const RULES_MAX: usize = 20;
-/// Bytes that a list of indexes may have.
+/// Maximum length of `succeededIndexes`.
 const INDEXES_BYTES_MAX: usize = 64 * 1024;
 
-/// Finds what is wrong with the success policy of a job's spec.
+/// Validates the `successPolicy` of a job's spec.
 pub(super) fn validate(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let rules = list(spec, "successPolicy.rules");
     let at_rules = path.child("rules");

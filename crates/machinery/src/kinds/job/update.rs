@@ -1,4 +1,4 @@
-//! What may change in a job.
+//! Validation of job updates.
 
 use coracle_api::{FieldError, FieldErrors};
 use serde_json::Value;
@@ -7,7 +7,7 @@ use super::super::check;
 use super::super::counts::{count, is_true};
 use crate::view::{at, flag, has, int, list_mut, text};
 
-/// Finds changes that may not be made.
+/// Rejects changes to immutable fields.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     completions(new, old, errors);
     check::immutable(new, old, "spec.selector", errors);
@@ -24,8 +24,8 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// Whether the resources of a job's pods, and where they run, may still be chosen: while it is
-/// suspended and has none.
+/// Whether the template's resources and scheduling directives may change: while the job is suspended and has
+/// no active pods.
 fn is_template_mutable(job: &Value) -> bool {
     let status = at(job, "status");
     flag(job, "spec.suspend")
@@ -33,7 +33,7 @@ fn is_template_mutable(job: &Value) -> bool {
         && count(status, "active") == 0
 }
 
-/// What of a pod's spec is settled even then.
+/// Returns the pod spec without the fields that a suspended job may change.
 fn immutable_part(pod: &Value) -> Value {
     let mut pod = pod.clone();
     for kind in ["containers", "initContainers"] {
@@ -54,7 +54,7 @@ fn immutable_part(pod: &Value) -> Value {
     pod
 }
 
-/// An indexed job may grow and shrink, with all of its pods at the same time.
+/// An indexed job's `completions` may change if it then equals `parallelism` (elastic indexed jobs).
 fn completions(new: &Value, old: &Value, errors: &mut FieldErrors) {
     if text(new, "spec.completionMode") != "Indexed" {
         check::immutable(new, old, "spec.completions", errors);

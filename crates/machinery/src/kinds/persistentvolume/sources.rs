@@ -1,5 +1,5 @@
-//! Where the content of a PersistentVolume is. Most rules are those of a pod's volumes; what names a
-//! secret has to name its namespace here.
+//! Validation of a PersistentVolume's source. Most rules are those of pod volumes, but secret references need
+//! a namespace here.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
@@ -8,7 +8,7 @@ use crate::check;
 use crate::kinds::pod;
 use crate::view::{at, has, text};
 
-/// Where a volume's content may be, in the order in which a second place is noticed.
+/// The source types, in the order that decides which is reported as a second source.
 const SOURCES: [&str; 22] = [
     "hostPath",
     "gcePersistentDisk",
@@ -33,7 +33,7 @@ const SOURCES: [&str; 22] = [
     "storageos",
     "csi",
 ];
-/// Those that are mounted by something that takes options.
+/// The source types that support mount options.
 const WITH_OPTIONS: [&str; 13] = [
     "gcePersistentDisk",
     "awsElasticBlockStore",
@@ -49,7 +49,7 @@ const WITH_OPTIONS: [&str; 13] = [
     "vsphereVolume",
     "photonPersistentDisk",
 ];
-/// The secrets of a CSI volume that have to be named whole.
+/// The CSI secret references that need both a name and a namespace.
 const CSI_SECRETS: [&str; 4] = [
     "controllerPublishSecretRef",
     "controllerExpandSecretRef",
@@ -62,7 +62,7 @@ pub(super) fn supports_mount_options(spec: &Value) -> bool {
     WITH_OPTIONS.iter().any(|kind| has(spec, kind))
 }
 
-/// Whether the content is where it was. A secret for growing may be added.
+/// Whether the source is unchanged. Adding `controllerExpandSecretRef` is allowed.
 pub(super) fn are_unchanged(after: &Value, before: &Value) -> bool {
     let secret = "controllerExpandSecretRef";
     let mut csi = at(after, "csi").clone();
@@ -75,13 +75,13 @@ pub(super) fn are_unchanged(after: &Value, before: &Value) -> bool {
     })
 }
 
-/// Finds what is wrong with the sources of a volume.
+/// Validates that a volume has exactly one valid source.
 pub(super) fn validate(object: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let spec = at(object, "spec");
     let mut count = 0;
     for kind in SOURCES.into_iter().filter(|kind| has(spec, kind)) {
         count += 1;
-        // One is told under another name and one is missed, as by kube-apiserver.
+        // As in kube-apiserver, `cephfs` is reported as `cephFS`, and a surplus `flexVolume` not at all.
         if count > 1 && kind != "flexVolume" {
             let at_field = path.child(if kind == "cephfs" { "cephFS" } else { kind });
             errors.push(FieldError::forbidden(at_field, "may not specify more than 1 volume type"));
@@ -99,7 +99,7 @@ pub(super) fn validate(object: &Value, path: &FieldPath<'_>, errors: &mut FieldE
     }
 }
 
-/// The rules that volumes of pods do not have.
+/// The checks that pod volumes do not have.
 fn persistent_source(
     kind: &str,
     source: &Value,
@@ -143,7 +143,7 @@ fn persistent_source(
     }
 }
 
-/// A secret named by its name and namespace.
+/// Validates a secret reference's name and namespace.
 fn secret(secret: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let name = check::required(secret, "name", path, errors);
     if !name.is_empty() {

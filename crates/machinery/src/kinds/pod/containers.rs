@@ -1,4 +1,4 @@
-//! The rules of a pod's containers: what all have in common, and what the three sorts may not have.
+//! Validation of a pod's regular, init and ephemeral containers.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -13,13 +13,13 @@ use crate::view::{at, has, int, list, present_fields, text};
 const POLICIES: [&str; 3] = ["Always", "Never", "OnFailure"];
 const ACTIONS: [&str; 2] = ["Restart", "RestartAllContainers"];
 const OPERATORS: [&str; 2] = ["In", "NotIn"];
-/// Rules of when a container is restarted that it may have.
+/// Maximum number of `restartPolicyRules` per container.
 const RULES_MAX: usize = 20;
 /// Exit codes that such a rule may list.
 const EXIT_CODES_MAX: usize = 255;
 const NOT_PLAIN_INIT: &str = "may not be set for init containers without restartPolicy=Always";
 const NOT_EPHEMERAL: &str = "cannot be set for an Ephemeral Container";
-/// What an ephemeral container may not have, in the order in which it is told.
+/// Fields that an ephemeral container must not set, in reporting order.
 const EPHEMERAL_FORBIDDEN: [&str; 9] = [
     "ports",
     "resources",
@@ -32,18 +32,18 @@ const EPHEMERAL_FORBIDDEN: [&str; 9] = [
     "lifecycle",
 ];
 
-/// What the rules of a container look at in its pod.
+/// The parts of a pod that container validation needs.
 #[derive(Clone, Copy)]
 pub(super) struct PodContext<'a> {
     /// The pod's spec.
     pub(super) spec: &'a Value,
-    /// Its volumes that are fine, by name.
+    /// Its valid volumes, by name.
     pub(super) volumes: &'a HashMap<&'a str, &'a Value>,
     /// The names of its resource claims.
     pub(super) claims: &'a BTreeSet<&'a str>,
 }
 
-/// Finds what is wrong with the containers of all three lists.
+/// Validates the regular, init and ephemeral containers.
 pub(super) fn validate(pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     regular(pod, &path.child("containers"), errors);
     init(pod, &path.child("initContainers"), errors);
@@ -78,10 +78,10 @@ fn init(pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         common(container, pod, &item, errors);
         restart_policy(container, &item, errors);
         unique_name(container, &mut names, &item, errors);
-        // Init containers run one by one, so each has the ports for itself. Their place is not
-        // told, as by kube-apiserver.
+        // Init containers run one at a time, so their host ports cannot conflict. The error path lacks the
+        // real index, as in kube-apiserver.
         host_ports(std::slice::from_ref(container), path, errors);
-        // A sidecar is an init container that is restarted always: it may have what others may not.
+        // A sidecar (`restartPolicy: Always`) may have probes and lifecycle hooks.
         if text(container, "restartPolicy") == "Always" {
             handlers::validate(container, pod.spec, &item, errors);
             continue;
@@ -136,7 +136,7 @@ fn is_set(container: &Value, name: &str) -> bool {
     }
 }
 
-/// Shows each container and where it is: first those that begin the pod, then the others.
+/// Calls `visit` with each container and its path: init, then regular, then ephemeral.
 pub(super) fn for_each(spec: &Value, path: &FieldPath<'_>, visit: &mut dyn FnMut(&Value, &FieldPath<'_>)) {
     for kind in present_fields(spec, &["initContainers", "containers", "ephemeralContainers"]) {
         let lists = path.child(kind);
@@ -151,7 +151,7 @@ pub(super) fn names_of<'a>(spec: &'a Value, kind: &str) -> HashSet<&'a str> {
     list(spec, kind).iter().map(|container| text(container, "name")).collect()
 }
 
-/// A name may be there once among those seen.
+/// A container's name must not be in `names` yet; adds it.
 fn unique_name<'a>(
     container: &'a Value,
     names: &mut HashSet<&'a str>,
@@ -184,7 +184,7 @@ fn common(container: &Value, pod: PodContext<'_>, path: &FieldPath<'_>, errors: 
     security::container(context, pod.spec, &path.child("securityContext"), errors);
 }
 
-/// An image of a pod has no space around it; templates may, since they always could.
+/// A pod's image must have no surrounding whitespace. Templates are exempt for compatibility.
 pub(super) fn trimmed_image(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let image = text(container, "image");
     if image.trim() != image {
@@ -193,7 +193,7 @@ pub(super) fn trimmed_image(container: &Value, path: &FieldPath<'_>, errors: &mu
     }
 }
 
-/// When the container itself is restarted, whatever the pod says.
+/// Validates a container's own `restartPolicy` and `restartPolicyRules`.
 fn restart_policy(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let rules = list(container, "restartPolicyRules");
     if has(container, "restartPolicy") {
@@ -257,7 +257,7 @@ fn ports(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// No two containers may want the same port of the node.
+/// Host ports must be unique across `containers`.
 fn host_ports(containers: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut taken: HashSet<String> = HashSet::new();
     for (i, container) in containers.iter().enumerate() {
@@ -275,8 +275,8 @@ fn host_ports(containers: &[Value], path: &FieldPath<'_>, errors: &mut FieldErro
     }
 }
 
-/// On the host's network a container's ports are the host's. In a template they may be left out:
-/// a pod that is made of it gets them.
+/// With `hostNetwork`, `hostPort` must equal `containerPort`. A template may omit it: it is defaulted in the
+/// pod.
 pub(super) fn host_network(spec: &Value, in_pod: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !crate::view::flag(spec, "hostNetwork") {
         return;

@@ -13,8 +13,8 @@ use crate::view::{at, entries, flag, list, list_mut, map, object_mut, set_defaul
 /// Defaults of any pod spec, in a pod or in a template.
 pub(in crate::kinds) fn default_spec(spec: &mut Value) {
     let Some(spec) = spec.as_object_mut() else { return };
-    // This, and what else is taken out below, belongs to features that this version of Kubernetes has turned
-    // off: clients may send it, and it comes to nothing.
+    // This field and the others removed below belong to features that are disabled in this Kubernetes
+    // version: they are accepted and dropped.
     spec.remove("schedulingGroup");
     for (name, value) in spec.iter_mut() {
         let default: fn(&mut Map<String, Value>) = match name.as_str() {
@@ -24,7 +24,7 @@ pub(in crate::kinds) fn default_spec(spec: &mut Value) {
         };
         value.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut).for_each(default);
     }
-    // The two names of one field: the old one follows the new one.
+    // `serviceAccount` is the deprecated alias of `serviceAccountName`, which wins.
     let given = |name: &str| spec.get(name).filter(|value| !value.is_null());
     let (name, value) = match (given("serviceAccountName"), given("serviceAccount")) {
         (Some(new), old) if old != Some(new) => ("serviceAccount", new.clone()),
@@ -58,7 +58,7 @@ fn default_volume(volume: &mut Map<String, Value>) {
     }
 }
 
-/// Defaults of a pod's own spec, on top.
+/// Like `default_spec`, plus the defaults that apply to pods but not to templates.
 pub(super) fn default_pod_spec(spec: &mut Value) {
     default_spec(spec);
     let host_network = flag(spec, "hostNetwork");
@@ -76,12 +76,12 @@ pub(super) fn default_pod_spec(spec: &mut Value) {
     }
 }
 
-/// A pod's addresses have a list and a first one that is also told alone; the latter decides.
+/// Keeps `podIP` and `podIPs` in sync. If they differ, `podIP` wins.
 pub(super) fn default_status(status: &mut Value) {
     let first = text(list(status, "podIPs").first().unwrap_or(&Value::Null), "ip").to_owned();
     let pod_ip = text(status, "podIP").to_owned();
     let Some(status) = status.as_object_mut() else { return };
-    // Of a feature that is turned off.
+    // This field belongs to a disabled feature.
     status.remove("nodeAllocatableResourceClaimStatuses");
     if !pod_ip.is_empty() && pod_ip != first {
         status.insert("podIPs".to_owned(), json!([{ "ip": pod_ip }]));
@@ -98,7 +98,7 @@ fn pull_policy(object: &mut Map<String, Value>, image: &str, policy: &str) {
     object.insert(policy.to_owned(), if latest { "Always" } else { "IfNotPresent" }.into());
 }
 
-/// On the host's network a container's port is the host's.
+/// With `hostNetwork`, `hostPort` defaults to `containerPort`.
 fn host_ports(container: &mut Value) {
     for port in list_mut(container, "ports").iter_mut().filter_map(Value::as_object_mut) {
         if let Some(number) = port.get("containerPort").cloned() {
@@ -122,8 +122,8 @@ fn requests_from_limits(container: &mut Value) {
     }
 }
 
-/// A pod with resources of its own may use the huge pages that its containers may. Where it has
-/// limits, it asks for what its containers do, or else for those.
+/// Defaults pod-level resources, if any are set. Huge page limits default to the containers' total. If there
+/// are limits, requests default to the containers' total, or else to the limits.
 fn pod_resources(spec: &mut Value) {
     let own = at(spec, "resources");
     let given = |kind: &str| map(own, kind).cloned().unwrap_or_default();
@@ -155,8 +155,8 @@ fn pod_resources(spec: &mut Value) {
     }
 }
 
-/// What all containers together ask for of each resource (`requests`) or may use (`limits`): sidecars
-/// run beside the others, other init containers before them, one at a time.
+/// Aggregates the containers' `requests` or `limits` per resource. Sidecars run alongside the regular
+/// containers; other init containers run before them, one at a time.
 pub(super) fn container_sums<'a>(spec: &'a Value, kind: &str) -> HashMap<&'a str, Quantity> {
     let mut sums: HashMap<&str, [Quantity; 3]> = HashMap::new();
     for container in list(spec, "containers") {

@@ -1,5 +1,4 @@
-//! The rules of volumes whose content is on a disk or in a file system elsewhere. Pods and
-//! PersistentVolumes share them.
+//! Validation of remote disk and file system sources, shared by pods and PersistentVolumes.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
@@ -7,18 +6,18 @@ use serde_json::Value;
 use crate::check;
 use crate::view::{at, entries, flag, has, int, list, text};
 
-/// The highest number of a unit or partition.
+/// The highest LUN or partition number.
 const UNIT_MAX: i64 = 255;
-/// Bytes that the name of a volume, a colon and its iSCSI portal may have together.
+/// Maximum length of `<volume name>:<iSCSI portal>`.
 pub(in crate::kinds) const PORTAL_BYTES_MAX: usize = 64;
 pub(in crate::kinds) const PORTAL_TOO_LONG: &str = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified.";
 const PAIRS: &str = "must be a host:port pair or multiple pairs separated by commas";
-/// Where Azure has the disks that it manages, and all others.
+/// The URI formats of Azure managed disks and of blob disks.
 const MANAGED: &str =
     "/subscriptions/{sub-id}/resourcegroups/{group-name}/providers/microsoft.compute/disks/{disk-id}";
 const BLOB: &str = "https://{account-name}.blob.core.windows.net/{container-name}/{disk-name}.vhd";
 
-/// Finds what is wrong with one source; nothing is with those that are near.
+/// Validates a remote source; other kinds are ignored.
 pub(super) fn validate(kind: &str, source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match kind {
         "gcePersistentDisk" | "awsElasticBlockStore" => {
@@ -134,8 +133,7 @@ fn iscsi(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// Whether a name is an `iqn` (a month, a domain and a text), or the number of a device as `eui` or
-/// `naa`.
+/// Whether a name is a valid iSCSI name: `iqn.<yyyy-mm>.<domain>:<text>`, `eui` or `naa`.
 fn is_iscsi_name(name: &str) -> bool {
     let is_number = |rest: &str, len: usize| {
         let mut chars = rest.chars();
@@ -164,7 +162,7 @@ fn is_iscsi_name(name: &str) -> bool {
 }
 
 fn quobyte(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    /// Bytes that the UUID of a tenant may have.
+    /// Maximum length of a tenant's UUID.
     const TENANT_BYTES_MAX: usize = 64;
     let registry = text(source, "registry");
     let is_pair = |pair: &str| {

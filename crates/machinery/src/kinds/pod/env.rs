@@ -1,4 +1,4 @@
-//! The rules of a container's environment, and of references to facts about the pod.
+//! Validation of a container's environment, and of downward API references.
 
 use std::cell::LazyCell;
 use std::collections::HashMap;
@@ -11,9 +11,9 @@ use super::containers;
 use crate::check;
 use crate::view::{at, has, list, present_fields, text};
 
-/// What a variable may be taken from.
+/// The sources in `valueFrom`.
 const SOURCES: [&str; 5] = ["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef"];
-/// Facts that variables may show.
+/// The downward API fields available to environment variables.
 const FIELDS: [&str; 9] = [
     "metadata.name",
     "metadata.namespace",
@@ -25,10 +25,10 @@ const FIELDS: [&str; 9] = [
     "status.podIP",
     "status.podIPs",
 ];
-/// Facts that files may show.
+/// The downward API fields available to volumes.
 pub(super) const VOLUME_FIELDS: [&str; 5] =
     ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
-/// Facts that there are at all, besides.
+/// Field labels that are recognised but available to neither.
 const OTHER_FIELDS: [&str; 3] = ["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 const RESOURCES: [&str; 6] = [
     "limits.cpu",
@@ -38,12 +38,12 @@ const RESOURCES: [&str; 6] = [
     "requests.ephemeral-storage",
     "requests.memory",
 ];
-/// In what amounts of memory or storage may be told.
+/// The allowed divisors for memory, storage and huge pages.
 const BYTE_DIVISORS: [&str; 13] =
     ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 const ONE_SOURCE: &str = "may not have more than one field specified at a time";
 
-/// Finds what is wrong with `env` and `envFrom`.
+/// Validates `env` and `envFrom`.
 pub(super) fn validate(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let at_env = path.child("env");
     for (i, variable) in list(container, "env").iter().enumerate() {
@@ -130,7 +130,7 @@ fn file_reference(reference: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
     check::no_backsteps(file, &path.child("path"), errors);
 }
 
-/// Files with variables lie in a volume of the pod that begins empty.
+/// A `fileKeyRef` must name an `emptyDir` volume of the pod.
 pub(super) fn file_volumes(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let volumes = LazyCell::new(|| {
         let named = list(spec, "volumes").iter().map(|volume| (text(volume, "name"), volume));
@@ -188,7 +188,7 @@ pub(super) fn field_reference(
         };
         return check::report_invalid(key, messages, path, errors);
     }
-    // The old name of a pod's node.
+    // `spec.host` is the legacy name of `spec.nodeName`.
     let field = if field == "spec.host" { "spec.nodeName" } else { field };
     if known.contains(&field) {
         return;

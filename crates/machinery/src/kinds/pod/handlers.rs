@@ -1,4 +1,4 @@
-//! The rules of what is done to a container: probes, and hooks at its start and end.
+//! Validation of probes and lifecycle hooks.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
@@ -6,14 +6,14 @@ use serde_json::Value;
 use crate::check;
 use crate::view::{at, has, int, list, text};
 
-/// The probes, in the order in which they are looked at.
+/// The probes, in validation order.
 pub(super) const PROBES: [&str; 3] = ["livenessProbe", "readinessProbe", "startupProbe"];
-/// How something can be done, in the order in which a second way is noticed.
+/// The handler types, in the order that decides which is reported as a second handler.
 const HANDLERS: [&str; 5] = ["exec", "httpGet", "tcpSocket", "grpc", "sleep"];
 const NUMBERS: [&str; 5] =
     ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"];
 
-/// Finds what is wrong with the hooks and probes of a container, in a pod with this spec.
+/// Validates a container's lifecycle hooks and probes; `spec` is the pod's.
 pub(super) fn validate(container: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (hooks, at_hooks) = (at(container, "lifecycle"), path.child("lifecycle"));
     for name in ["postStart", "preStop"] {

@@ -2,15 +2,14 @@
 
 /// The longest path of a repository, without its host.
 const PATH_BYTES_MAX: usize = 255;
-/// Where images without a host and a path are.
+/// The implicit prefix of images without a registry or namespace.
 const OFFICIAL: &str = "library/";
 /// The longest tag.
 const TAG_BYTES_MAX: usize = 128;
 /// The shortest hash of a digest, in hexadecimal digits.
 const HASH_CHARS_MIN: usize = 32;
 
-/// Whether an image is one that is pulled each time: named without tag and digest, or with the tag
-/// `latest`. What is no reference at all is not.
+/// Whether an image has the tag `latest`, or neither tag nor digest. `false` for an invalid reference.
 pub(super) fn is_latest(image: &str) -> bool {
     let (rest, digest) = image.split_once('@').map_or((image, None), |(rest, digest)| (rest, Some(digest)));
     let after_slash = rest.rfind('/').map_or(0, |at| at + 1);

@@ -1,11 +1,11 @@
-//! Label keys in a pod's affinity and spread stand for the pod's own values: a new pod's selectors
-//! are completed with them.
+//! `matchLabelKeys` and `mismatchLabelKeys` in pod affinity and topology spread: on create, they are merged
+//! into the label selectors with the pod's own label values.
 
 use serde_json::{Value, json};
 
 use crate::view::{at, has, list, list_mut, map, object_mut};
 
-/// Adds to the selectors of a pod's affinity and spread what they take from its own labels.
+/// Adds a selector requirement for each listed key that the pod has as a label.
 pub(super) fn merge_into_selectors(pod: &mut Value) {
     let spec = at(pod, "spec");
     if !has(spec, "affinity") && !has(spec, "topologySpreadConstraints") {

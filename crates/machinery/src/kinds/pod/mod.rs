@@ -42,7 +42,7 @@ pub(super) use sources::volume_source;
 pub(super) use spec::{Owner, annotations, validate_spec};
 pub(super) use warnings::{DEPRECATED_VOLUMES, label_deprecation, node_term_warnings, warnings};
 
-/// The annotation of pods that a kubelet mirrors from files of its own.
+/// The annotation that marks the mirror pod of a static pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// `core/v1 Pod`.
@@ -197,7 +197,7 @@ impl Kind for Pod {
         ]
     }
 
-    /// Of old the node had another name.
+    /// `spec.host` is the legacy name of `spec.nodeName`.
     fn stored_field<'a>(&self, name: &'a str) -> Cow<'a, str> {
         Cow::Borrowed(if name == "spec.host" { "spec.nodeName" } else { name })
     }
@@ -220,7 +220,7 @@ fn qos_class(spec: &Value) -> &'static str {
     if classes.all(|class| class == first) { first } else { "Burstable" }
 }
 
-/// The class by one resource alone.
+/// The QoS class by a single resource.
 fn resource_qos_class(resources: &Value, name: &str) -> &'static str {
     let amount = |kind: &str| {
         let amount = at(resources, kind).get(name).and_then(|value| Quantity::from_value(value).ok());

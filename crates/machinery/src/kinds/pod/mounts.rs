@@ -1,4 +1,4 @@
-//! The rules of where a container finds the pod's volumes: mounts and block devices.
+//! Validation of a container's `volumeMounts` and `volumeDevices`.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::check;
 use crate::view::{flag, has, list, text};
 
-/// Finds what is wrong with mounts and devices; `volumes` are those of the pod that are fine.
+/// Validates mounts and devices; `volumes` are the pod's valid volumes.
 pub(super) fn validate(
     container: &Value,
     volumes: &HashMap<&str, &Value>,
@@ -41,7 +41,7 @@ pub(super) fn validate(
     devices(container, volumes, &path.child("volumeDevices"), errors);
 }
 
-/// A volume, and a place, is either mounted or a device.
+/// A volume or path must not be used by both a mount and a device.
 fn overlap(
     others: &VolumeUses<'_>,
     name: &str,
@@ -60,7 +60,7 @@ fn overlap(
     }
 }
 
-/// The mounts of a container for its devices, or the devices for its mounts.
+/// The volume names and paths used by a container's mounts, or by its devices.
 struct VolumeUses<'a> {
     kind: &'static str,
     names: HashSet<&'a str>,
@@ -75,8 +75,7 @@ impl<'a> VolumeUses<'a> {
     }
 }
 
-/// Which part of the volume is mounted. What is wrong with a path is told of all mounts, as by
-/// kube-apiserver.
+/// Validates `subPath` and `subPathExpr`. Errors about their values have no index, as in kube-apiserver.
 fn sub_path(mount: &Value, item: &FieldPath<'_>, mounts: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (sub, expression) = (text(mount, "subPath"), text(mount, "subPathExpr"));
     check::descending_path(sub, &mounts.child("subPath"), errors);
@@ -160,7 +159,7 @@ fn devices(
     }
 }
 
-/// Mounts of an ephemeral container are whole volumes.
+/// An ephemeral container must not use `subPath` or `subPathExpr`.
 pub(super) fn forbid_sub_paths(
     container: &Value,
     path: &FieldPath<'_>,

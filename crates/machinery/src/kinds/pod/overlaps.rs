@@ -1,27 +1,27 @@
-//! Files of one volume that take each other's place, of which clients are warned.
+//! Warnings about overlapping file paths within a volume.
 
 use serde_json::Value;
 
 use super::warnings::WARNINGS_MAX;
 use crate::view::{at, has, list, text};
 
-/// Files of a volume that are compared with each other.
+/// Maximum number of files compared per volume.
 const FILES_MAX: usize = 1_000;
 
-/// Volumes made of one thing: the field, what it is called, and where its name is.
+/// Single-source volumes: the field, its display name, and the field with the object's name.
 const PLAIN: [(&str, &str, &str); 3] = [
     ("configMap", "ConfigMap", "name"),
     ("secret", "Secret", "secretName"),
     ("downwardAPI", "DownwardAPI", ""),
 ];
-/// The same for the parts of projected volumes.
+/// The same for the sources of projected volumes.
 const PROJECTED: [(&str, &str, &str); 3] =
     [("configMap", "ConfigMap", "name"), ("secret", "Secret", "name"), ("downwardAPI", "DownwardAPI", "")];
 
-/// What something is made of: its sort, and its name where it has one.
+/// A source's type, and its object's name if it has one.
 type Source<'a> = (&'static str, &'a str);
 
-/// A place in a volume, and what is there if the volume has several sources.
+/// A path in a volume, with its source if the volume is projected.
 struct File<'a> {
     path: &'a str,
     source: Option<Source<'a>>,
@@ -55,7 +55,7 @@ pub(super) fn warnings(spec: &Value, out: &mut Vec<String>) {
     }
 }
 
-/// A source as a warning calls it.
+/// Formats a source for a warning.
 fn describe_source((noun, name): Source<'_>) -> String {
     if name.is_empty() { noun.to_owned() } else { format!("{noun} {name:?}") }
 }
@@ -92,7 +92,7 @@ fn overlapping(volume: &str, source: Source<'_>, files: &[File<'_>], out: &mut V
     }
 }
 
-/// Whether two paths are the same, or one leads through the other.
+/// Whether two paths are equal, or one is a parent of the other.
 fn overlap(one: &str, other: &str) -> bool {
     let is_under = |long: &str, short: &str| {
         long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

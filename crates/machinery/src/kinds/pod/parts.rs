@@ -1,5 +1,5 @@
-//! The parts of a pod that are written on their own: its ephemeral containers, and the resources of
-//! its containers. Whatever else such a write says is passed over.
+//! The pod subresources `ephemeralcontainers` and `resize`. An update through one of them ignores all other
+//! fields.
 
 use std::collections::HashMap;
 
@@ -9,12 +9,12 @@ use serde_json::Value;
 use super::{MIRROR, resize};
 use crate::view::{at, list, restore_field, text};
 
-/// The part with the ephemeral containers.
+/// The subresource that adds ephemeral containers.
 pub(super) const EPHEMERAL: &str = "ephemeralcontainers";
-/// The part with the resources.
+/// The subresource that resizes a pod in place.
 pub(super) const RESIZE: &str = "resize";
 
-/// Takes from `new` what the part is about, and all else from `old`.
+/// Keeps the subresource's fields from `new`, and everything else from `old`.
 pub(super) fn prepare(subresource: &str, new: &mut Value, old: &Value) {
     let requested = std::mem::replace(new, old.clone());
     match subresource {
@@ -28,7 +28,7 @@ pub(super) fn prepare(subresource: &str, new: &mut Value, old: &Value) {
     }
 }
 
-/// Finds new ephemeral containers that take the place of old ones, and old ones that are gone.
+/// Rejects changes to existing ephemeral containers, and their removal.
 pub(super) fn validate_ephemeral(new: &Value, old: &Value, errors: &mut FieldErrors) {
     if meta::annotation(old, MIRROR).is_some() {
         *errors = vec![FieldError::forbidden("[]", "static pods do not support ephemeral containers")];

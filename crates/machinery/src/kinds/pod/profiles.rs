@@ -1,5 +1,4 @@
-//! Profiles for AppArmor and seccomp. They were annotations before they became fields, and both must
-//! say the same.
+//! AppArmor and seccomp profiles. The legacy annotations must agree with the fields that replaced them.
 
 use std::cell::LazyCell;
 use std::collections::HashSet;
@@ -11,22 +10,22 @@ use super::containers;
 use crate::check;
 use crate::view::{at, entries, has, list, list_mut, object_mut, text};
 
-/// Beginning of the annotations with the AppArmor profiles of containers.
+/// The prefix of per-container AppArmor annotations.
 pub(super) const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
-/// Beginning of those with their seccomp profiles.
+/// The prefix of per-container seccomp annotations.
 const SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
 /// The annotation with the seccomp profile of a whole pod.
 const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const NON_FUNCTIONAL: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
 
-/// Whether a pod has any of these annotations. Hardly one has, and of the others nothing need be compared. To be
-/// asked once for a pod, not for each container: it looks at all annotations.
+/// Whether a pod has any of these annotations, which is rare. Scans all annotations, so call it once per pod,
+/// not per container.
 pub(super) fn is_annotated(pod: &Value) -> bool {
     let is_ours = |key: &String| [APP_ARMOR, SECCOMP, SECCOMP_POD].iter().any(|ours| key.starts_with(*ours));
     meta::annotations(pod).is_some_and(|annotations| annotations.keys().any(is_ours))
 }
 
-/// What an annotation says, in the words of the field: the type, and the file of a local profile.
+/// Parses an annotation into the field's `type` (empty if invalid) and `localhostProfile`.
 fn parse_annotation(annotation: &str) -> (&'static str, Option<&str>) {
     match annotation {
         "unconfined" => ("Unconfined", None),
@@ -38,7 +37,7 @@ fn parse_annotation(annotation: &str) -> (&'static str, Option<&str>) {
     }
 }
 
-/// Finds annotations that name no profile, or no container; `path` is where the annotations are.
+/// Reports annotations with an invalid profile or an unknown container; `path` is that of the annotations.
 pub(super) fn validate(metadata: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for prefix in [SECCOMP_POD, SECCOMP] {
         for (key, value) in entries(metadata, "annotations").filter(|(key, _)| key.starts_with(prefix)) {
@@ -68,7 +67,7 @@ pub(super) fn validate(metadata: &Value, spec: &Value, path: &FieldPath<'_>, err
     }
 }
 
-/// Finds fields that say something else than the annotations beside them.
+/// Reports profile fields that disagree with their annotations.
 pub(super) fn validate_fields_match(pod: &Value, errors: &mut FieldErrors) {
     if !is_annotated(pod) {
         return;
@@ -114,8 +113,8 @@ fn field_matches(
     }
 }
 
-/// The AppArmor profile that an annotation gives to a container, which has none of its own, nor the
-/// same from its pod.
+/// The AppArmor profile from a container's annotation, unless the container sets the field or the pod has the
+/// same profile.
 fn annotated_app_armor(pod: &Value, container: &Value) -> Option<Value> {
     if has(container, "securityContext.appArmorProfile") || text(pod, "spec.os.name") == "windows" {
         return None;
@@ -130,7 +129,7 @@ fn annotated_app_armor(pod: &Value, container: &Value) -> Option<Value> {
     (at(pod, "spec.securityContext.appArmorProfile") != &profile).then_some(profile)
 }
 
-/// Writes into the fields of a new pod what only annotations say.
+/// Copies a new pod's AppArmor annotations into the fields.
 pub(super) fn copy_annotations_to_fields(pod: &mut Value) {
     if !is_annotated(pod) {
         return;
@@ -148,7 +147,7 @@ pub(super) fn copy_annotations_to_fields(pod: &mut Value) {
     }
 }
 
-/// Warns of the annotation of a whole pod; `path` is where the annotations are.
+/// Warns about the pod-level seccomp annotation; `path` is that of the annotations.
 pub(super) fn pod_warnings(pod: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     if meta::annotation(pod, SECCOMP_POD).is_some() && !has(pod, "spec.securityContext.seccompProfile") {
         out.push(format!("{}: {NON_FUNCTIONAL}", path.key(SECCOMP_POD)));

@@ -1,4 +1,4 @@
-//! Resizing: the CPUs and the memory of a pod, and of its containers, change while it runs.
+//! In-place resize of the CPU and memory of a pod and its containers.
 
 use coracle_api::quantity::Quantity;
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta};
@@ -14,8 +14,8 @@ fn names<'a>(spec: &'a Value, kind: &str) -> Vec<&'a str> {
     list(spec, kind).iter().map(|container| text(container, "name")).collect()
 }
 
-/// Gives a pod the resources that it has in `wanted`. Containers that are not those of the pod are
-/// taken as they are, to be refused.
+/// Copies the resources of `requested` into the pod. A container list that does not match the pod's is copied
+/// whole, so that validation rejects it.
 pub(super) fn prepare(pod: &mut Value, requested: &Value) {
     let (Some(spec), requested) = (pod.get_mut("spec"), at(requested, "spec")) else { return };
     if LISTS.iter().any(|kind| list(requested, kind).len() != list(spec, kind).len()) {
@@ -35,7 +35,7 @@ pub(super) fn prepare(pod: &mut Value, requested: &Value) {
     }
 }
 
-/// Finds changes that cannot be made to a pod.
+/// Validates a resize.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     if meta::annotation(old, MIRROR).is_some() {
         *errors = vec![FieldError::forbidden("[]", "static pods cannot be resized")];
@@ -86,8 +86,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// Whether the node of a running pod tells what resources its containers have, and so can change
-/// them.
+/// Whether the pod's node supports resizing, judged by whether a running container reports its resources.
 fn is_resizable(pod: &Value) -> bool {
     let running = |status: &&Value| !at(status, "state.running").is_null();
     match list(pod, "status.containerStatuses").iter().find(running) {
@@ -96,7 +95,7 @@ fn is_resizable(pod: &Value) -> bool {
     }
 }
 
-/// The resources of the pod as a whole.
+/// Validates changes to the pod-level resources.
 fn pod_level(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (after, before, at_field) = (at(new, "resources"), at(old, "resources"), path.child("resources"));
     if has(old, "resources") && !has(new, "resources") {
@@ -127,7 +126,7 @@ fn has_same_containers(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &
     errors.len() == before
 }
 
-/// What was asked for or limited stays so.
+/// Existing requests and limits must not be removed.
 fn no_removals(new: &Value, old: &Value, what: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for kind in AMOUNTS {
         if entries(old, kind).any(|(name, _)| at(new, kind).get(name).is_none()) {
@@ -136,7 +135,7 @@ fn no_removals(new: &Value, old: &Value, what: &str, path: &FieldPath<'_>, error
     }
 }
 
-/// An init container can be resized until it runs, and one that runs beside the others like those.
+/// Validates the resize of an init container. With a `RestartContainer` policy, only sidecars may be resized.
 fn init_container(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if changes_immutable(new, old) {
         let detail = "only cpu and memory resources for init or sidecar containers are mutable";
@@ -151,15 +150,15 @@ fn init_container(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut F
     }
 }
 
-/// Whether a container changes in more than its CPUs and its memory. One with resource claims always
-/// seems to, as to kube-apiserver.
+/// Whether a container changes in more than CPU and memory. Always true with resource claims, as in
+/// kube-apiserver.
 fn changes_immutable(new: &Value, old: &Value) -> bool {
     immutable_resources(at(new, "resources")) != immutable_resources(at(old, "resources"))
         || at(new, "resizePolicy") != at(old, "resizePolicy")
         || has(old, "resources.claims")
 }
 
-/// Resources but for those that may change.
+/// The requests and limits other than CPU and memory.
 fn immutable_resources(resources: &Value) -> Vec<(&str, &String, Option<i128>)> {
     let all = AMOUNTS.into_iter().flat_map(|kind| {
         entries(resources, kind).map(move |(name, value)| (kind, name, Quantity::from_value(value).ok()))

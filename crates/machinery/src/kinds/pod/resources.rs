@@ -1,4 +1,4 @@
-//! The rules of what containers and pods ask for and may use.
+//! Validation of the resource requests, limits and claims of containers and pods.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -11,14 +11,14 @@ use crate::check;
 use crate::kinds::resource;
 use crate::view::{at, entries, has, list, text};
 
-/// Names of claims, and their characters, that are told to who asks for another claim.
+/// Limits on the list of claim names in the error about an unknown claim.
 const LISTED_NAMES_MAX: usize = 100;
 const LISTED_CHARS_MAX: usize = 1_000;
 
-/// The rule of a resource's name.
+/// Validates a resource name.
 type NameRule = fn(&str, &FieldPath<'_>, &mut FieldErrors);
 
-/// Finds what is wrong with the resources of a container; `claims` are the pod's resource claims.
+/// Validates a container's resources; `claims` are the pod's resource claims.
 pub(in crate::kinds) fn container(
     resources: &Value,
     claims: &BTreeSet<&str>,
@@ -28,7 +28,7 @@ pub(in crate::kinds) fn container(
     requirements(resources, resource::container_name, claims, path, errors);
 }
 
-/// Finds what is wrong with what a pod costs beside its containers.
+/// Validates a pod's `overhead`.
 pub(super) fn overhead(overhead: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let limits = path.child("limits");
     for (name, value) in overhead.as_object().into_iter().flatten() {
@@ -38,7 +38,7 @@ pub(super) fn overhead(overhead: &Value, path: &FieldPath<'_>, errors: &mut Fiel
     }
 }
 
-/// Finds what is wrong with the resources of a pod as a whole; `at_spec` is where the spec is.
+/// Validates the pod-level resources; `at_spec` is the spec's path.
 pub(super) fn pod(spec: &Value, claims: &BTreeSet<&str>, at_spec: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (resources, path) = (at(spec, "resources"), at_spec.child("resources"));
     if !resources.is_object() {
@@ -55,7 +55,7 @@ pub(super) fn pod(spec: &Value, claims: &BTreeSet<&str>, at_spec: &FieldPath<'_>
     requirements(resources, pod_resource_name, claims, &path, errors);
     covers_containers(spec, "requests", &path, errors);
     covers_containers(spec, "limits", &path, errors);
-    // The place of a container's limit is told in a way of its own, as by kube-apiserver.
+    // The unusual error path for a container's limit matches kube-apiserver's.
     let containers = path.child("containers");
     for (i, container) in list(spec, "containers").iter().enumerate() {
         let item = containers.index(i);
@@ -70,7 +70,7 @@ pub(super) fn pod(spec: &Value, claims: &BTreeSet<&str>, at_spec: &FieldPath<'_>
     }
 }
 
-/// A pod asks for no less than its containers, and has no fewer huge pages.
+/// Pod-level requests and huge page limits must be at least the containers' total.
 fn covers_containers(spec: &Value, kind: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (path, sums) = (path.child(kind), container_sums(spec, kind));
     for (name, value) in entries(at(spec, "resources"), kind) {
@@ -84,7 +84,7 @@ fn covers_containers(spec: &Value, kind: &str, path: &FieldPath<'_>, errors: &mu
     }
 }
 
-/// A pod as a whole has no resources but those of which the kernel keeps account.
+/// Only CPU, memory and huge pages are allowed at pod level.
 fn pod_resource_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     resource::name(name, path, errors);
     if !matches!(name, "cpu" | "memory") && !resource::is_huge_pages(name) {
@@ -128,7 +128,7 @@ fn requirements(
     self::claims(resources, claims, &path.child("claims"), errors);
 }
 
-/// A request may not be more than the limit, and not less either where nothing is promised twice.
+/// A request must not exceed its limit, and must equal it if the resource cannot be overcommitted.
 fn request_within_limit(
     name: &str,
     request: Quantity,
@@ -152,10 +152,10 @@ fn request_within_limit(
     errors.push(FieldError::invalid(requests, request.to_string(), detail));
 }
 
-/// A container takes devices of the pod's claims: single requests of a claim, or all at once.
+/// Validates a container's references to the pod's claims: to a whole claim, or to single requests.
 fn claims(resources: &Value, known: &BTreeSet<&str>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut seen: HashSet<String> = HashSet::new();
-    // Claims of which single requests are taken.
+    // Claims that are referenced by request.
     let mut by_request: HashSet<&str> = HashSet::new();
     for (i, claim) in list(resources, "claims").iter().enumerate() {
         let (name, request, item) = (text(claim, "name"), text(claim, "request"), path.index(i));
@@ -192,7 +192,7 @@ fn claims(resources: &Value, known: &BTreeSet<&str>, path: &FieldPath<'_>, error
     }
 }
 
-/// Finds what is wrong with the pod's resource claims. Answers their names.
+/// Validates the pod's `resourceClaims` and returns their names.
 pub(super) fn pod_claims<'a>(
     spec: &'a Value,
     path: &FieldPath<'_>,
@@ -225,7 +225,7 @@ pub(super) fn pod_claims<'a>(
     seen
 }
 
-/// The rules of how a running container takes new resources, in a pod with this spec.
+/// Validates a container's `resizePolicy`; `spec` is the pod's.
 pub(super) fn resize_policy(container: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("resizePolicy");
     let mut seen: HashSet<&str> = HashSet::new();

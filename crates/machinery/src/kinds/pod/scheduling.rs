@@ -1,4 +1,4 @@
-//! The rules of where a pod may run: gates, affinity, tolerations and spread.
+//! Validation of a pod's gates, affinity, tolerations and topology spread.
 
 use std::collections::{HashMap, HashSet};
 
@@ -12,7 +12,7 @@ use crate::view::{at, entries, has, int, list, text};
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-/// The rules of the gates that hold a pod back from the scheduler.
+/// Validates `schedulingGates`.
 pub(super) fn gates(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("schedulingGates");
     let mut seen: HashSet<&str> = HashSet::new();
@@ -26,7 +26,7 @@ pub(super) fn gates(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors
     }
 }
 
-/// The rules of the conditions that others add to a pod's readiness.
+/// Validates `readinessGates`.
 pub(super) fn readiness_gates(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("readinessGates");
     for (i, gate) in list(spec, "readinessGates").iter().enumerate() {
@@ -36,7 +36,7 @@ pub(super) fn readiness_gates(spec: &Value, path: &FieldPath<'_>, errors: &mut F
     }
 }
 
-/// Finds what is wrong with tolerations.
+/// Validates `tolerations`.
 pub(in crate::kinds) fn tolerations(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("tolerations");
     for (i, toleration) in list(spec, "tolerations").iter().enumerate() {
@@ -80,7 +80,7 @@ fn toleration(toleration: &Value, item: &FieldPath<'_>, errors: &mut FieldErrors
     check::one_of(toleration, "effect", &["NoSchedule", "PreferNoSchedule", "NoExecute"], item, errors);
 }
 
-/// The rules of how evenly pods lie over parts of the cluster.
+/// Validates `topologySpreadConstraints`.
 pub(super) fn topology_spread(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("topologySpreadConstraints");
     let all = list(spec, "topologySpreadConstraints");
@@ -125,8 +125,8 @@ fn min_domains(constraint: &Value, when: &str, item: &FieldPath<'_>, errors: &mu
     }
 }
 
-/// Label keys whose values are those of the pod itself. The selector of a new pod has been completed
-/// with them, at its end: a key that was there before is said twice.
+/// Validates `matchLabelKeys` and `mismatchLabelKeys`. They are already appended to a new pod's selector, so
+/// a conflicting key appears there twice.
 fn label_keys(owner: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let label_selector = at(owner, "labelSelector");
     for kind in ["matchLabelKeys", "mismatchLabelKeys"] {
@@ -162,7 +162,7 @@ fn label_keys(owner: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// The rules of attraction to nodes and other pods.
+/// Validates node affinity, pod affinity and pod anti-affinity.
 pub(super) fn affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (affinity, path) = (at(spec, "affinity"), path.child("affinity"));
     let at_nodes = path.child("nodeAffinity");
@@ -174,7 +174,7 @@ pub(super) fn affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
     for (i, term) in list(nodes, PREFERRED).iter().enumerate() {
         let item = preferred.index(i);
         weight(term, &item, errors);
-        // What no label can be is only warned of here.
+        // Invalid label values only cause a warning here.
         node_term(at(term, "preference"), false, &item.child("preference"), errors);
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
@@ -213,7 +213,7 @@ fn pod_term(term: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     check::report_invalid(key, names::qualified_name(key), &path.child("topologyKey"), errors);
 }
 
-/// The rules of a selector of nodes; PersistentVolumes have one, too.
+/// Validates a node selector; PersistentVolumes have one too.
 pub(in crate::kinds) fn node_selector(selector: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("nodeSelectorTerms");
     let terms = list(selector, "nodeSelectorTerms");
@@ -236,7 +236,7 @@ fn node_term(term: &Value, check_values: bool, path: &FieldPath<'_>, errors: &mu
     }
 }
 
-/// The rules of an expression about labels; `are_labels` is whether its values must be values of such.
+/// Validates a node selector requirement. With `check_values`, its values must be valid label values.
 fn node_labels(expression: &Value, check_values: bool, item: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (values, at_values) = (list(expression, "values"), item.child("values"));
     match text(expression, "operator") {

@@ -1,4 +1,4 @@
-//! The rules of what pods and containers may do on their node.
+//! Validation of pod and container security contexts.
 
 use std::collections::HashSet;
 
@@ -13,7 +13,7 @@ const PROFILES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
 /// The longest name of an AppArmor profile, in bytes.
 const PROFILE_BYTES_MAX: usize = 4095;
 
-/// Finds what is wrong with the security context of a pod.
+/// Validates a pod's security context.
 pub(super) fn pod(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (context, path) = (at(spec, "securityContext"), path.child("securityContext"));
     let has_pid_conflict = flag(spec, "shareProcessNamespace") && flag(spec, "hostPID");
@@ -45,7 +45,7 @@ pub(super) fn pod(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
     check::one_of(context, "seLinuxChangePolicy", &["Recursive"], &path, errors);
 }
 
-/// A pod with users of its own shares none of the node's namespaces.
+/// A pod with `hostUsers: false` must not use host namespaces or volume devices.
 pub(super) fn host_users(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if at(spec, "hostUsers") != &Value::Bool(false) {
         return;
@@ -64,7 +64,7 @@ pub(super) fn host_users(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldE
     });
 }
 
-/// Finds what is wrong with the security context of a container, in a pod with this spec.
+/// Validates a container's security context; `spec` is the pod's.
 pub(super) fn container(context: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if context.is_null() {
         return;
@@ -94,9 +94,9 @@ pub(super) fn container(context: &Value, spec: &Value, path: &FieldPath<'_>, err
     app_armor(at(context, "appArmorProfile"), &path.child("appArmorProfile"), errors);
 }
 
-/// What a pod must have for itself, not share with its node, to change a setting of the kernel.
+/// Returns the host namespace field that must be off for a pod to set this sysctl.
 fn sysctl_host_field(sysctl: &str) -> Option<&'static str> {
-    // The parts of a name may lie between slashes, too.
+    // Sysctl names may also use slashes as separators.
     let name = sysctl.replace('/', ".");
     let ipc_prefixes = ["kernel.shm", "kernel.msg", "fs.mqueue."];
     if name.starts_with("net.") {

@@ -1,5 +1,4 @@
-//! The rules of where a volume's content comes from. Volumes of pods and PersistentVolumes share
-//! most of them.
+//! Validation of volume sources, mostly shared by pod volumes and PersistentVolumes.
 
 use std::collections::HashSet;
 
@@ -12,8 +11,8 @@ use crate::check;
 use crate::kinds::{naming, persistentvolumeclaim};
 use crate::view::{at, int, list, present_fields, text};
 
-/// The sources that a pod's volume can have, in the order in which a second one is noticed; a
-/// volume without any is an `emptyDir`.
+/// The source types of a pod volume, in the order that decides which is reported as a second source. A volume
+/// without one defaults to `emptyDir`.
 pub(in crate::kinds) const VOLUME_SOURCES: [&str; 30] = [
     "emptyDir",
     "hostPath",
@@ -46,10 +45,10 @@ pub(in crate::kinds) const VOLUME_SOURCES: [&str; 30] = [
     "ephemeral",
     "image",
 ];
-/// What a `hostPath` may have to be.
+/// The values of `hostPath.type`.
 const HOST_PATH_TYPES: [&str; 8] =
     ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
-/// Fields that a source cannot do without.
+/// The required fields of each source type.
 const REQUIRED: [(&str, &[&str]); 14] = [
     ("awsElasticBlockStore", &["volumeID"]),
     ("azureDisk", &["diskName", "diskURI"]),
@@ -66,17 +65,17 @@ const REQUIRED: [(&str, &[&str]); 14] = [
     ("scaleIO", &["gateway", "system", "volumeName"]),
     ("vsphereVolume", &["volumePath"]),
 ];
-/// What a projected volume is made of.
+/// The source types of a projected volume.
 const PROJECTIONS: [&str; 4] = ["secret", "configMap", "downwardAPI", "serviceAccountToken"];
 
-/// Finds what is wrong with the source of this kind that a volume has.
+/// Validates a volume's source of type `kind`.
 pub(in crate::kinds) fn volume_source(
     kind: &str,
     volume: &Value,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    // One is told under another name, as by kube-apiserver.
+    // `gcePersistentDisk` is reported as `persistentDisk`, as in kube-apiserver.
     let path = &path.child(if kind == "gcePersistentDisk" { "persistentDisk" } else { kind });
     let source = at(volume, kind);
     for name in REQUIRED.iter().filter(|(known, _)| *known == kind).flat_map(|(_, names)| *names) {
@@ -158,7 +157,7 @@ fn nfs(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// A file with a fact about the pod. Its place in the list is not told, as by kube-apiserver.
+/// Validates a downward API file. The error path has no index, as in kube-apiserver.
 fn downward_file(file: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let target = check::required(file, "path", path, errors);
     check::unreserved_path(target, &path.child("path"), errors);
@@ -200,7 +199,7 @@ fn projected(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// The files of one source; `taken` are the places of those before them in the volume.
+/// Validates the files of one projected source; `taken` holds the paths of earlier files in the volume.
 fn projection<'a>(
     kind: &str,
     source: &'a Value,
@@ -213,7 +212,7 @@ fn projection<'a>(
     if !is_downward {
         check::required(source, "name", path, errors);
     }
-    // It is told with every file; what is longer is no name.
+    // The name may be repeated in an error per file, so truncate it to the longest valid one.
     let name = text(source, "name");
     let name = &name[..name.floor_char_boundary(names::SUBDOMAIN_BYTES_MAX)];
     let items = path.child("items");
@@ -231,7 +230,7 @@ fn projection<'a>(
     }
 }
 
-/// What is wrong with the file of a token is told of the volume, as by kube-apiserver.
+/// Validates a token projection. Errors in its `path` are reported on the volume, as in kube-apiserver.
 fn token(source: &Value, volume: &FieldPath<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(seconds) = int(source, "expirationSeconds") {
         check::token_lifetime(seconds, &path.child("expirationSeconds"), errors);

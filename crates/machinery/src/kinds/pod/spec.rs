@@ -1,4 +1,4 @@
-//! The rules of pod specs, in pods and in templates.
+//! Validation of pod specs, in pods and in templates.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::{Map, Value};
@@ -8,14 +8,14 @@ use super::{env, profiles, resources, scheduling, security, volumes, windows};
 use crate::view::{at, flag, int, list, map, text};
 use crate::{check, metadata};
 
-/// Resolvers that a pod may name.
+/// Maximum number of DNS nameservers.
 const NAMESERVERS_MAX: usize = 3;
-/// Search domains that a pod may name.
+/// Maximum number of DNS search domains.
 const SEARCHES_MAX: usize = 32;
-/// Bytes that the search domains may have, with spaces between.
+/// Maximum length of the search list, including separating spaces.
 const SEARCH_BYTES_MAX: usize = 2048;
 
-/// A field and the rule of the name in it.
+/// A field that holds a name, and its validator.
 type NameField = (&'static str, fn(&str) -> Vec<String>);
 
 const REFERENCES: [NameField; 2] =
@@ -24,13 +24,13 @@ const HOST_NAMES: [NameField; 2] = [("hostname", names::dns1123_label), ("subdom
 const CLASSES: [NameField; 2] =
     [("priorityClassName", names::dns1123_subdomain), ("runtimeClassName", names::dns1123_subdomain)];
 
-/// Finds what is wrong with some fields of a spec.
+/// Validates some fields of a spec.
 type Rule = fn(&Value, &FieldPath<'_>, &mut FieldErrors);
 
 /// The lists of containers that a spec has.
 const CONTAINERS: &[&str] = &["containers", "initContainers", "ephemeralContainers"];
-/// Rules that have nothing against a spec without the fields beside them, in the order in which faults are told.
-/// A pod has a dozen fields of some forty, and what the others may say is not looked for.
+/// Validators in reporting order, each with the fields that trigger it. A pod sets about a dozen of some
+/// forty fields, so the validators of unset ones are skipped.
 const RULES: [(&[&str], Rule); 20] = [
     (&["nodeSelector"], |spec, path, errors| {
         metadata::label_map(at(spec, "nodeSelector"), &path.child("nodeSelector"), errors);
@@ -62,11 +62,11 @@ const RULES: [(&[&str], Rule); 20] = [
     (CONTAINERS, env::file_volumes),
 ];
 
-/// How much a workload minds losing this pod before others.
+/// The annotation that ranks pods for deletion on scale-down.
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// Tolerations as JSON, from before there was a field.
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
-/// The longest name that a host can have, in bytes.
+/// Maximum length of `hostnameOverride`.
 const HOST_NAME_BYTES_MAX: usize = 64;
 
 /// Whose spec it is.
@@ -78,7 +78,7 @@ pub(in crate::kinds) enum Owner {
     Template,
 }
 
-/// Finds what is wrong with a pod spec.
+/// Validates a pod spec.
 pub(in crate::kinds) fn validate_spec(
     spec: &Value,
     owner: Owner,
@@ -99,7 +99,7 @@ pub(in crate::kinds) fn validate_spec(
     }
 }
 
-/// The name that a pod's processes see as their host's, where it is to be another than the pod's.
+/// Validates `hostnameOverride`.
 fn hostname_override(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Some(name) = at(spec, "hostnameOverride").as_str() else { return };
     let at_field = path.child("hostnameOverride");
@@ -112,7 +112,7 @@ fn hostname_override(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldError
     check::report_invalid(name, names::dns1123_subdomain(name), &at_field, errors);
 }
 
-/// The rules of a pod itself, on top of those of its spec; templates are older than these rules.
+/// Checks that apply to pods but not to templates, which predate them.
 pub(super) fn validate_pod_only(object: &Value, errors: &mut FieldErrors) {
     let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
     volumes::ephemeral_claims(object, &path, errors);
@@ -125,7 +125,7 @@ pub(super) fn validate_pod_only(object: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// The rules of a new pod.
+/// Checks that apply only on create.
 pub(super) fn validate_create(object: &Value, errors: &mut FieldErrors) {
     let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
     if !list(spec, "ephemeralContainers").is_empty() {
@@ -138,7 +138,7 @@ pub(super) fn validate_create(object: &Value, errors: &mut FieldErrors) {
     profiles::validate_fields_match(object, errors);
 }
 
-/// The rules of annotations that mean something for pods; `path` is where the annotations are.
+/// Validates the well-known pod annotations; `path` is that of the annotations.
 pub(in crate::kinds) fn annotations(
     metadata: &Value,
     spec: &Value,

@@ -1,4 +1,4 @@
-//! The rules of what is told about a running pod.
+//! Preparation and validation of pod status updates.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,7 +9,7 @@ use crate::check;
 use crate::view::{at, has, int, list, list_mut, object_mut, restore_field, set_default, text};
 
 const NOT_NEGATIVE: &str = "must be a non-negative integer";
-/// How a device may be.
+/// The health states of a device.
 const HEALTHS: [&str; 3] = ["Healthy", "Unhealthy", "Unknown"];
 
 /// Restores what a write of the status may not change.
@@ -36,12 +36,12 @@ pub(super) fn prepare(new: &mut Value, old: &Value) {
     }
 }
 
-/// The items of a list by what they are called in the field `key`; the first of each name.
+/// Indexes items by their field `key`; the first of duplicates wins.
 fn by_name<'a>(items: &'a [Value], key: &str) -> HashMap<&'a str, &'a Value> {
     items.iter().rev().map(|item| (text(item, key), item)).collect()
 }
 
-/// Finds what is wrong with a new status.
+/// Validates a status update.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     super::update::annotations(new, old, errors);
     let path = FieldPath::new("status");
@@ -88,14 +88,14 @@ fn conditions(status: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// The generation that something was said of.
+/// `observedGeneration` must not be negative.
 fn observed_generation(owner: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(generation) = int(owner, "observedGeneration").filter(|generation| *generation < 0) {
         errors.push(FieldError::invalid(path.child("observedGeneration"), generation, NOT_NEGATIVE));
     }
 }
 
-/// What became of the pod's resource claims.
+/// Validates `resourceClaimStatuses`.
 fn claims(new: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let known = by_name(list(new, "spec.resourceClaims"), "name");
     let mut reported: HashSet<&str> = HashSet::new();
@@ -115,7 +115,7 @@ fn claims(new: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// Devices are told of what a container has asked for.
+/// Validates `allocatedResourcesStatus`, which may list only resources that the container requested.
 fn devices(new: &Value, errors: &mut FieldErrors) {
     let status = FieldPath::new("status");
     for (kind, own) in [("containerStatuses", "containers"), ("initContainerStatuses", "initContainers")] {
@@ -181,8 +181,8 @@ fn device_health(devices: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors
     }
 }
 
-/// A container that has ended and is not restarted does not come back to life. `kind` names the list of statuses
-/// that `new` and `old` are, `own` that of the spec's containers.
+/// A terminated container must stay terminated unless it may restart. `kind` names the status list that `new`
+/// and `old` come from, `own` the matching container list of the spec.
 fn state_transitions(
     new: &[Value],
     old: &[Value],
@@ -246,7 +246,7 @@ fn matches_restart_rule(container: &Value, exit_code: i64) -> bool {
     })
 }
 
-/// A pod has an address of each family at most.
+/// A pod has at most one valid IP per family.
 fn addresses(status: &Value, old: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child(name);
     let all = ips(status, name);

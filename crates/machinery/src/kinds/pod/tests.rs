@@ -1,4 +1,4 @@
-//! Tables of pods: defaults, errors, changes, classes.
+//! Table tests of pods: defaults, validation, updates and QoS classes.
 
 use super::*;
 use crate::kinds::{
@@ -183,7 +183,7 @@ fn only_few_fields_may_change() {
     assert_eq!(change("/spec/activeDeadlineSeconds", json!(50)), ["spec.activeDeadlineSeconds"]);
     assert_eq!(change("/spec/restartPolicy", json!("Never")), ["spec"]);
     assert_eq!(change("/spec/tolerations", json!([])), ["spec.tolerations"]);
-    // Twice, as kube-apiserver says it.
+    // Reported twice, as by kube-apiserver.
     assert_eq!(change("/metadata/name", json!("q")), ["metadata.name", "metadata.name"]);
     assert!(
         change(

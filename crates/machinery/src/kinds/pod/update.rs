@@ -1,4 +1,4 @@
-//! What may change in a pod once it is there.
+//! Validation of pod updates.
 
 use std::collections::HashSet;
 
@@ -15,7 +15,7 @@ use crate::view::{at, entries, get_mut, has, int, list, list_mut, map, object_mu
 const IMMUTABLE_SPEC: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
-/// Finds changes that may not be made.
+/// Rejects changes to immutable fields.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     annotations(new, old, errors);
     let (new, old) = (at(new, "spec"), at(old, "spec"));
@@ -49,8 +49,8 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     }
 }
 
-/// Annotations that say how a pod runs stay as they are, and so does whether it mirrors one of a
-/// kubelet. The rules of them all are looked at once more, as by kube-apiserver.
+/// The AppArmor and mirror pod annotations are immutable. All annotations are then validated a second time,
+/// as in kube-apiserver.
 pub(super) fn annotations(new: &Value, old: &Value, errors: &mut FieldErrors) {
     let metadata = FieldPath::new("metadata");
     let path = metadata.child("annotations");
@@ -74,7 +74,7 @@ pub(super) fn annotations(new: &Value, old: &Value, errors: &mut FieldErrors) {
     super::annotations(at(new, "metadata"), at(new, "spec"), &path, errors);
 }
 
-/// Whether the rest is worth looking at.
+/// Validates a change of `activeDeadlineSeconds`. Returns whether validation should continue.
 fn deadline(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) -> bool {
     let path = path.child("activeDeadlineSeconds");
     let (after, before) = (int(new, "activeDeadlineSeconds"), int(old, "activeDeadlineSeconds"));
@@ -127,8 +127,8 @@ fn gates(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldError
     }
 }
 
-/// A gated pod has not met the scheduler: where it may run may still become narrower. What is told
-/// here is made as it was, so that it is not told again.
+/// A gated pod's node selector and node affinity may still be narrowed. Both are then reset in `new`, so that
+/// the generic immutability check does not report them.
 fn placement(new: &mut Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (after, before) = (at(new, "nodeSelector"), at(old, "nodeSelector"));
     let kept = map(old, "nodeSelector").is_none_or(|old| old.iter().all(|(k, v)| after.get(k) == Some(v)));
@@ -186,7 +186,7 @@ fn only_adds(new: &Value, old: &Value) -> bool {
     PARTS.iter().all(|part| list(new, part).starts_with(list(old, part)))
 }
 
-/// The spec without what may change.
+/// Returns the spec without its mutable fields.
 fn without_mutable(mut spec: Value, old: &Value) -> Value {
     for kind in ["containers", "initContainers"] {
         for container in list_mut(&mut spec, kind).iter_mut().filter_map(Value::as_object_mut) {

@@ -1,4 +1,4 @@
-//! The rules of a pod's volumes.
+//! Validation of a pod's volumes.
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,8 +10,7 @@ use super::sources::{VOLUME_SOURCES, volume_source};
 use crate::check;
 use crate::view::{at, has, list, present_fields, text};
 
-/// Finds what is wrong with the volumes. Answers those that are fine, by name: what is wrong with
-/// a volume makes its mounts wrong, too.
+/// Validates the volumes and returns the valid ones by name: a mount of an invalid volume is an error too.
 pub(super) fn validate<'a>(
     spec: &'a Value,
     path: &FieldPath<'_>,
@@ -46,7 +45,7 @@ fn sources(volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     volume_source(kind, volume, path, errors);
     inline_source(kind, volume, path, errors);
     for other in kinds {
-        // Two are told under other names, as by kube-apiserver.
+        // Two source types are reported under other names, as in kube-apiserver.
         let at_field = path.child(match other {
             "cephfs" => "cephFS",
             "downwardAPI" => "downwarAPI",
@@ -56,14 +55,14 @@ fn sources(volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// The rules that PersistentVolumes do not have, or have in other words.
+/// Checks that PersistentVolumes lack, or report differently.
 fn inline_source(kind: &str, volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match kind {
         "csi" if has(volume, "csi.nodePublishSecretRef") => {
             let (path, secret) = (path.child("csi"), at(volume, "csi.nodePublishSecretRef"));
             let name = check::required(secret, "name", &path.child("nodePublishSecretRef"), errors);
             if !name.is_empty() {
-                // It is told as if it were the driver's, as by kube-apiserver.
+                // Reported at `csi.name`, as in kube-apiserver.
                 check::report_invalid(name, names::dns1123_subdomain(name), &path.child("name"), errors);
             }
         }
@@ -77,7 +76,7 @@ fn inline_source(kind: &str, volume: &Value, path: &FieldPath<'_>, errors: &mut 
     }
 }
 
-/// The claims that are made for volumes of a pod need good names, and are not to be mounted as others.
+/// The PVCs generated for ephemeral volumes need valid names, and other volumes must not reference them.
 pub(super) fn ephemeral_claims(pod: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (all, path, pod) = (list(pod, "spec.volumes"), path.child("volumes"), meta::name(pod));
     let claim_of = |volume: &Value| format!("{pod}-{}", text(volume, "name"));
@@ -103,7 +102,7 @@ pub(super) fn ephemeral_claims(pod: &Value, path: &FieldPath<'_>, errors: &mut F
     }
 }
 
-/// Tokens are for pods that run as somebody.
+/// Projected tokens require a `serviceAccountName`.
 pub(super) fn tokens(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !text(spec, "serviceAccountName").is_empty() {
         return;

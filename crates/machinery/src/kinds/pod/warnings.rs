@@ -1,5 +1,5 @@
-//! What a client that makes a pod, or a template of pods, is warned of: fields that are on their
-//! way out, and values that are taken but hardly meant.
+//! Warnings about pods and pod templates: deprecated fields, and values that are valid but probably
+//! unintended.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -13,7 +13,7 @@ use crate::check;
 use crate::kinds::persistentvolumeclaim;
 use crate::view::{at, entries, has, int, list, present_fields, text};
 
-/// Labels of nodes that have newer names.
+/// Deprecated node labels.
 const DEPRECATED_LABELS: [(&str, &str); 5] = [
     ("beta.kubernetes.io/arch", "deprecated since v1.14; use \"kubernetes.io/arch\" instead"),
     (
@@ -42,7 +42,7 @@ const DEPRECATED_ANNOTATIONS: [(&str, &str); 3] = [
         "non-functional in v1.11+; use the \"sysctls\" field instead",
     ),
 ];
-/// Sources of volumes that do nothing any more, or soon.
+/// Deprecated and removed volume sources.
 pub(in crate::kinds) const DEPRECATED_VOLUMES: [(&str, &str); 9] = [
     ("cephfs", "deprecated in v1.28, non-functional in v1.31+"),
     ("flocker", "deprecated in v1.22, non-functional in v1.25+"),
@@ -54,18 +54,18 @@ pub(in crate::kinds) const DEPRECATED_VOLUMES: [(&str, &str); 9] = [
     ("scaleIO", "deprecated in v1.16, non-functional in v1.22+"),
     ("storageos", "deprecated in v1.22, non-functional in v1.25+"),
 ];
-/// So many warnings are more than a client is sent: things are not compared with each other any longer.
+/// Pairwise comparisons stop at this many warnings, which is more than a client is sent.
 pub(super) const WARNINGS_MAX: usize = 100;
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const NO_SELECTOR: &str = "a null labelSelector results in matching no pod";
 
-/// What the label of a node that a field names should be instead.
+/// Returns the deprecation message for a node label, if it is deprecated.
 pub(in crate::kinds) fn label_deprecation(label: &str) -> Option<&'static str> {
     DEPRECATED_LABELS.iter().find(|(old, _)| *old == label).map(|(_, message)| *message)
 }
 
-/// The warnings about a pod's metadata and spec, which lie at `path`.
+/// Returns the warnings for the pod or template at `path`.
 pub(in crate::kinds) fn warnings(pod: &Value, path: &FieldPath<'_>) -> Vec<String> {
     let mut out = Vec::new();
     let (spec, at_spec) = (at(pod, "spec"), path.child("spec"));
@@ -143,7 +143,7 @@ fn node_affinity(affinity: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) 
     }
 }
 
-/// The warnings about one term of a selector of nodes.
+/// Warns about deprecated labels in a node selector term.
 pub(in crate::kinds) fn node_term_warnings(term: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     let expressions = path.child("matchExpressions");
     for (i, expression) in list(term, "matchExpressions").iter().enumerate() {
@@ -155,7 +155,7 @@ pub(in crate::kinds) fn node_term_warnings(term: &Value, path: &FieldPath<'_>, o
     }
 }
 
-/// Nodes that are only preferred may be described by what no label can be.
+/// Warns about invalid label values, which preferred terms may have.
 fn label_values(term: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     let expressions = path.child("matchExpressions");
     for (i, expression) in list(term, "matchExpressions").iter().enumerate() {
@@ -210,7 +210,7 @@ fn fractional_bytes(amounts: &Value, path: &FieldPath<'_>, out: &mut Vec<String>
     }
 }
 
-/// A variable that is there twice, unless the second builds upon the first.
+/// Warns about a duplicate environment variable, unless it extends the earlier value.
 fn variables(container: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     let (all, at_env) = (list(container, "env"), path.child("env"));
     let mut seen: HashSet<&str> = HashSet::new();
@@ -228,7 +228,7 @@ fn variables(container: &Value, path: &FieldPath<'_>, out: &mut Vec<String>) {
     }
 }
 
-/// A port of a container, and where it was said.
+/// A container port and its field path.
 struct Port<'a> {
     field_path: String,
     host_ip: &'a str,

@@ -1,4 +1,4 @@
-//! The rules that depend on a pod's operating system, and those of the settings that only Windows has.
+//! Validation that depends on `spec.os`, and of Windows-only settings.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
@@ -8,7 +8,7 @@ use crate::check;
 use crate::view::{at, flag, has, text};
 
 const SYSTEMS: [&str; 2] = ["linux", "windows"];
-/// What a pod for Windows does not have, in the order in which it is told.
+/// Fields that a Windows pod must not set, in reporting order.
 const POD_FORBIDDEN: [&str; 15] = [
     "securityContext.appArmorProfile",
     "securityContext.seLinuxOptions",
@@ -26,7 +26,7 @@ const POD_FORBIDDEN: [&str; 15] = [
     "securityContext.supplementalGroupsPolicy",
     "securityContext.seLinuxChangePolicy",
 ];
-/// What its containers do not have.
+/// Fields that its containers must not set.
 const CONTAINER_FORBIDDEN: [&str; 10] = [
     "securityContext.appArmorProfile",
     "securityContext.seLinuxOptions",
@@ -41,18 +41,18 @@ const CONTAINER_FORBIDDEN: [&str; 10] = [
 ];
 const OPTIONS: &str = "securityContext.windowsOptions";
 const HOST_PROCESS: &str = "securityContext.windowsOptions.hostProcess";
-/// The largest credentials that a pod may bring along, in KiB.
+/// Maximum size of `gmsaCredentialSpec`, in KiB.
 const CREDENTIALS_KIB_MAX: usize = 64;
-/// The longest domain of a user is shorter than this, in bytes.
+/// The exclusive limit on the length of a user's domain.
 const DOMAIN_BYTES: usize = 256;
 /// The longest name of a user in a domain, in bytes.
 const USER_BYTES_MAX: usize = 104;
-/// The longest name of a domain of the old sort, in characters.
+/// Maximum length of a NetBIOS domain name, in characters.
 const NETBIOS_MAX: usize = 15;
 const NOT_IN_USERS: &str = "\"/\\:;|=,+*?<>@[]";
 const NOT_IN_NETBIOS: &str = "\\/:*?\"<>|";
 
-/// Finds what a pod has that its operating system does not know.
+/// Rejects fields that the pod's operating system does not support.
 pub(super) fn os(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !has(spec, "os") {
         return;
@@ -74,8 +74,7 @@ pub(super) fn os(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     });
 }
 
-/// Containers that are processes of their node: all of a pod are, or none, and they have no network of
-/// their own.
+/// Either all or none of a pod's containers are HostProcess containers, and they require `hostNetwork`.
 pub(super) fn host_process(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let pod_level = at(spec, HOST_PROCESS).as_bool();
     let (mut all, mut hosted) = (0, 0);
@@ -105,7 +104,7 @@ pub(super) fn host_process(spec: &Value, path: &FieldPath<'_>, errors: &mut Fiel
     }
 }
 
-/// Finds what is wrong with the `windowsOptions` of a security context.
+/// Validates the `windowsOptions` of a security context.
 pub(super) fn options(context: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (options, path) = (at(context, "windowsOptions"), path.child("windowsOptions"));
     if let Some(name) = at(options, "gmsaCredentialSpecName").as_str() {
@@ -132,7 +131,7 @@ pub(super) fn options(context: &Value, path: &FieldPath<'_>, errors: &mut FieldE
     }
 }
 
-/// What is wrong with the name of a user, which may have a domain before a backslash.
+/// Validates `runAsUserName`: `user` or `domain\user`.
 fn user_name(name: &str) -> Vec<String> {
     let only = |detail: &str| vec![format!("runAsUserName cannot {detail}")];
     if name.is_empty() {

@@ -1,8 +1,7 @@
-//! A Service's addresses: two names for the first of them, and the families that they are of. The
-//! cluster has IPv4 only.
+//! A Service's `clusterIP`, `clusterIPs` and IP families. The cluster is IPv4 only.
 //!
-//! The API server settles them before it looks for an address, and so before it validates the rest:
-//! what is wrong with them is told alone.
+//! The API server resolves these before it allocates an IP, and so before the rest of validation: their
+//! errors are reported on their own.
 
 use std::collections::HashSet;
 
@@ -16,8 +15,8 @@ use crate::view::{at, has, list, text};
 static SPEC: FieldPath<'static> = FieldPath::new("spec");
 const BOTH: &str = "must be 'RequireDualStack' or 'PreferDualStack' when multiple";
 
-/// A new Service that gives its address under the old name has it under the new one, too. The
-/// other way round is for validation to refuse: who knows the list knows both.
+/// On create, fills `clusterIPs` from `clusterIP`. The reverse is a validation error: a client that knows the
+/// list must set both.
 pub(super) fn default_cluster_ips(spec: &mut Value) {
     let Some(spec) = spec.as_object_mut() else { return };
     if is_empty(spec.get("clusterIPs")) && !is_empty(spec.get("clusterIP")) {
@@ -30,8 +29,8 @@ fn set_list(spec: &mut Map<String, Value>) {
     spec.insert("clusterIPs".to_owned(), Value::Array(vec![ip]));
 }
 
-/// Keeps what an update leaves out, and brings the two names of the address together for clients
-/// that know the old one only.
+/// On update, keeps cluster IPs that the request omits, and syncs `clusterIPs` for clients that know only
+/// `clusterIP`.
 pub(super) fn keep_cluster_ips(new: &mut Value, old: &Value) {
     let has_addresses = !is_external_name(new) && !is_external_name(old);
     let Some(new) = new.as_object_mut() else { return };
@@ -50,7 +49,7 @@ pub(super) fn keep_cluster_ips(new: &mut Value, old: &Value) {
     }
 }
 
-/// Makes an empty field what it was.
+/// Restores the old value of a field that is now empty.
 fn restore(new: &mut Map<String, Value>, old: &Value, name: &str) {
     let stored = at(old, name);
     if is_empty(new.get(name)) && !is_empty(Some(stored)) {
@@ -58,18 +57,17 @@ fn restore(new: &mut Map<String, Value>, old: &Value, name: &str) {
     }
 }
 
-/// Whether a field says the same as before, if only nothing.
+/// Whether a field is unchanged; all empty values count as equal.
 pub(super) fn is_unchanged(new: &Map<String, Value>, old: &Value, name: &str) -> bool {
     let (new, old) = (new.get(name), Some(at(old, name)));
     new == old || (is_empty(new) && is_empty(old))
 }
 
-/// Settles the families of a Service's addresses and how many there are to be; `old` is `Null` for a
-/// new Service.
+/// Defaults and checks `ipFamilyPolicy` and `ipFamilies`; `old` is `Null` for a new Service.
 ///
 /// # Errors
-/// What does not fit together, or what the cluster does not have. The first step with errors is the
-/// last one.
+/// If the fields are inconsistent, or ask for a family that the cluster lacks. Stops after the first step
+/// with errors.
 pub(super) fn init_ip_families(spec: &mut Value, old: &Value) -> Result<(), FieldErrors> {
     if is_external_name(spec) || is_unchanged_prefer_dual_stack(spec, old) {
         return Ok(());
@@ -94,7 +92,7 @@ pub(super) fn init_ip_families(spec: &mut Value, old: &Value) -> Result<(), Fiel
     if families.is_empty() {
         families.push("IPv4".into());
     }
-    // Whoever makes the endpoints by hand may make them of any family.
+    // Manually managed endpoints may be of any family.
     if is_manual && families.len() == 1 && policy != "SingleStack" {
         let other = if families[0] == "IPv4" { "IPv6" } else { "IPv4" };
         families.push(other.into());
@@ -111,13 +109,13 @@ fn step(check: impl FnOnce(&mut FieldErrors)) -> Result<(), FieldErrors> {
     if errors.is_empty() { Ok(()) } else { Err(errors) }
 }
 
-/// A Service that takes what the cluster has is not looked at again while it stays as it is.
+/// An unchanged `PreferDualStack` Service is not re-evaluated.
 fn is_unchanged_prefer_dual_stack(new: &Value, old: &Value) -> bool {
     let kept = ["type", "ipFamilyPolicy", "clusterIPs", "ipFamilies"];
     text(new, "ipFamilyPolicy") == "PreferDualStack" && kept.iter().all(|name| at(new, name) == at(old, name))
 }
 
-/// How many addresses and families there may be, and the families of the addresses.
+/// Checks the number of IPs and families against the policy, and infers missing families from the IPs.
 fn infer_families(
     spec: &Value,
     old: &Value,
@@ -151,7 +149,7 @@ fn infer_families(
     }
 }
 
-/// Whether the cluster has what is asked for.
+/// Rejects dual-stack and IPv6, which the cluster does not support.
 fn supported_by_cluster(policy: &str, families: &[Value], errors: &mut FieldErrors) {
     if policy == "RequireDualStack" {
         let detail = "this cluster is not configured for dual-stack services";
@@ -163,8 +161,7 @@ fn supported_by_cluster(policy: &str, families: &[Value], errors: &mut FieldErro
     }
 }
 
-/// Finds what is wrong with the addresses, their families, and how they fit together. Addresses that
-/// were there before may stay.
+/// Validates cluster IPs and families, and their consistency. Existing IPs may stay even if invalid.
 pub(super) fn validate(spec: &Value, old: &Value, errors: &mut FieldErrors) {
     let (ips, families) = (list(spec, "clusterIPs"), list(spec, "ipFamilies"));
     let (at_ips, at_families) = (SPEC.child("clusterIPs"), SPEC.child("ipFamilies"));

@@ -1,4 +1,4 @@
-//! What may not change in a Service. A Service that is, or was, a mere name has nothing to keep.
+//! Validation of Service updates. The cluster IPs are not immutable if the type is or was `ExternalName`.
 
 use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
@@ -9,7 +9,7 @@ use crate::view::{at, text};
 
 const SET_ONCE: &str = "may not change once set";
 
-/// Finds changes that may not be made.
+/// Rejects changes to immutable fields.
 pub(super) fn validate(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let had_none = is_external_name(new) || is_external_name(old) || (is_headless(new) && is_headless(old));
     let (after, before) = (at(new, "clusterIPs"), at(old, "clusterIPs"));

@@ -1,8 +1,8 @@
-//! `core/v1 Service`. Addresses and node ports are allocated by the API server's registry after
-//! this; what can be said without knowing what is taken is here.
+//! `core/v1 Service`. The API server's registry allocates cluster IPs and node ports; this module has what
+//! does not depend on the allocations.
 //!
-//! What the registry fills in (addresses, their families and the policy of families) is nobody's:
-//! it comes after the client's own fields were settled.
+//! The fields that the registry fills in (IPs, families and family policy) have no field manager: they are
+//! set after managed fields are tracked.
 
 use coracle_api::{FieldErrors, FieldPath, names};
 use serde_json::{Map, Value, json};
@@ -105,11 +105,10 @@ impl Kind for Service {
     }
 }
 
-/// Settles which families a Service's addresses have, before it gets any; `old` is `Null` for a new
-/// Service.
+/// Resolves a Service's IP families before any IP is allocated; `old` is `Null` for a new Service.
 ///
 /// # Errors
-/// What is wrong with the addresses and families that it asks for.
+/// If the requested cluster IPs or families are invalid or unsupported.
 pub fn init_ip_families(new: &mut Value, old: &Value) -> Result<(), FieldErrors> {
     match new.get_mut("spec") {
         Some(spec) => addresses::init_ip_families(spec, at(old, "spec")),
@@ -117,7 +116,7 @@ pub fn init_ip_families(new: &mut Value, old: &Value) -> Result<(), FieldErrors>
     }
 }
 
-/// Whether a value says nothing.
+/// Whether a value is absent, `null`, or an empty string or list.
 fn is_empty(value: Option<&Value>) -> bool {
     match value {
         None | Some(Value::Null) => true,
@@ -127,7 +126,6 @@ fn is_empty(value: Option<&Value>) -> bool {
     }
 }
 
-/// Whether the Service is only another name for something.
 fn is_external_name(spec: &Value) -> bool {
     text(spec, "type") == "ExternalName"
 }
@@ -136,17 +134,17 @@ fn is_load_balancer(spec: &Value) -> bool {
     text(spec, "type") == "LoadBalancer"
 }
 
-/// Whether the Service has no address of its own.
+/// Whether the Service's cluster IP is `None`.
 fn is_headless(spec: &Value) -> bool {
     matches!(list(spec, "clusterIPs"), [one] if one == "None")
 }
 
-/// Whether the Service has no address and somebody else makes its endpoints.
+/// Whether the Service is headless and has no selector, so its endpoints are managed manually.
 fn is_headless_selectorless(spec: &Value) -> bool {
     text(spec, "clusterIP") == "None" && map(spec, "selector").is_none_or(Map::is_empty)
 }
 
-/// Whether the ports of the Service are reached at the nodes.
+/// Whether the Service's type uses node ports.
 fn has_node_ports(spec: &Value) -> bool {
     matches!(text(spec, "type"), "LoadBalancer" | "NodePort")
 }
@@ -161,7 +159,7 @@ fn needs_health_check(spec: &Value) -> bool {
     is_load_balancer(spec) && text(spec, "externalTrafficPolicy") == "Local"
 }
 
-/// Traffic inside of the cluster is not routed to a mere name. Who asks for a policy keeps owning it.
+/// `internalTrafficPolicy` does not apply to `ExternalName`. A manager that set it keeps owning it.
 fn drop_internal_traffic_policy(spec: &mut Value) {
     if is_external_name(spec)
         && let Some(spec) = spec.as_object_mut()

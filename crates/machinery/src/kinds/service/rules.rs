@@ -1,4 +1,4 @@
-//! What may be said in a Service.
+//! Validation of a Service's spec.
 
 use std::collections::HashSet;
 
@@ -15,15 +15,15 @@ use crate::{check, metadata};
 const TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
 const NOT_FOR_EXTERNAL_NAME: &str = "may not be set for ExternalName services";
 const ONLY_FOR_LOAD_BALANCER: &str = "may only be used when `type` is 'LoadBalancer'";
-/// The longest that a client stays with an endpoint, in seconds.
+/// The maximum session affinity timeout, in seconds.
 const AFFINITY_S_MAX: i64 = 86_400;
 /// The old name of the annotation [`MODE`].
 pub(super) const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 const MODE: &str = "service.kubernetes.io/topology-mode";
-/// Where the sources of a load balancer's traffic were before there was a field for them.
+/// The legacy annotation that `spec.loadBalancerSourceRanges` replaces.
 const RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
-/// Finds what is wrong with a Service. Addresses that `old` had may stay; it is `Null` for a new one.
+/// Validates a Service. IPs that `old` had may stay even if invalid; it is `Null` on create.
 pub(super) fn validate(object: &Value, old: &Value, errors: &mut FieldErrors) {
     let (spec, before) = (at(object, "spec"), at(old, "spec"));
     let path = FieldPath::new("spec");
@@ -58,7 +58,7 @@ pub(super) fn validate(object: &Value, old: &Value, errors: &mut FieldErrors) {
     traffic(spec, &path, errors);
 }
 
-/// The old and the new name of the same annotation say the same.
+/// The old and new topology annotations must agree.
 fn topology(object: &Value, errors: &mut FieldErrors) {
     let (hints, mode) = (meta::annotation(object, HINTS), meta::annotation(object, MODE));
     if let (Some(hints), Some(mode)) = (hints, mode)
@@ -135,7 +135,7 @@ fn affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     }
 }
 
-/// Ports that are there twice, and node ports where there are none.
+/// Rejects duplicate ports, and node ports on a `ClusterIP` Service.
 fn port_conflicts(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (path, all) = (path.child("ports"), list(spec, "ports"));
     let node_port = |port: &Value| int(port, "nodePort").unwrap_or_default();
@@ -156,7 +156,7 @@ fn port_conflicts(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
     }
 }
 
-/// Where the traffic of a load balancer may come from. Spaces around a range do no harm.
+/// Validates a load balancer's source ranges, ignoring surrounding whitespace.
 fn source_ranges(object: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let trimmed = |range: &Value| range.as_str().unwrap_or_default().trim().to_owned();
     let (spec, at_field) = (at(object, "spec"), path.child("LoadBalancerSourceRanges"));
@@ -200,7 +200,7 @@ pub(super) fn balancer_class(spec: &Value, path: &FieldPath<'_>, errors: &mut Fi
     }
 }
 
-/// Which endpoints traffic goes to.
+/// Validates the traffic policies, `healthCheckNodePort` and `trafficDistribution`.
 fn traffic(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let policy = text(spec, "externalTrafficPolicy");
     let at_field = path.child("externalTrafficPolicy");

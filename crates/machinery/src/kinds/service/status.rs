@@ -1,4 +1,4 @@
-//! What may be said in the status of a Service: where its load balancer is.
+//! Validation of a Service's load balancer status.
 
 use std::collections::HashSet;
 
@@ -11,7 +11,7 @@ use crate::view::{at, has, list, text};
 
 const INGRESS: &str = "status.loadBalancer.ingress";
 
-/// Finds what is wrong with a new status.
+/// Validates a status update.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     let status = FieldPath::new("status");
     let balancer = status.child("loadBalancer");

@@ -1,6 +1,5 @@
-//! What becomes of a Service's fields in an update: node ports that the request leaves out stay, and
-//! what the new type has no use for goes. What the request changed as well is for validation to
-//! refuse.
+//! Prepares a Service update: keeps node ports that the request omits, and drops fields that the new type
+//! does not use. Such a field stays if the request also changed it, so that validation rejects it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +12,7 @@ use crate::view::{at, flag, has, int, list, list_mut, object_mut, text};
 const ALLOCATED: &str = "allocateLoadBalancerNodePorts";
 const HEALTH: &str = "healthCheckNodePort";
 
-/// Gives ports without a node port that of the port with the same name before.
+/// Gives each port without a node port that of the old port with the same name.
 pub(super) fn keep_node_ports(new: &mut Value, old: &Value) {
     let allocates = |spec: &Value| {
         has_node_ports(spec) && (!is_load_balancer(spec) || !has(spec, ALLOCATED) || flag(spec, ALLOCATED))
@@ -35,7 +34,7 @@ pub(super) fn keep_node_ports(new: &mut Value, old: &Value) {
     }
 }
 
-/// Removes what the type of the new Service has no use for, and the old one's had.
+/// Drops fields that the old type used and the new one does not.
 pub(super) fn drop_unused(service: &mut Value, old: &Value) {
     let old = at(old, "spec");
     let Some(spec) = service.get_mut("spec") else { return };

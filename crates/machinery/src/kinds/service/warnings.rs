@@ -1,4 +1,4 @@
-//! What clients are warned of who write a Service.
+//! Warnings about Services.
 
 use coracle_api::{meta, names};
 use serde_json::Value;

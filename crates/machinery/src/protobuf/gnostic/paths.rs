@@ -1,4 +1,4 @@
-//! Paths of Swagger 2.0 as protobuf: what can be done at each, with which parameters.
+//! The paths of a Swagger 2.0 document as protobuf, with their operations and parameters.
 
 use serde_json::Value;
 
@@ -58,7 +58,7 @@ fn parameters(out: &mut Vec<u8>, number: u32, parameters: &Value) {
     }
 }
 
-/// A body's message is its own; others differ in the numbers of what follows their name.
+/// A body parameter has its own message; the others differ only in their field numbers.
 fn parameter(out: &mut Vec<u8>, parameter: &Value) {
     let required = u64::from(parameter["required"] == true);
     let (variant, kind, unique) = match parameter["in"].as_str() {

@@ -1,5 +1,5 @@
-//! What the Pod Security Standards look at in a pod, one rule at a time. A rule tells who breaks it
-//! and how, as kube-apiserver words it.
+//! The individual Pod Security checks. Each reports the offenders and the violation in kube-apiserver's
+//! wording.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,10 @@ use serde_json::Value;
 use super::{Level, LevelVersion};
 use crate::admission::{list, text};
 
-/// A rule for a pod, or for the template of one.
+/// Checks a pod or pod template and returns the violation, if any.
 pub(super) type Check = fn(pod: &Value, standard: LevelVersion) -> Option<String>;
 
-/// The rules of the baseline, in the order in which they are told.
+/// The `baseline` checks, in reporting order.
 pub(super) const BASELINE: [Check; 12] = [
     app_armor,
     added_capabilities,
@@ -26,7 +26,7 @@ pub(super) const BASELINE: [Check; 12] = [
     sysctls,
     host_process,
 ];
-/// Those that hardened pods must meet besides.
+/// The additional checks of `restricted`.
 pub(super) const RESTRICTED: [Check; 7] = [
     escalation,
     restricted_capabilities,
@@ -53,7 +53,7 @@ const CAPABILITIES: [&str; 13] = [
     "SETUID",
     "SYS_CHROOT",
 ];
-/// Kernel settings that belong to the pod alone, and the minor version that first allowed them.
+/// The safe sysctls, each with the minor version that first allowed it.
 const SYSCTLS: [(&str, u32); 12] = [
     ("kernel.shm_rmid_forced", 0),
     ("net.ipv4.ip_local_port_range", 0),
@@ -68,7 +68,7 @@ const SYSCTLS: [(&str, u32); 12] = [
     ("net.ipv4.tcp_rmem", 32),
     ("net.ipv4.tcp_wmem", 32),
 ];
-/// Volumes that hardened pods may have.
+/// Volume types that `restricted` allows.
 const VOLUMES: [&str; 9] = [
     "configMap",
     "csi",
@@ -82,9 +82,9 @@ const VOLUMES: [&str; 9] = [
 ];
 const SELINUX_TYPES: [&str; 5] =
     ["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
-/// Beginning of the annotations that named the AppArmor profiles of containers before fields did.
+/// Prefix of the legacy annotations that set a container's AppArmor profile.
 const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
-/// Where containers name hosts to connect to.
+/// The probes and lifecycle handlers that can name a host.
 const PROBES: [&str; 5] =
     ["livenessProbe", "readinessProbe", "startupProbe", "lifecycle/postStart", "lifecycle/preStop"];
 
@@ -92,7 +92,7 @@ fn spec(pod: &Value) -> &Value {
     pod.get("spec").unwrap_or(&Value::Null)
 }
 
-/// Every container of a pod, those that only begin it included.
+/// All containers of a pod, including init and ephemeral ones.
 fn containers(spec: &Value) -> impl Iterator<Item = &Value> {
     let all = ["/initContainers", "/containers", "/ephemeralContainers"].into_iter();
     all.flat_map(|pointer| list(spec, pointer))
@@ -103,7 +103,7 @@ fn setting<'a>(owner: &'a Value, name: &str) -> Option<&'a Value> {
     owner.pointer(&format!("/securityContext/{name}")).filter(|value| !value.is_null())
 }
 
-/// Whether the pod has users of its own: root in it is nobody on its node.
+/// Whether the pod runs in a user namespace, where root is unprivileged on the node.
 fn has_user_namespace(pod: &Value, standard: LevelVersion) -> bool {
     standard.is_at_least(35) && spec(pod).get("hostUsers") == Some(&Value::Bool(false))
 }
@@ -121,7 +121,8 @@ fn noun_list(noun: &str, items: &[String]) -> String {
     format!("{noun}{} {}", if items.len() == 1 { "" } else { "s" }, quoted(items))
 }
 
-/// The containers with which `find` finds something, if there are any, and all that it found.
+/// Returns the names of the containers in which `find` finds forbidden values, and those values; `None` if
+/// there are none.
 fn find_in_containers(
     pod: &Value,
     find: impl Fn(&Value) -> Vec<String>,
@@ -137,7 +138,7 @@ fn find_in_containers(
     (!names.is_empty()).then(|| (names, found.into_iter().collect()))
 }
 
-/// The same with the pod as a whole, and with its containers: who it is, and all that was found.
+/// Runs `find` on the pod spec and every container. Returns the offenders and the forbidden values.
 fn find_in_pod(pod: &Value, find: impl Fn(&Value) -> Vec<String>) -> (Vec<String>, Vec<String>) {
     let mut found: BTreeSet<String> = find(spec(pod)).into_iter().collect();
     let mut offenders: Vec<String> = (!found.is_empty()).then(|| "pod".to_owned()).into_iter().collect();
@@ -148,17 +149,17 @@ fn find_in_pod(pod: &Value, find: impl Fn(&Value) -> Vec<String>) -> (Vec<String
     (offenders, found.into_iter().collect())
 }
 
-/// All who break a rule, if anybody does.
+/// Joins the offenders with "and"; `None` if there are none.
 fn join_offenders(offenders: &[String]) -> Option<String> {
     (!offenders.is_empty()).then(|| offenders.join(" and "))
 }
 
-/// Something that is wrong by itself.
+/// Turns a boolean violation into a finding without a value.
 fn flagged(is_violation: bool) -> Vec<String> {
     if is_violation { vec![String::new()] } else { Vec::new() }
 }
 
-/// The type of a profile that confines nothing.
+/// The profile's type, unless it is `RuntimeDefault` or `Localhost`.
 fn forbidden_profile(owner: &Value, name: &str) -> Vec<String> {
     let profile = setting(owner, name).map(|profile| text(profile, "/type"));
     profile
@@ -187,7 +188,7 @@ fn app_armor(pod: &Value, _: LevelVersion) -> Option<String> {
     Some(format!("forbidden AppArmor {noun} ({offenders} must not set AppArmor profile type to {types})"))
 }
 
-/// What a container adds to its capabilities that is not among `known`.
+/// The capabilities that a container adds beyond `allowed`.
 fn forbidden_capabilities(container: &Value, allowed: &[&str]) -> Vec<String> {
     let all = list(container, "/securityContext/capabilities/add").iter().filter_map(Value::as_str);
     all.filter(|name| !allowed.contains(name)).map(str::to_owned).collect()
@@ -279,7 +280,7 @@ fn selinux(pod: &Value, _: LevelVersion) -> Option<String> {
             .unwrap_or_default()
             .to_owned()
     };
-    // Users and roles are told without their names.
+    // Users and roles are reported without their values.
     let (offenders, found) = find_in_pod(pod, |owner| {
         let ty = Some(option(owner, "type")).filter(|ty| !SELINUX_TYPES.contains(&ty.as_str()));
         let named = ["user", "role"].into_iter().filter(|name| !option(owner, name).is_empty());
@@ -307,7 +308,7 @@ fn unconfined(pod: &Value) -> Option<String> {
     Some(format!("seccompProfile ({offenders} must not set securityContext.seccompProfile.type to {types})"))
 }
 
-/// Whether a kernel setting belongs to the pod alone.
+/// Whether a sysctl is in the safe set, which affects only the pod.
 pub(crate) fn is_safe_sysctl(name: &str) -> bool {
     SYSCTLS.iter().any(|(allowed, _)| *allowed == name)
 }

@@ -1,4 +1,4 @@
-//! What an object takes of quotas, by the names that they have for it: the evaluators of kube-apiserver.
+//! An object's quota usage by resource name, like kube-apiserver's quota evaluators.
 
 use coracle_api::meta;
 use coracle_api::quantity::{Format, Quantity};
@@ -8,23 +8,23 @@ use serde_json::Value;
 
 use super::{Amounts, DEVICE_CLASS, LEGACY_COUNTS, STORAGE_CLASS, add, list, text};
 
-/// On claims of older clients: the storage class.
+/// The legacy annotation for a claim's storage class.
 const STORAGE_CLASS_BETA: &str = "volume.beta.kubernetes.io/storage-class";
-/// Devices that a request for all of a class may get at most (`AllocationResultsMaxSize`).
+/// Maximum number of devices for `allocationMode: All` (`AllocationResultsMaxSize`).
 const DEVICES_MAX: i64 = 32;
 
 fn one() -> Quantity {
     Quantity::from_units(1, Format::Decimal)
 }
 
-/// Everything that an object takes at `now`.
+/// Returns an object's quota usage at `now`.
 pub(super) fn usage(group: &str, plural: &str, object: &Value, now: Timestamp) -> Amounts {
     let mut amounts = Amounts::new();
     let counted =
         if group.is_empty() { format!("count/{plural}") } else { format!("count/{plural}.{group}") };
     add(&mut amounts, counted, one());
     match (group, plural) {
-        // One that has ended is an object still, and nothing else.
+        // A finished pod counts only towards `count/pods`.
         ("", "pods") if is_terminal(object) || is_stuck_terminating(object, now) => return amounts,
         ("", "pods") => pod(object, &mut amounts),
         ("", "services") => service(object, &mut amounts),
@@ -42,8 +42,8 @@ fn is_terminal(pod: &Value) -> bool {
     matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
 }
 
-/// Whether a pod should have been gone for as long as it was given to end: its node may be lost, and its
-/// successor needs the room.
+/// Whether a pod still exists a full grace period after its `deletionTimestamp`. Its node may be lost, and
+/// its replacement needs the quota.
 pub(super) fn is_stuck_terminating(pod: &Value, now: Timestamp) -> bool {
     let deletion = time::parse(text(pod, "/metadata/deletionTimestamp"));
     let grace = pod.pointer("/metadata/deletionGracePeriodSeconds").and_then(Value::as_i64);
@@ -67,8 +67,8 @@ fn pod(pod: &Value, amounts: &mut Amounts) {
     }
 }
 
-/// The requests or limits of a pod as a whole. What runs at the same time is added; an init container runs
-/// beside the sidecars before it.
+/// A pod's effective requests or limits. Concurrent containers are summed; an init container runs alongside
+/// the sidecars declared before it.
 fn pod_resources(pod: &Value, field: &str) -> Amounts {
     let (mut sum, mut sidecars, mut peak) = (Amounts::new(), Amounts::new(), Amounts::new());
     for container in list(pod, "/spec/containers") {
@@ -91,7 +91,7 @@ fn pod_resources(pod: &Value, field: &str) -> Amounts {
         }
     }
     for (name, amount) in amounts_at(pod, "/spec/overhead") {
-        // Where there is no limit, overhead makes none.
+        // Overhead is only added to limits that are set.
         if field == "requests" || sum.get(&name).is_some_and(|limit| !limit.is_zero()) {
             add(&mut sum, name, amount);
         }
@@ -99,7 +99,7 @@ fn pod_resources(pod: &Value, field: &str) -> Amounts {
     sum
 }
 
-/// What a container asks for, or still has after it was resized, whichever is more.
+/// The greater of a container's desired and actual resources, which differ during a resize.
 fn container_resources(pod: &Value, container: &Value, field: &str) -> Amounts {
     let statuses = ["/status/containerStatuses", "/status/initContainerStatuses"];
     let name = text(container, "/name");
@@ -157,7 +157,7 @@ fn service(service: &Value, amounts: &mut Amounts) {
 fn claim(claim: &Value, amounts: &mut Amounts) {
     let storage = |at: &str| claim.pointer(at).and_then(|value| Quantity::from_value(value).ok());
     let requested = storage("/spec/resources/requests/storage").map(whole_bytes);
-    // A claim that could not grow as it was asked to may hold more than it asks for now.
+    // After a failed expansion, the allocated size may exceed the current request.
     let allocated = storage("/status/allocatedResources/storage").map(whole_bytes);
     let storage =
         requested.map(|requested| allocated.map_or(requested, |allocated| allocated.max(requested)));
@@ -173,7 +173,7 @@ fn claim(claim: &Value, amounts: &mut Amounts) {
     }
 }
 
-/// A part of a byte counts as one.
+/// Rounds up to whole bytes.
 fn whole_bytes(amount: Quantity) -> Quantity {
     if amount.is_integer() {
         return amount;
@@ -181,7 +181,7 @@ fn whole_bytes(amount: Quantity) -> Quantity {
     Quantity::from_units(i64::try_from(amount.units()).unwrap_or(i64::MAX), amount.format())
 }
 
-/// Devices by their class; of requests with alternatives, the most that each class may have to give.
+/// Adds the device counts per class. For `firstAvailable`, each class is charged its maximum.
 fn devices(claim: &Value, amounts: &mut Amounts) {
     let count = |request: &Value| {
         let count = match text(request, "/allocationMode") {
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// What an object takes, written as `name=amount` with spaces between.
+    /// An object's usage as space-separated `name=amount` pairs.
     fn format_usage(group: &str, plural: &str, object: &Value) -> String {
         let now = "2026-01-01T01:00:00Z".parse().unwrap();
         let amounts = usage(group, plural, object, now);
@@ -251,7 +251,7 @@ mod tests {
         let whole = json!({ "containers": [main], "resources": { "requests": { "memory": "20" } },
             "overhead": { "memory": "1" } });
         assert_eq!(pod(whole, json!({})), memory("21"));
-        // Resized: it has 8 still. One that is refused does not get what it asks for.
+        // During a resize the greater amount counts, unless the resize is infeasible.
         let status = |reason: &str| {
             json!({ "containerStatuses": [{ "name": "c", "allocatedResources": { "memory": "4" } }],
                 "conditions": [{ "type": "PodResizePending", "reason": reason }] })

@@ -1,4 +1,4 @@
-//! Tables of what CronJobs start, skip, replace and forget.
+//! Table tests of which Jobs a CronJob starts, skips, replaces and prunes.
 
 use k8s_openapi::api::batch::v1::{JobCondition, JobSpec, JobStatus, JobTemplateSpec};
 
@@ -10,7 +10,7 @@ fn time(text: &str) -> Timestamp {
     text.parse().unwrap()
 }
 
-/// Made at noon; due at every full hour.
+/// An hourly CronJob created at noon.
 fn cron_job(change: impl FnOnce(&mut CronJobSpec)) -> CronJob {
     let job = JobSpec { template: template(&[], "v1"), ..JobSpec::default() };
     let mut spec = CronJobSpec {
@@ -24,7 +24,7 @@ fn cron_job(change: impl FnOnce(&mut CronJobSpec)) -> CronJob {
     CronJob { metadata, spec, status: None }
 }
 
-/// A Job of the CronJob; one that has ended did so in its `minute` after noon.
+/// A Job of the CronJob; if finished, then `minute` minutes after noon.
 fn job(of: &CronJob, name: &str, outcome: Option<&str>, minute: i64) -> Job {
     let mut metadata = meta(name);
     metadata.owner_references = Some(vec![object::controller_reference(of)]);
@@ -40,7 +40,7 @@ fn job(of: &CronJob, name: &str, outcome: Option<&str>, minute: i64) -> Job {
     Job { metadata, spec: None, status: Some(status) }
 }
 
-/// Plans; what is written, and the events' reasons. The CronJob gets the status written.
+/// Plans once and stores the new status. Returns the plan and a summary of its writes and events.
 fn step(cron_job: &mut CronJob, jobs: &[Job], now: &str) -> (Plan, Vec<String>) {
     let jobs = jobs.iter().cloned().map(Arc::new).collect();
     let plan = plan(&Snapshot { cron_job: Arc::new(cron_job.clone()), jobs }, time(now));
@@ -123,7 +123,7 @@ fn a_job_that_still_runs_is_joined_waited_for_or_replaced() {
             let summary = step(&mut one, &[], "2026-03-01T14:00:02Z").1;
             assert_eq!(summary, Vec::<String>::new(), "nobody misses what was replaced");
         }
-        // What was forbidden is made up for when the other has ended.
+        // The skipped run starts once the active Job has finished.
         if policy == "Forbid" {
             let ended = job(&one, "running", Some("Complete"), 125);
             let summary = step(&mut one, &[ended], "2026-03-01T14:05:00Z").1;

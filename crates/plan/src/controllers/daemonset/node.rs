@@ -1,4 +1,4 @@
-//! Which nodes take a daemon, and how a pod is aimed at one.
+//! Which nodes should run a daemon pod, and how a pod is pinned to one.
 
 use k8s_openapi::api::core::v1::{
     Affinity, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Toleration,
@@ -8,7 +8,7 @@ use crate::autonomy::is_node_away;
 use crate::node_selector::{matches_required, named_nodes};
 use crate::taint::tolerates;
 
-/// What daemons tolerate besides what their template says: key and effect.
+/// Tolerations added to every daemon pod: key and effect.
 const DAEMON_TOLERATIONS: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
@@ -17,19 +17,19 @@ const DAEMON_TOLERATIONS: [(&str, &str); 6] = [
     ("node.kubernetes.io/pid-pressure", "NoSchedule"),
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
-/// Tolerated by those that need no network of their own.
+/// Also tolerated by pods with `hostNetwork`.
 const NO_NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
-/// Whether a node takes a daemon.
+/// A node's eligibility for a daemon pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fit {
-    /// A new one.
+    /// A new pod should be created there.
     pub(super) should_run: bool,
-    /// One that is there.
+    /// An existing pod may keep running.
     pub(super) may_keep_running: bool,
 }
 
-/// Adds the tolerations of daemons.
+/// Adds the default DaemonSet tolerations.
 pub(super) fn add_daemon_tolerations(spec: &mut PodSpec) {
     let host = spec.host_network == Some(true);
     let tolerations = spec.tolerations.get_or_insert_default();
@@ -46,7 +46,7 @@ pub(super) fn add_daemon_tolerations(spec: &mut PodSpec) {
     }
 }
 
-/// Whether `node` takes a pod of this spec, which has the tolerations of daemons.
+/// Checks `node`'s eligibility for `spec`, which must include the daemon tolerations.
 pub(super) fn fit(spec: &PodSpec, node: &Node) -> Fit {
     let named = spec.node_name.as_deref().filter(|name| !name.is_empty());
     if named.is_some_and(|name| Some(name) != node.metadata.name.as_deref()) || !matches_required(spec, node)
@@ -60,13 +60,12 @@ pub(super) fn fit(spec: &PodSpec, node: &Node) -> Fit {
             !tolerations.into_iter().any(|one| tolerates(one, taint))
         })
     };
-    // Also where all taints are tolerated: a rollout would wait for a node that is away.
+    // Skip nodes that are away even if all taints are tolerated: a rollout would wait for them.
     let should_run = !has_untolerated(&["NoSchedule", "NoExecute"]) && !is_node_away(node);
     Fit { should_run, may_keep_running: !has_untolerated(&["NoExecute"]) }
 }
 
-/// Has the scheduler put the pod on this node. What the template requires of nodes was looked at
-/// already.
+/// Pins a pod to `node`. Replaces the template's required node affinity, which was already checked.
 pub(super) fn pin_to_node(spec: &mut PodSpec, node: &str) {
     let rule = NodeSelectorRequirement {
         key: "metadata.name".to_owned(),
@@ -79,7 +78,7 @@ pub(super) fn pin_to_node(spec: &mut PodSpec, node: &str) {
         Some(NodeSelector { node_selector_terms: vec![term] });
 }
 
-/// The node that a daemon's pod is on or meant for.
+/// The node that a daemon pod is bound or pinned to.
 pub(super) fn target_node(pod: &Pod) -> Option<&str> {
     let spec = pod.spec.as_ref()?;
     let bound = spec.node_name.as_deref().filter(|name| !name.is_empty());

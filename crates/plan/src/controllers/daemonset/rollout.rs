@@ -1,4 +1,4 @@
-//! Bringing a new template out to the nodes.
+//! Rolling updates of a DaemonSet.
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -9,7 +9,7 @@ use crate::object;
 use crate::reason::Reason;
 
 impl<'a> Cx<'a> {
-    /// How many nodes may have two pods, and how many may be without an available one.
+    /// Resolves `maxSurge` and `maxUnavailable` to node counts.
     fn limits(&self, node_pods: &[NodePods<'a>]) -> (usize, usize) {
         let desired = node_pods.iter().filter(|entry| entry.fit.should_run).count();
         let desired = i32::try_from(desired).unwrap_or(i32::MAX);
@@ -21,7 +21,7 @@ impl<'a> Cx<'a> {
         };
         let surge = scaled(rolling.max_surge, 0);
         let unavailable = scaled(rolling.max_unavailable, 1);
-        // Something must be allowed to move.
+        // If both were zero, the rollout could not progress.
         (surge, if surge == 0 { unavailable.max(1) } else { unavailable })
     }
 
@@ -40,8 +40,8 @@ impl<'a> Cx<'a> {
         }
     }
 
-    /// Of the running pods of one node those that are too many. Two are right only while an old
-    /// one serves until its successor can.
+    /// Returns the excess pods of one node. Two are allowed only during a surge, while the old pod is
+    /// available and the new one is not.
     pub(super) fn surplus(&self, running: &[&'a Pod], plan: &mut Plan) -> Vec<&'a Pod> {
         if running.len() <= 1 {
             return Vec::new();
@@ -72,7 +72,7 @@ impl<'a> Cx<'a> {
         PodChanges { create: Vec::new(), delete: self.replace(node_pods, unavailable, plan) }
     }
 
-    /// Old pods to end: unavailable ones at once, others as far as there is room.
+    /// Old pods to delete: all unavailable ones, and others within `maxUnavailable`.
     fn replace(&self, node_pods: &[NodePods<'a>], unavailable: usize, plan: &mut Plan) -> Vec<&'a Pod> {
         let (mut down, mut broken, mut healthy) = (0, Vec::new(), Vec::new());
         for entry in node_pods.iter().filter(|entry| entry.fit.should_run) {
@@ -91,8 +91,7 @@ impl<'a> Cx<'a> {
         broken
     }
 
-    /// Nodes that get a second pod: those whose old one is unavailable at once, others as far as
-    /// there is room.
+    /// Nodes that get a surge pod: all whose old pod is unavailable, and others within `maxSurge`.
     fn surge(&self, node_pods: &[NodePods<'a>], surge: usize, plan: &mut Plan) -> Vec<&'a Node> {
         let (mut surging, mut broken, mut healthy) = (0, Vec::new(), Vec::new());
         for entry in node_pods.iter().filter(|entry| entry.fit.should_run) {

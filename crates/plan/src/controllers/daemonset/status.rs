@@ -1,4 +1,4 @@
-//! A DaemonSet's status: on how many nodes its pods are, should be, and work.
+//! A DaemonSet's status: the desired, scheduled, ready, available and updated node counts.
 
 use k8s_openapi::api::apps::v1::DaemonSetStatus;
 
@@ -7,8 +7,7 @@ use crate::action::Plan;
 use crate::autonomy::is_node_away;
 use crate::object;
 
-/// The status that the places amount to. The oldest pod of a node speaks for it, an updated one
-/// first.
+/// Computes the status. A node counts as ready, available or updated if any of its active pods is.
 pub(super) fn compute(
     cx: &Cx<'_>,
     node_pods: &[NodePods<'_>],

@@ -1,4 +1,4 @@
-//! DaemonSets played through: what each round writes.
+//! Simulated DaemonSet reconciles and the writes of each round.
 
 use k8s_openapi::api::apps::v1::{DaemonSetStatus, DaemonSetUpdateStrategy, RollingUpdateDaemonSet};
 use k8s_openapi::api::core::v1::{NodeSpec, Taint, Toleration};
@@ -26,7 +26,7 @@ impl Fixture {
         Fixture { set, nodes, world: World::default() }
     }
 
-    /// One plan, carried out; its pods by the names of their nodes.
+    /// Plans once and applies the writes. Pods are reported by node name.
     fn step(&mut self) -> Vec<String> {
         let snapshot = Snapshot {
             set: Arc::new(self.set.clone()),
@@ -48,7 +48,7 @@ impl Fixture {
         summary.into_iter().map(by_node).collect()
     }
 
-    /// Rounds until nothing is written, with every pod getting ready between them.
+    /// Reconciles until nothing is written, making all pods ready between rounds.
     fn settle(&mut self) -> Vec<String> {
         let mut summary = Vec::new();
         loop {
@@ -120,7 +120,7 @@ fn nodes_are_chosen_by_selector_and_taints() {
     fixture.taint(1, "other", "NoSchedule");
     fixture.taint(2, "node.kubernetes.io/unschedulable", "NoSchedule");
     assert_eq!(fixture.settle(), ["create a", "create c"], "daemons do not mind cordons");
-    // One that is there may stay where none would be made, unless it is driven out.
+    // `NoSchedule` leaves an existing pod running; `NoExecute` deletes it.
     fixture.taint(0, "other", "NoSchedule");
     assert!(fixture.settle().is_empty());
     assert_eq!(fixture.status().number_misscheduled, 1);

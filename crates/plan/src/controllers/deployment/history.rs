@@ -9,7 +9,7 @@ use crate::reason::Reason;
 /// Kubernetes' default of `spec.revisionHistoryLimit`.
 const HISTORY_LIMIT_DEFAULT: i32 = 10;
 
-/// Deletes the oldest revisions that run nothing; only when all pods are of the new one.
+/// Deletes the oldest empty ReplicaSets beyond the limit, if the rollout is complete or paused.
 pub(super) fn trim(rollout: &Rollout<'_>, plan: &mut Plan) {
     if object::is_deleting(&rollout.snapshot.deployment.metadata) || !is_complete(rollout) {
         return;

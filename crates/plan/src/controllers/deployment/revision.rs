@@ -11,7 +11,7 @@ use crate::object;
 /// The longest list of earlier revision numbers, in characters; the oldest are dropped.
 const HISTORY_CHARS_MAX: usize = 2000;
 
-/// Annotations of a Deployment that are its own and not copied to ReplicaSets.
+/// Deployment annotations that are not copied to ReplicaSets.
 const SKIPPED_ANNOTATIONS: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     "deprecated.deployment.rollback.to",
@@ -37,10 +37,10 @@ fn bare_meta(template: &PodTemplateSpec) -> ObjectMeta {
     meta
 }
 
-/// A short text that depends on the template and on how often names have collided.
+/// Hashes the template and the collision count.
 pub(super) fn hash(template: &PodTemplateSpec, collisions: i32) -> String {
     let bare = PodTemplateSpec { metadata: Some(bare_meta(template)), spec: template.spec.clone() };
-    // Kubernetes' types always turn into JSON, and do so in one order.
+    // Serialising Kubernetes types cannot fail and is deterministic.
     short_hash(&serde_json::to_vec(&bare).unwrap_or_default(), collisions)
 }
 
@@ -50,7 +50,7 @@ pub(super) fn number(set: &ReplicaSet) -> i64 {
     text.and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// The ReplicaSet for the Deployment's template, not yet in the cluster.
+/// Builds the ReplicaSet for the Deployment's template, with zero replicas.
 pub(super) fn new_replica_set(deployment: &Deployment, spec: &DeploymentSpec, name_hash: &str) -> ReplicaSet {
     let mut template = spec.template.clone();
     let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
@@ -77,7 +77,7 @@ pub(super) fn new_replica_set(deployment: &Deployment, spec: &DeploymentSpec, na
     }
 }
 
-/// Brings the new ReplicaSet's annotations up to date: the Deployment's own, and the number.
+/// Copies the Deployment's annotations to the new ReplicaSet and raises its revision number.
 pub(super) fn annotate(planned: &mut PlannedSet, deployment: &Deployment, revision: i64) {
     for (key, value) in deployment.metadata.annotations.iter().flatten() {
         if !SKIPPED_ANNOTATIONS.contains(&key.as_str()) {
@@ -107,7 +107,7 @@ fn extend_history(history: &str, revision: i64) -> String {
     numbers.join(",")
 }
 
-/// Notes the Deployment's size on a ReplicaSet, for proportional scaling later.
+/// Records the Deployment's replica counts on a ReplicaSet, for proportional scaling later.
 pub(super) fn annotate_size(planned: &mut PlannedSet, limits: Limits) {
     planned.annotate(DESIRED_REPLICAS, &limits.desired.to_string());
     planned.annotate(MAX_REPLICAS, &limits.desired.saturating_add(limits.surge).to_string());

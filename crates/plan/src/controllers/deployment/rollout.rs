@@ -1,4 +1,4 @@
-//! One step of a rollout: which ReplicaSet grows, which shrinks.
+//! One step of a rollout: which ReplicaSets to scale up or down.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(super) struct Rollout<'a> {
     pub(super) new: Option<PlannedSet>,
     /// The others, oldest first.
     pub(super) old: Vec<PlannedSet>,
-    /// How often a name was taken by a stranger.
+    /// `status.collisionCount`: how often a generated name was already taken.
     pub(super) collisions: i32,
     pub(super) report: Vec<Reason>,
 }
@@ -52,7 +52,7 @@ impl<'a> Rollout<'a> {
         Rollout { snapshot, spec, limits, now, new, old, collisions, report: Vec::new() }
     }
 
-    /// Takes the one step that is due.
+    /// Plans the next scaling or rollout step.
     pub(super) fn decide(&mut self) {
         let paused = self.spec.paused == Some(true);
         self.refresh_new();
@@ -101,7 +101,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Makes the new ReplicaSet if there is none, at the size it may have at once.
+    /// Creates the new ReplicaSet if there is none, with as many replicas as the strategy allows.
     fn ensure_new(&mut self) {
         if self.new.is_some() {
             return;
@@ -123,7 +123,7 @@ impl<'a> Rollout<'a> {
         self.new = Some(planned);
     }
 
-    /// The size that a new ReplicaSet of size `now` may grow to.
+    /// The size to which the new ReplicaSet may scale up from the given one.
     fn scaled_up_size(&self, now: i32) -> i32 {
         if !self.limits.rolling {
             return self.limits.desired;
@@ -153,8 +153,8 @@ impl<'a> Rollout<'a> {
         desired != size
     }
 
-    /// Shrinks old ReplicaSets as far as availability allows: pods that are not available first,
-    /// since nothing is lost with them.
+    /// Scales old ReplicaSets down as far as availability allows. Unavailable replicas go first, since
+    /// removing them costs no availability.
     fn scale_down_old(&mut self) {
         let limits = self.limits;
         let old_pods: i32 = self.old.iter().map(PlannedSet::size).sum();
@@ -214,12 +214,12 @@ impl<'a> Rollout<'a> {
         })
     }
 
-    /// Brings the Deployment to its size without moving a rollout forward.
+    /// Scales the Deployment without advancing a rollout.
     fn scale(&mut self) {
         let limits = self.limits;
         let sizes: Vec<i32> = self.all_sets().map(PlannedSet::size).collect();
         if sizes.iter().filter(|size| **size > 0).count() <= 1 {
-            // The only one that runs pods, or else the newest.
+            // The only active ReplicaSet, or else the newest.
             let active = sizes.iter().position(|size| *size > 0);
             let at = active.or_else(|| sizes.len().checked_sub(1));
             let mut all = self.old.iter_mut().chain(&mut self.new);
@@ -237,7 +237,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// Whether the new ReplicaSet already does all the work.
+    /// Whether the new ReplicaSet has all desired replicas available.
     fn is_saturated(&self) -> bool {
         self.new.as_ref().is_some_and(|new| {
             let annotated = object::annotation(&new.set.metadata, DESIRED_REPLICAS);
@@ -254,7 +254,7 @@ impl<'a> Rollout<'a> {
         let to_add = limits.max_replicas() - self.total();
         let mut active: Vec<&mut PlannedSet> =
             self.old.iter_mut().chain(&mut self.new).filter(|planned| planned.size() > 0).collect();
-        // Growing favours the large and new, shrinking the large and old.
+        // Scaling up favours larger and newer ReplicaSets, scaling down larger and older ones.
         active.sort_by_key(|planned| {
             let age = age_key(&planned.set);
             (Reverse(planned.size()), if to_add > 0 { Err(Reverse(age)) } else { Ok(age) })
@@ -280,7 +280,7 @@ impl<'a> Rollout<'a> {
     pub(super) fn finish(self, mut plan: Plan) -> Plan {
         let deployment = &*self.snapshot.deployment;
         let regarding = object::reference(deployment);
-        // Shrinking first keeps quotas and nodes from being exceeded for a moment.
+        // Scale down first, so that quotas and node capacity are not briefly exceeded.
         for planned in self.old.iter().chain(&self.new) {
             planned.write(regarding.clone(), &mut plan);
         }
@@ -291,7 +291,7 @@ impl<'a> Rollout<'a> {
     }
 }
 
-/// Oldest first; of the same second, by name.
+/// Sort key: oldest first, then by name.
 fn age_key(set: &ReplicaSet) -> (Option<Timestamp>, String) {
     let created = set.metadata.creation_timestamp.as_ref().map(|time| time.0);
     (created, object::name(&set.metadata).to_owned())
@@ -302,7 +302,7 @@ fn resize(planned: &mut PlannedSet, size: i32, limits: Limits) {
     revision::annotate_size(planned, limits);
 }
 
-/// By how much a ReplicaSet's share of the Deployment changes with the Deployment's size.
+/// The replicas that a ReplicaSet gains or loses in proportional scaling.
 fn proportional_delta(planned: &PlannedSet, limits: Limits, running: i32) -> i32 {
     let size = planned.size();
     if limits.desired == 0 {

@@ -18,9 +18,8 @@ const COMPLETE: &str = "NewReplicaSetAvailable";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const PAUSED: &str = "DeploymentPaused";
 
-/// Adds the status update, if it changed, and the time at which progress would be overdue.
-/// The revision's number goes with it: it is the controller's, so it must not count as a
-/// change of the Deployment (`metadata.generation`).
+/// Adds the status update, if it changed, and requeues for the progress deadline. The revision annotation is
+/// written with the status so that it does not bump `metadata.generation`.
 pub(super) fn update(rollout: &Rollout<'_>, plan: &mut Plan) {
     let deployment = &*rollout.snapshot.deployment;
     let old = deployment.status.clone().unwrap_or_default();
@@ -158,7 +157,7 @@ fn has_progressed(old: &DeploymentStatus, next: &DeploymentStatus) -> bool {
         || next.available_replicas > old.available_replicas
 }
 
-/// Passes on that the API refuses pods to a ReplicaSet, the new one's news first.
+/// Copies a ReplicaSet's `ReplicaFailure` condition, preferring the new ReplicaSet's.
 fn replica_failure(rollout: &Rollout<'_>, conditions: &mut Vec<DeploymentCondition>) {
     let failure = rollout.new.iter().chain(&rollout.old).find_map(|planned| {
         let status = planned.set.status.as_ref()?;

@@ -27,7 +27,7 @@ fn deployment(replicas: i32, image: &str) -> Deployment {
     }
 }
 
-/// A ReplicaSet of revision `number` with `size` pods of which `available` are.
+/// A ReplicaSet of revision `number` with `size` replicas, `available` of them available.
 fn set(of: &Deployment, image: &str, number: i64, size: i32, available: i32) -> Arc<ReplicaSet> {
     let mut of = of.clone();
     let spec = of.spec.as_mut().unwrap();

@@ -109,7 +109,7 @@ fn pods_of_unknown_size_may_not_go() {
     assert_eq!(failed.disruptions_allowed, Some(0));
     assert_eq!(failed.conditions.as_ref().unwrap()[0].reason, "SyncFailed");
     assert_eq!(plan.actions.len(), 2, "an event and the status");
-    // Told once.
+    // The event is recorded only once.
     let mut reported = budget(None, Some("1"));
     reported.status = Some(failed);
     assert!(status(reported, pods(), 20).0.actions.is_empty());

@@ -10,13 +10,13 @@ use crate::action::{Plan, Write};
 
 /// Addresses in one Endpoints object at most; the rest are left out and an annotation says so.
 const ADDRESSES_MAX: usize = 1000;
-/// That annotation.
+/// Annotation on truncated Endpoints.
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
 /// Ready and unready addresses behind the same ports.
 type SubsetAddresses = (Vec<EndpointAddress>, Vec<EndpointAddress>);
 
-/// Adds the write that brings the Endpoints to hold `backends`, if one is needed.
+/// Creates or updates the Endpoints to list `backends`, if needed.
 pub(super) fn reconcile(snapshot: &Snapshot, service: &Service, backends: &[Backend<'_>], plan: &mut Plan) {
     let (subsets, truncated) = subsets(service, backends);
     let mut labels = super::labels(service);
@@ -55,7 +55,7 @@ fn over_capacity() -> BTreeMap<String, String> {
     [(OVER_CAPACITY.to_owned(), "truncated".to_owned())].into()
 }
 
-/// The subsets, ordered by their ports, and whether some addresses had no room.
+/// The subsets, ordered by their ports, and whether the addresses were truncated.
 fn subsets(service: &Service, backends: &[Backend<'_>]) -> (Vec<EndpointSubset>, bool) {
     let listed = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref());
     let wants_v6 = listed.and_then(|all| all.first()).is_some_and(|family| family == "IPv6");

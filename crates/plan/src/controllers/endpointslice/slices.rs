@@ -15,18 +15,18 @@ use crate::object;
 /// Endpoints in one slice at most (kube-controller-manager's default).
 pub(super) const ENDPOINTS_PER_SLICE_MAX: usize = 100;
 
-/// What keeps endpoints in different slices: the family of their addresses, and their ports.
+/// What all endpoints of a slice share: address family and ports.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Group {
     family: &'static str,
     ports: Vec<Port>,
 }
 
-/// Adds the writes that bring the Service's slices to hold `backends`.
+/// Adds the writes that make the Service's slices list `backends`.
 pub(super) fn reconcile(snapshot: &Snapshot, service: &Service, backends: &[Backend<'_>], plan: &mut Plan) {
     let mut desired = desired_endpoints(snapshot, service, backends);
     if desired.is_empty() {
-        // One empty slice says that the Service is known and has nobody.
+        // An empty placeholder slice shows that the Service was reconciled and has no endpoints.
         let family = families(service).first().copied().unwrap_or("IPv4");
         desired.insert(Group { family, ports: Vec::new() }, Vec::new());
     }
@@ -93,7 +93,7 @@ fn endpoint(snapshot: &Snapshot, backend: &Backend<'_>, addresses: Vec<String>) 
     }
 }
 
-/// Places `endpoints` in `slices`: each where it is, the rest in gaps, what is left in new ones.
+/// Assigns `endpoints` to slices: existing ones stay put, others fill free space, then new slices.
 fn distribute(
     service: &Service,
     group: &Group,
@@ -146,7 +146,7 @@ fn distribute(
     }
 }
 
-/// An endpoint is the same while its pod and address are.
+/// An endpoint's key: its pod's uid and its addresses.
 fn identity(endpoint: &Endpoint) -> String {
     let uid = endpoint.target_ref.as_ref().and_then(|target| target.uid.as_deref());
     format!("{}/{}", uid.unwrap_or_default(), endpoint.addresses.join(","))

@@ -36,7 +36,7 @@ fn made<'a>(plan: &'a Plan, kind: &str) -> Vec<&'a serde_json::Value> {
         .collect()
 }
 
-/// What the plan leaves behind, as the next plan's snapshot.
+/// Applies the plan's writes to the snapshot.
 fn applied(mut snapshot: Snapshot, plan: &Plan) -> Snapshot {
     for (at, write) in plan.writes().enumerate() {
         match write {

@@ -1,8 +1,7 @@
-//! Who exists and who depends on whom.
+//! The ownership graph.
 //!
-//! Of most objects (neither owned nor held by one of the collector's finalizers) only the uid, the
-//! namespace and a hash of what references call them are kept, so that knowing a whole cluster costs little
-//! memory.
+//! For objects with neither owners nor a GC finalizer, only the uid, the namespace and a hash of group, kind
+//! and name are kept, so that tracking a whole cluster needs little memory.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -31,7 +30,7 @@ pub struct Object {
     pub owners: Vec<OwnerReference>,
     /// Its finalizers.
     pub finalizers: Vec<String>,
-    /// Whether its deletion was asked for.
+    /// Whether it has a `deletionTimestamp`.
     pub deleting: bool,
     /// Whether it waits for its dependents' deletion.
     pub foreground: bool,
@@ -40,7 +39,7 @@ pub struct Object {
 }
 
 impl Object {
-    /// The interesting part of an object; `None` if it has neither owners nor finalizers of ours.
+    /// Extracts what the collector needs; `None` if there are neither owners nor GC finalizers.
     fn of(kind: &Arc<Kind>, meta: &ObjectMeta) -> Option<Self> {
         let owners = meta.owner_references.clone().unwrap_or_default();
         let finalizers = meta.finalizers.clone().unwrap_or_default();
@@ -63,7 +62,7 @@ impl Object {
         })
     }
 
-    /// Whether an owner is certainly not where this object could have it.
+    /// Whether an owner is known to be absent, at cluster scope or in this object's namespace.
     pub(super) fn is_owner_absent(&self, owner: &OwnerReference, absent: &HashSet<AbsentOwner>) -> bool {
         [None, self.namespace.as_deref()].iter().any(|scope| absent.contains(&AbsentOwner::of(owner, *scope)))
     }
@@ -79,21 +78,21 @@ struct GraphNode {
     namespace: Option<Arc<str>>,
     /// See [`coordinates`].
     coordinates: u64,
-    /// The rest, where there is something interesting.
+    /// Set if the object has owners or a GC finalizer.
     object: Option<Box<Object>>,
 }
 
-/// What a reference to an object has to say beside its uid: a hash of its group, kind and name.
+/// A hash of group, kind and name, which an owner reference must match besides the uid.
 fn coordinates(group: &str, kind: &str, name: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     (group, kind, name).hash(&mut hasher);
     hasher.finish()
 }
 
-/// What an observation calls for.
+/// The follow-up work after observing an object.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observed {
-    /// The uids to be looked at.
+    /// The uids to enqueue.
     pub enqueue: Vec<String>,
     /// Objects that name an owner of another namespace, each with its reference.
     pub cross_namespace: Vec<(ObjectReference, OwnerReference)>,
@@ -103,7 +102,7 @@ pub struct Observed {
 #[derive(Debug, Default)]
 pub struct Graph {
     objects: HashMap<String, GraphNode>,
-    /// The namespaces of the objects, each text once.
+    /// Interned namespace names.
     namespaces: HashSet<Arc<str>>,
     /// The uids of dependents by their owner's, whether or not the owner is known.
     dependents: HashMap<String, BTreeSet<String>>,
@@ -137,7 +136,7 @@ impl Graph {
         observed
     }
 
-    /// Records that an object has other owners than before.
+    /// Updates the edges after an object's owners changed.
     fn relink(&mut self, old: Option<&Object>, new: Option<&Object>, uid: &str, observed: &mut Observed) {
         let old_owners = old.map(|old| old.owners.as_slice()).unwrap_or_default();
         for owner in old_owners {
@@ -172,11 +171,11 @@ impl Graph {
         }
     }
 
-    /// Records that an object is gone; returns the uids to be looked at because of it.
+    /// Removes a deleted object and returns the uids to enqueue.
     pub fn forget(&mut self, uid: &str) -> Vec<String> {
         let known = self.objects.remove(uid);
         let (namespace, old) = known.map_or((None, None), |known| (known.namespace, known.object));
-        // The set has one, and this is the other.
+        // The last user: only the intern set and this variable hold a reference.
         if let Some(last) = namespace.filter(|namespace| Arc::strong_count(namespace) == 2) {
             self.namespaces.remove(&last);
         }
@@ -190,8 +189,7 @@ impl Graph {
         enqueue
     }
 
-    /// Whether an owner has been seen where an object can have one, in the object's namespace or in none, and
-    /// is the one that the reference names.
+    /// Whether a reference matches an observed object that is cluster-scoped or in the dependent's namespace.
     #[must_use]
     pub fn resolves_owner(&self, object: &Object, owner: &OwnerReference) -> bool {
         let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
@@ -219,7 +217,7 @@ impl Graph {
         self.objects.is_empty()
     }
 
-    /// The owners of an object that the graph does not know: they have to be asked for.
+    /// The owners of an object that are not in the graph and must be looked up.
     #[must_use]
     pub fn unknown_owners(&self, uid: &str, absent: &HashSet<AbsentOwner>) -> Vec<OwnerReference> {
         let Some(object) = self.object(uid).filter(|object| !object.deleting) else {
@@ -249,14 +247,14 @@ impl Graph {
         uids.filter_map(|uid| self.object(uid))
     }
 
-    /// Whether one of an object's owners is unknown or about to go.
+    /// Whether one of an object's owners is unknown or waiting on a GC finalizer.
     fn needs_check(&self, object: &Object) -> bool {
         object.owners.iter().any(|owner| {
             !self.resolves_owner(object, owner) || self.object(&owner.uid).is_some_and(Object::is_finalizing)
         })
     }
 
-    /// The one text of a namespace.
+    /// Interns a namespace name.
     fn intern_namespace(&mut self, name: &str) -> Arc<str> {
         if let Some(known) = self.namespaces.get(name) {
             return Arc::clone(known);

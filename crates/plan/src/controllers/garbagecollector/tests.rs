@@ -38,7 +38,7 @@ fn decide(graph: &Graph, uid: &str, absent: &HashSet<AbsentOwner>) -> Decision {
     plan(graph, uid, OwnerLookups { absent, present: &HashSet::new() })
 }
 
-/// Pods that are not in the namespace of the tests.
+/// Owner pods known to be absent from the test namespace.
 fn gone(names: &[&str]) -> HashSet<AbsentOwner> {
     let references = names.iter().map(|&name| owned("any", &[(name, false)]).owner_references.unwrap());
     references.map(|owners| AbsentOwner::of(&owners[0], Some("ns"))).collect()

@@ -1,4 +1,4 @@
-//! How fast a workload may grow and shrink.
+//! `spec.behavior`: stabilisation windows and scaling rate limits.
 
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
@@ -6,14 +6,14 @@ use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, Horiz
 use super::ScaleHistory;
 use crate::object;
 
-/// How long a workload keeps the largest size that was recommended, in seconds, unless told otherwise.
+/// The default scale-down stabilisation window, in seconds.
 const SCALE_DOWN_WINDOW_S: i32 = 300;
-/// The longest time that rules can look back, in seconds: what is older is forgotten.
+/// The longest window that rules can have, in seconds. Older history is dropped.
 const HISTORY_TTL_S: i64 = 3_600;
-/// What an autoscaler without rules may grow to in any case.
+/// Without `spec.behavior`, one step may always scale up to this many replicas.
 const SCALE_UP_LIMIT_MIN: i32 = 4;
 
-/// A size within the rules.
+/// A replica count after stabilisation and limits.
 pub(super) struct NormalizedReplicas {
     pub(super) replicas: i32,
     /// Reason and message of the condition `AbleToScale`.
@@ -22,7 +22,7 @@ pub(super) struct NormalizedReplicas {
     pub(super) scaling_limited: (bool, &'static str, &'static str),
 }
 
-/// What becomes of a wish for `desired` pods.
+/// Applies stabilisation, rate limits and the replica bounds to `desired`.
 pub(super) fn normalize(
     spec: &HorizontalPodAutoscalerSpec,
     history: &mut ScaleHistory,
@@ -36,7 +36,7 @@ pub(super) fn normalize(
         behavior.and_then(|behavior| behavior.scale_down.as_ref()),
     );
     if history.recommended.is_empty() {
-        // After a start nobody knows what was asked for before.
+        // Earlier recommendations are unknown after a restart.
         history.recommended.push((now, current));
     }
     history.recommended.push((now, desired));
@@ -110,7 +110,7 @@ fn apply_limits(
     (desired, (false, "DesiredWithinRange", "the desired count is within the acceptable range"))
 }
 
-/// The size that the policies let a workload reach now: what was changed within a policy's period counts.
+/// The replica count that the policies allow now, given the scale events within each period.
 fn policy_limit(
     rules: Option<&HPAScalingRules>,
     history: &ScaleHistory,

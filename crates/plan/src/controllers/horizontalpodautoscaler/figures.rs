@@ -1,4 +1,4 @@
-//! What the metrics APIs answer, as numbers.
+//! Parses the responses of the metrics APIs.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use serde_json::Value;
 
-/// What one pod was seen to use.
+/// A metric sample of one pod.
 pub(super) struct Sample {
     /// Thousandths of the resource's unit.
     pub(super) milli: i64,
-    /// The end of the time that was measured.
+    /// The end of the measurement window.
     pub(super) at: Timestamp,
     /// Its length.
     pub(super) window: SignedDuration,
@@ -21,7 +21,7 @@ fn items(list: &Value) -> &[Value] {
     list.get("items").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
-/// A list of `PodMetrics` (metrics.k8s.io): what the pods' containers use, or those of one name.
+/// Parses a `PodMetrics` list (metrics.k8s.io) into usage per pod, optionally of one container only.
 pub(super) fn resource_samples(
     list: &Value,
     resource: &str,
@@ -57,7 +57,7 @@ fn parse_sample(item: &Value, milli: i64) -> Sample {
     }
 }
 
-/// The sum of a list of values about one thing (custom.metrics.k8s.io, external.metrics.k8s.io).
+/// Sums a metric value list (custom.metrics.k8s.io, external.metrics.k8s.io), in milli-units.
 pub(super) fn total(list: &Value) -> Result<i64, String> {
     let values: Vec<i64> = items(list).iter().filter_map(|item| value_milli(item.get("value")?)).collect();
     if values.is_empty() { Err("no metrics were returned".to_owned()) } else { Ok(values.iter().sum()) }
@@ -67,12 +67,12 @@ fn value_milli(value: &Value) -> Option<i64> {
     i64::try_from(Quantity::from_value(value).ok()?.milli()).ok()
 }
 
-/// Thousandths.
+/// Parses a quantity into milli-units.
 pub(super) fn milli(quantity: &Text) -> Option<i64> {
     value_milli(&Value::from(quantity.0.as_str()))
 }
 
-/// As the API writes it.
+/// Formats milli-units as a quantity.
 pub(super) fn to_quantity(milli: i64) -> Text {
     Text(Quantity::from_milli(milli).to_string())
 }

@@ -1,8 +1,7 @@
-//! From what was measured to how many pods that takes.
+//! Computes replica counts from metric values.
 //!
-//! Pods that have just started, and pods of which nothing is known, are taken to speak against a
-//! change: as if they used nothing when the others want more of them, and all they may when they want
-//! less (kube-controller-manager's rules).
+//! Starting pods and pods without metrics damp a change. When scaling up, both count as using nothing; when
+//! scaling down, those without metrics count as fully used (kube-controller-manager's rules).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,20 +18,20 @@ use serde_json::Value;
 use super::figures::{Sample, milli, pod_samples, resource_samples, to_quantity, total};
 use crate::object;
 
-/// How far the figures may be off before the size changes, unless told otherwise.
+/// The default tolerance of the usage ratio around 1.0.
 const TOLERANCE: f64 = 0.1;
-/// How long the CPU time of a new pod may be that of its start, in seconds.
+/// How long a new pod's CPU usage may still reflect its start-up, in seconds.
 const CPU_INITIALIZATION_S: i64 = 300;
-/// How long after its start a pod becomes ready for the first time at the latest, in seconds.
+/// A pod that has been unready since this soon after its start was never ready, in seconds.
 const INITIAL_READINESS_DELAY_S: i64 = 30;
 
-/// What one metric asks for.
+/// The replica count that one metric proposes.
 #[derive(Clone, Debug)]
 pub(super) struct Proposal {
     pub(super) replicas: i32,
-    /// The metric, as events call it.
+    /// The metric's description in events.
     pub(super) name: String,
-    /// What is shown of it.
+    /// Its entry in `status.currentMetrics`.
     pub(super) status: MetricStatus,
 }
 
@@ -44,30 +43,30 @@ pub(super) struct MetricError {
     pub(super) message: String,
 }
 
-/// What all metrics of a workload are held against.
+/// The workload state that all metrics are evaluated against.
 pub(super) struct ReplicaCalculator<'a> {
     pods: &'a [Arc<Pod>],
-    /// What the workload is to have, and has.
+    /// The scale's `spec.replicas` and `status.replicas`.
     current: i32,
     observed: i32,
-    /// By how much less or more than its target a figure changes nothing.
+    /// The tolerances below and above the target.
     down_tolerance: f64,
     up_tolerance: f64,
     now: Timestamp,
 }
 
-/// Thousandths by pod.
+/// Milli-values by pod name.
 type ByPod<'a> = BTreeMap<&'a str, i64>;
 
-/// What each pod is to use.
+/// The target usage per pod.
 enum PodTarget<'a> {
     /// A percentage of what it requests.
     Utilization(i64, &'a ByPod<'a>),
-    /// Thousandths.
+    /// An average value in milli-units.
     AverageValue(i64),
 }
 
-/// How far the pods are from their goal, and what they use on average.
+/// The pods' average usage and its ratio to the target.
 struct Usage {
     ratio: f64,
     utilization: Option<i64>,
@@ -93,7 +92,7 @@ impl PodTarget<'_> {
         }
     }
 
-    /// What a pod uses that does all it may.
+    /// The usage assumed for a pod without metrics when scaling down.
     fn fallback_usage(&self, pod: &str) -> i64 {
         match self {
             Self::AverageValue(target_value) => *target_value,
@@ -108,7 +107,7 @@ fn ratio(used: i64, target_value: i64) -> f64 {
     used as f64 / target_value.max(1) as f64
 }
 
-/// The whole pods that a share of some makes.
+/// Rounds a fractional replica count up.
 fn ceil_replicas(share: f64) -> i32 {
     share.ceil() as i32
 }
@@ -140,7 +139,7 @@ impl<'a> ReplicaCalculator<'a> {
         (1.0 - self.down_tolerance..=1.0 + self.up_tolerance).contains(&ratio)
     }
 
-    /// The size that brings the pods to their goal.
+    /// The replica count for a per-pod metric, and the measured usage.
     fn replicas_for_pods(
         &self,
         samples: &BTreeMap<String, Sample>,
@@ -192,7 +191,7 @@ impl<'a> ReplicaCalculator<'a> {
         ))
     }
 
-    /// Whether the CPU time of a pod may be that of its start, or it does not work yet.
+    /// Whether a pod's CPU sample may reflect its start-up, or the pod has not become ready yet.
     fn is_starting(&self, pod: &Pod, sample: &Sample) -> bool {
         let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
         let (Some(ready), Some(started)) = (object::pod_condition(pod, "Ready"), started) else {
@@ -206,7 +205,7 @@ impl<'a> ReplicaCalculator<'a> {
         !is_ready && object::after(started.0, INITIAL_READINESS_DELAY_S) > since
     }
 
-    /// The size by one figure for the whole workload.
+    /// The replica count for an object or external metric.
     fn replicas_for_total(
         &self,
         total: i64,
@@ -241,7 +240,7 @@ impl<'a> ReplicaCalculator<'a> {
     }
 }
 
-/// What a metric asks for, by what the metrics API answered.
+/// Computes a metric's proposal from the metrics API's response.
 pub(super) fn propose(
     metric: &MetricSpec,
     response: &Result<Value, String>,

@@ -1,4 +1,4 @@
-//! Sizes, and what is told of them, by what pods use.
+//! Tests of replica counts, conditions and events for given pod usage.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::json;
@@ -7,7 +7,7 @@ use super::*;
 use crate::action::Action;
 use crate::controllers::testing::{MakePod, at};
 
-/// When the tests' pods have long started.
+/// A time long after the test pods started.
 const NOW: i64 = 1_000;
 
 fn autoscaler(metric: Value, behavior: Value) -> HorizontalPodAutoscaler {
@@ -24,7 +24,7 @@ fn cpu(percent: i32) -> Value {
         "target": {"type": "Utilization", "averageUtilization": percent}}})
 }
 
-/// Pods that request 100m each, and what is told of them: thousandths of a core, or nothing.
+/// Pods that request 100m each, with their usage in millicores; `None` for missing metrics.
 fn snapshot(autoscaler: HorizontalPodAutoscaler, used: &[Option<i64>]) -> Snapshot {
     let pod = |n: usize| {
         let pod = MakePod::new(&format!("p{n}")).ready(10).with(|pod| {
@@ -94,10 +94,10 @@ fn sizes_follow_what_pods_use() {
     let table: &[(&[Option<i64>], Option<i64>)] = &[
         (&[Some(100), Some(100)], Some(4)),
         (&[Some(52), Some(53)], None),
-        // A pod of which nothing is known might use nothing …
+        // A pod without metrics counts as idle when scaling up …
         (&[Some(100), None], None),
         (&[Some(200), None], Some(4)),
-        // … and never makes a workload smaller.
+        // … and as fully used when scaling down.
         (&[Some(40), None], None),
     ];
     for (used, expected) in table {
@@ -139,7 +139,7 @@ fn rules_bound_how_fast_a_workload_changes() {
     assert_eq!(condition(&free.plan, "ScalingLimited"), ("True".into(), "ScaleUpLimit".into()));
     let ruled = plan(&snapshot(autoscaler(cpu(50), rules.clone()), &busy), at(NOW));
     assert_eq!(size(&ruled.plan), Some(2));
-    // What was added within the minute counts.
+    // Replicas added within the policy's period count against it.
     let mut next = snapshot(autoscaler(cpu(50), rules.clone()), &[Some(1_000); 2]);
     next.history = ruled.history;
     assert_eq!(size(&plan(&next, at(NOW + 15)).plan), None);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 /// The largest index that is read; the API allows 100,000 completions.
 const INDEX_MAX: u32 = 1_000_000;
 
-/// Reads a set; what cannot be read is left out.
+/// Parses a set, skipping invalid parts.
 pub(super) fn parse(text: &str) -> BTreeSet<u32> {
     let mut set = BTreeSet::new();
     for part in text.split(',').map(str::trim) {
@@ -18,7 +18,7 @@ pub(super) fn parse(text: &str) -> BTreeSet<u32> {
     set
 }
 
-/// Writes a set; runs of two are written one by one.
+/// Formats a set. A run of two is written `0,1`, not as a range.
 pub(super) fn format(set: &BTreeSet<u32>) -> String {
     let mut runs: Vec<(u32, u32)> = Vec::new();
     for &index in set {

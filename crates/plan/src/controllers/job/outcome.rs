@@ -107,7 +107,7 @@ fn deadline(spec: &JobSpec, status: &JobStatus) -> Option<Timestamp> {
     Some(object::after(status.start_time.as_ref()?.0, seconds))
 }
 
-/// Asks to be called again when the deadline passes.
+/// Requeues for the `activeDeadlineSeconds` deadline.
 pub(super) fn requeue_at_deadline(spec: &JobSpec, status: &JobStatus, plan: &mut Plan) {
     if let Some(at) = deadline(spec, status) {
         plan.requeue(at);
@@ -157,7 +157,7 @@ pub(super) fn is_ignored(spec: &JobSpec, pod: &Pod) -> bool {
         && matching_rule(spec, pod).is_some_and(|(_, rule)| rule.action == "Ignore")
 }
 
-/// Whether the Job's failure policy gives a pod's index up at once.
+/// Whether the pod matches a `FailIndex` rule of the pod failure policy.
 pub(super) fn fails_index(spec: &JobSpec, pod: &Pod) -> bool {
     matching_rule(spec, pod).is_some_and(|(_, rule)| rule.action == "FailIndex")
 }

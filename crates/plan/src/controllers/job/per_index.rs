@@ -1,8 +1,7 @@
-//! Failures counted for each index alone (`backoffLimitPerIndex`).
+//! Per-index failure counts (`backoffLimitPerIndex`).
 //!
-//! The count travels with the pods: each carries that of its index in an annotation, and a failed
-//! pod keeps its finalizer, and so its place in the API, until a successor has taken the count
-//! over, its index has an end, or the Job has.
+//! Each pod carries its index's count in an annotation. A failed pod keeps its finalizer until a replacement
+//! has inherited the count, or the index or the Job has finished.
 
 use std::collections::BTreeSet;
 
@@ -14,22 +13,22 @@ use super::outcome;
 use super::tally::index_of;
 use crate::object;
 
-/// How often the pods of the index before this one have failed.
+/// Pod annotation: the number of earlier failures of its index.
 pub(super) const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 
-/// The most failures that an index may have; `None` if they are not counted so.
+/// The `backoffLimitPerIndex` of an Indexed Job, if set.
 pub(super) fn limit(spec: &JobSpec) -> Option<i32> {
     spec.backoff_limit_per_index.filter(|_| spec.completion_mode.as_deref() == Some("Indexed"))
 }
 
-/// How often an index has failed with this pod.
+/// The failure count of a pod's index, including this pod.
 pub(super) fn failures(spec: &JobSpec, pod: &Pod) -> i32 {
     let before = object::annotation(&pod.metadata, FAILURES).and_then(|text| text.parse().ok()).unwrap_or(0);
     let counts = object::phase(pod) == "Failed" && !outcome::is_ignored(spec, pod);
     i32::from(counts).saturating_add(before)
 }
 
-/// The indexes that are given up because of these pods.
+/// The indexes that these pods cause to fail permanently.
 pub(super) fn failed_indexes<'a>(
     spec: &'a JobSpec,
     limit: i32,
@@ -40,7 +39,7 @@ pub(super) fn failed_indexes<'a>(
     exhausted.filter_map(|pod| index_of(pod))
 }
 
-/// Whether a failed pod's count is in no other pod yet.
+/// Whether no replacement has inherited a failed pod's count yet.
 pub(super) fn is_latest(spec: &JobSpec, pod: &Pod, pods: &[&Pod]) -> bool {
     let rank = |pod: &Pod| {
         let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
@@ -55,7 +54,7 @@ pub(super) fn predecessor<'a>(kept: &[&'a Pod], index: u32) -> Option<&'a Pod> {
     kept.iter().copied().find(|pod| index_of(pod) == Some(index))
 }
 
-/// Of the indexes without a pod those that may have one now, and when the next may.
+/// Returns the free indexes whose backoff has expired, and the next expiry among the rest.
 pub(super) fn due(
     free: BTreeSet<u32>,
     now: Timestamp,

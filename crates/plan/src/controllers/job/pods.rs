@@ -1,4 +1,4 @@
-//! Which pods a Job makes and which it ends.
+//! Which pods a Job creates and deletes.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +13,11 @@ use crate::controllers::replicaset;
 use crate::object;
 use crate::reason::Reason;
 
-/// The pause after a failed pod; it doubles with each failure in a row.
+/// The backoff after a failed pod; it doubles with each consecutive failure.
 const BACKOFF_MIN_S: i64 = 10;
-/// The longest such pause.
+/// The maximum backoff.
 const BACKOFF_MAX_S: i64 = 600;
-/// Labels by which a Job's pods can be found, beside the older names without a prefix.
+/// The labels that identify a Job's pods, each with its legacy unprefixed key.
 const CONTROLLER_UID: [&str; 2] = ["batch.kubernetes.io/controller-uid", "controller-uid"];
 pub(super) const JOB_NAME: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
 
@@ -83,7 +83,7 @@ pub(super) fn manage(
     }
 }
 
-/// Creations where each index has its own count of failures, and its own pauses.
+/// Creates pods under `backoffLimitPerIndex`, where each index has its own backoff.
 fn create_per_index(
     job: &Job,
     spec: &JobSpec,
@@ -104,13 +104,13 @@ fn create_per_index(
     ready.into_iter().map(|index| creation(job, spec, Some(index), Some(failures(index)))).collect()
 }
 
-/// The pause after so many failures in a row.
+/// The backoff after this many consecutive failures.
 fn backoff_s(failures: i32) -> i64 {
     let doublings = u32::try_from(failures - 1).unwrap_or(0).min(16);
     (BACKOFF_MIN_S << doublings).min(BACKOFF_MAX_S)
 }
 
-/// Deletes pods, telling of each.
+/// Deletes pods, with an event for each.
 pub(super) fn deletions(job: &Job, pods: &[&Pod]) -> Vec<Write> {
     let outcome_events = OutcomeEvents {
         regarding: object::reference(job),
@@ -121,7 +121,7 @@ pub(super) fn deletions(job: &Job, pods: &[&Pod]) -> Vec<Write> {
     some.map(|pod| Write::delete(*pod).with_events(outcome_events.clone())).collect()
 }
 
-/// Active pods whose index is done, taken twice or out of range.
+/// Active pods whose index is completed, duplicated or out of range.
 fn invalid_index_pods<'a>(spec: &JobSpec, tally: &Tally<'a>) -> Vec<&'a Pod> {
     let mut taken = BTreeSet::new();
     let fits = |pod: &Pod, taken: &mut BTreeSet<u32>| {
@@ -141,7 +141,7 @@ fn free_indexes(spec: &JobSpec, tally: &Tally<'_>) -> impl Iterator<Item = u32> 
     })
 }
 
-/// Until when no pod is made: longer the more pods failed since the last success.
+/// When the backoff expires. It grows with the number of failures since the last success.
 fn backoff_until(pods: &[&Pod]) -> Option<Timestamp> {
     let ended = |phase: &str| {
         let of_phase = pods.iter().filter(|pod| object::phase(pod) == phase);
@@ -153,7 +153,7 @@ fn backoff_until(pods: &[&Pod]) -> Option<Timestamp> {
     Some(object::after(last, backoff_s(i32::try_from(failures.len()).unwrap_or(i32::MAX))))
 }
 
-/// When the last of a pod's containers ended; if none says so, when the pod was made.
+/// When the pod's last container finished, or else its creation time.
 fn finished_at(pod: &Pod) -> Timestamp {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
     let finish_times = statuses.into_iter().flatten().filter_map(|container| {

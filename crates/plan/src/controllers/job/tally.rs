@@ -11,23 +11,23 @@ use crate::object;
 /// Pods that one status lists as uncounted at most; the rest wait for the next plan.
 const UNCOUNTED_MAX: usize = 500;
 
-/// A Job's pods, sorted and counted.
+/// A Job's pods, classified and counted.
 pub(super) struct Tally<'a> {
-    /// Neither ended nor being deleted.
+    /// Pods that are neither finished nor terminating.
     pub(super) active: Vec<&'a Pod>,
-    /// Being deleted and not ended yet.
+    /// The number of deleted pods that have not finished yet.
     pub(super) terminating: usize,
-    /// Succeeded so far, counted or not; of an Indexed Job, indexes.
+    /// Succeeded pods, including uncounted ones; for an Indexed Job, succeeded indexes.
     pub(super) succeeded: i32,
     /// Failed so far, counted or not, without those that the failure policy ignores.
     pub(super) failed: i32,
     /// The indexes that have succeeded.
     pub(super) completed_indexes: BTreeSet<u32>,
-    /// The indexes that were given up.
+    /// The indexes that failed permanently.
     pub(super) failed_indexes: BTreeSet<u32>,
-    /// Failed pods that hold the count of their index until they have a successor.
+    /// Failed pods that keep their finalizer until a replacement inherits their failure count.
     pub(super) awaiting_replacement: Vec<&'a Pod>,
-    /// Pods that are on record in the status and can let their finalizer go.
+    /// Pods that are recorded in the status, so that their finalizer can be removed.
     pub(super) to_release: Vec<&'a Pod>,
     has_uncounted: bool,
 }
@@ -102,7 +102,7 @@ impl<'a> Tally<'a> {
             }
             tally.to_release.push(pod);
             if phase == "Succeeded" && indexed {
-                // The index itself is the record.
+                // `completedIndexes` records the success, so the uid is not listed.
                 completed.extend(index_of(pod).filter(|index| is_in_range(*index, spec)));
             } else if phase == "Succeeded" {
                 tally.record(succeeded, pod);
@@ -138,7 +138,7 @@ impl<'a> Tally<'a> {
         tally
     }
 
-    /// Puts a pod on record; one that does not fit keeps its finalizer until the next plan.
+    /// Lists a pod as uncounted. If the list is full, it keeps its finalizer until the next plan.
     fn record(&mut self, uids: &mut Vec<String>, pod: &'a Pod) {
         let uid = object::uid(&pod.metadata);
         if uids.iter().any(|known| known == uid) {

@@ -254,7 +254,7 @@ fn each_index_has_its_own_failures() {
     });
     let first = indexed(exited(pod(&two, "a", "Failed"), 1, 100), 0);
     let other = indexed(pod(&two, "b", "Running"), 1);
-    // The failed pod stays until its successor has the count, and that waits its turn.
+    // The failed pod stays until its replacement, created after the backoff, inherits the count.
     let (plan, writes) = step(&mut two, vec![first.clone(), other.clone()], 101);
     assert_eq!(writes, ["update-status job"]);
     assert_eq!(plan.requeue_at, Some(at(110)));

@@ -1,4 +1,4 @@
-//! Who gets which address and port.
+//! Tests of address and port assignment.
 
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ fn cluster(range: Option<&str>) -> Snapshot {
     Snapshot { services: Vec::new(), nodes, range: range.map(|range| range.parse().unwrap()) }
 }
 
-/// Adds a Service of the age that its name's place in the alphabet gives: `a` is the oldest.
+/// Adds a Service. Age follows the name's alphabetical order: `a` is the oldest.
 fn add(snapshot: &mut Snapshot, name: &str, ports: &str, mut spec: Value) {
     let port = |text: &str| {
         let (port, protocol) = text.split_once('/').unwrap_or((text, "TCP"));

@@ -1,4 +1,4 @@
-//! Which pods a node's `NoExecute` taints drive away, and when.
+//! Taint-based eviction: which pods a node's `NoExecute` taints evict, and when.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Taint};
@@ -9,7 +9,7 @@ use crate::action::{Patch, Plan, Severity, Target, Write, WrittenPart};
 use crate::object;
 use crate::taint::tolerates;
 
-/// Deletes what has to go now, and asks to be called again for what has to go later.
+/// Deletes the pods that are due, and requeues for those whose tolerations expire later.
 pub(super) fn evict(snapshot: &Snapshot, now: Timestamp, plan: &mut Plan) {
     let taints = no_execute(snapshot);
     if taints.is_empty() {
@@ -24,7 +24,7 @@ pub(super) fn evict(snapshot: &Snapshot, now: Timestamp, plan: &mut Plan) {
     }
 }
 
-/// Tells of the pods that were to go later, when the last taint is about to be taken away.
+/// Records events for the pending evictions that removing the last taint cancels.
 pub(super) fn cancel(snapshot: &Snapshot, plan: &mut Plan) {
     let taints = no_execute(snapshot);
     if taints.is_empty() {
@@ -48,7 +48,7 @@ fn names(pod: &Pod) -> (&str, &str) {
     (pod.metadata.namespace.as_deref().unwrap_or_default(), object::name(&pod.metadata))
 }
 
-/// When a pod has to leave; `None` if it may stay for good.
+/// When a pod must be evicted; `None` if it tolerates the taints indefinitely.
 fn eviction_time(pod: &Pod, taints: &[&Taint], seen_at: Timestamp) -> Option<Timestamp> {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref());
     let tolerations = tolerations.unwrap_or_default();
@@ -59,7 +59,7 @@ fn eviction_time(pod: &Pod, taints: &[&Taint], seen_at: Timestamp) -> Option<Tim
         if tolerating.peek().is_none() {
             return Some(Timestamp::MIN);
         }
-        // A toleration without a time tolerates for good; the shortest of the others counts.
+        // A toleration without `tolerationSeconds` never expires; the shortest of the others counts.
         if let Some(seconds) = tolerating.filter_map(|one| one.toleration_seconds).min() {
             let at = object::after(since, seconds.max(0));
             earliest = Some(earliest.map_or(at, |already| already.min(at)));

@@ -1,10 +1,10 @@
-//! How fast nodes that are not ready may be emptied, zone by zone.
+//! Per-zone rate limits for evicting the pods of nodes that are not ready.
 //!
-//! One dead node is emptied at once and the next ones at a steady rate. Where most nodes of a zone are not
-//! ready the fault is more likely in between: evictions slow down there, and stop in a small zone. Where no node
-//! of any zone is ready, this process is the one that is cut off: evictions stop, and taints that would evict are
-//! taken back, so that no kubelet finds its pods deleted when the link returns. The rules and figures are those of
-//! kube-controller-manager's flags `--node-eviction-rate`, `--secondary-node-eviction-rate`,
+//! The first failed node is evicted immediately, further ones at a fixed rate. If most nodes of a zone are
+//! not ready, a network fault is more likely: evictions slow down there, and stop in a small zone. If no node
+//! is ready in any zone, this process is presumably partitioned: evictions stop and `NoExecute` taints are
+//! removed, so that no kubelet finds its pods deleted when it reconnects. Rules and values follow
+//! kube-controller-manager's `--node-eviction-rate`, `--secondary-node-eviction-rate`,
 //! `--large-cluster-size-threshold` and `--unhealthy-zone-threshold`.
 
 use std::collections::{BTreeMap, HashMap};
@@ -18,22 +18,22 @@ use super::condition;
 use crate::autonomy::is_autonomous;
 use crate::object;
 
-/// How long after a change of nodes' readiness zones are reviewed (`--node-monitor-period`). No node is emptied
-/// before a review has counted it, so nodes that fall silent together are judged together.
+/// Delay from a readiness change to the zone review (`--node-monitor-period`). No node is evicted before a
+/// review has counted it, so nodes that fail together are evaluated together.
 pub const REVIEW_AFTER: SignedDuration = SignedDuration::from_secs(5);
-/// The time for each node to be emptied (0.1 nodes in a second).
+/// The interval between node evictions (0.1 nodes per second).
 const INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 /// The same in a large zone most of whose nodes are not ready (0.01 nodes in a second).
 const SLOW_INTERVAL: SignedDuration = SignedDuration::from_secs(100);
 /// Zones of more nodes are large.
 const SMALL_ZONE_NODES_MAX: usize = 50;
-/// The share of a zone's nodes that has to be not ready for a disruption, and the fewest that make one.
+/// The percentage and minimum number of unready nodes at which a zone is disrupted.
 const DISRUPTION_PERCENT: usize = 55;
 const DISRUPTION_NODES_MIN: usize = 3;
 /// Nodes with this label are not counted.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
 
-/// How much of a zone is out of order.
+/// A zone's level of disruption.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ZoneState {
     /// Nothing is known yet.
@@ -50,13 +50,13 @@ pub enum ZoneState {
 /// Whether a node that is not ready may get the taint that evicts its pods.
 #[derive(Clone, Debug, PartialEq)]
 pub enum EvictionPermit {
-    /// It may, or nobody asks for it.
+    /// It may, or it is ready and needs no permit.
     Granted,
     /// It may not, or not yet.
     Withheld {
-        /// When to ask again; `None` if a review will tell.
+        /// When to retry; `None` to wait for a review.
         until: Option<Timestamp>,
-        /// The reason and the message of an event, once.
+        /// An event's reason and message, returned only once.
         event: Option<(&'static str, String)>,
     },
 }
@@ -66,7 +66,7 @@ struct Zone {
     state: ZoneState,
     size: usize,
     unready: usize,
-    /// The pause between two nodes; `None` while evictions are stopped.
+    /// The interval between node evictions; `None` while evictions are stopped.
     interval: Option<SignedDuration>,
     next_at: Timestamp,
     evictions: u64,
@@ -96,7 +96,7 @@ impl Zone {
         }
     }
 
-    /// Goes on at the pace of a state. Who had to wait for the next node waits again.
+    /// Switches to a state's eviction rate. If the rate changes, a wait in progress restarts.
     fn enter(&mut self, state: ZoneState, now: Timestamp) {
         let interval = match state {
             ZoneState::PartialDisruption if self.size > SMALL_ZONE_NODES_MAX => Some(SLOW_INTERVAL),
@@ -121,11 +121,11 @@ struct Unready {
 /// What a review found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// At most the pace of some zones changed.
+    /// Nothing changed, except perhaps the rates of some zones.
     Steady,
     /// No node is ready any more: evictions have stopped everywhere.
     Stopped,
-    /// Nodes are ready again. What was heard of the others before counts from now.
+    /// Some nodes are ready again. The grace periods of the others restart now.
     Resumed,
 }
 
@@ -137,7 +137,7 @@ pub struct Zones {
 }
 
 impl Zones {
-    /// Counts the nodes of each zone, and sets the pace of their evictions.
+    /// Counts the nodes of each zone and sets its eviction rate.
     pub fn review(&mut self, nodes: &[Arc<Node>], now: Timestamp) -> Outcome {
         let was_cut_off = self.is_fully_disrupted(|zone| zone.state != ZoneState::Initial, |zone| zone.state);
         self.count(nodes);
@@ -173,7 +173,7 @@ impl Zones {
             (zone.size, zone.unready) = (0, 0);
         }
         let mut before = std::mem::take(&mut self.unready);
-        // That devices are away says nothing about their zone, and they are never emptied.
+        // Autonomous nodes say nothing about their zone's health and are never evicted.
         for node in nodes.iter().filter(|node| !is_autonomous(node)) {
             let zone = self.zones.entry(zone_of(node)).or_default();
             let is_unready = !is_ready(node);
@@ -188,13 +188,12 @@ impl Zones {
         }
     }
 
-    /// The nodes that wait for their admission.
+    /// The nodes that wait for an eviction permit.
     pub fn waiting(&self) -> impl Iterator<Item = &str> {
         self.unready.iter().filter(|(_, node)| !node.is_granted).map(|(name, _)| name.as_str())
     }
 
-    /// Whether the pods of a node may be evicted if it is not ready. A node keeps its admission until it is
-    /// ready again, or none is.
+    /// Requests a permit to evict a node's pods. It holds until the node is ready again, or no node is.
     pub fn request_permit(&mut self, node: &Node, now: Timestamp) -> EvictionPermit {
         let name = object::name(&node.metadata);
         if is_ready(node) {
@@ -251,7 +250,7 @@ impl Zones {
     }
 }
 
-/// Why a node is not emptied, where its zone is out of order.
+/// The event that explains why a disrupted zone delays a node's eviction.
 fn withheld_event(name: &str, zone: &Zone) -> Option<(&'static str, String)> {
     let (reason, cause) = match (zone.state, zone.interval) {
         (ZoneState::FullDisruption, None) => {
@@ -298,12 +297,12 @@ mod tests {
         Arc::new(node)
     }
 
-    /// A zone with some nodes of which the first are not ready.
+    /// A zone of `size` nodes, the first `unready` of them not ready.
     fn zone(name: &str, size: usize, unready: usize) -> Vec<Arc<Node>> {
         (0..size).map(|number| node(&format!("{name}{number}"), name, number >= unready)).collect()
     }
 
-    /// The times at which the waiting nodes are admitted, each asked for when it was told to.
+    /// The times at which the waiting nodes get their permits.
     fn admitted(zones: &mut Zones, nodes: &[Arc<Node>], from: i64, to: i64) -> Vec<i64> {
         let mut times = Vec::new();
         for second in from..to {

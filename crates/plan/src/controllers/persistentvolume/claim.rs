@@ -1,4 +1,4 @@
-//! What becomes of a claim.
+//! Reconciles a claim.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
@@ -26,7 +26,7 @@ pub(super) fn plan(view: &ClaimView, now: Timestamp, plan: &mut Plan) {
     }
 }
 
-/// A claim that has had its volume keeps it, or is told that it is lost.
+/// Verifies a bound claim's volume, or marks the claim `Lost`.
 fn sync_bound(view: &ClaimView, now: Timestamp, plan: &mut Plan) {
     let claim = &*view.claim;
     let name = volume_of(claim);
@@ -64,7 +64,7 @@ fn mark_lost(claim: &PersistentVolumeClaim, reason: &'static str, message: &str,
     warn(claim, reason, message, plan);
 }
 
-/// A claim without a volume looks for one.
+/// Finds or provisions a volume for an unbound claim.
 fn sync_unbound(view: &ClaimView, plan: &mut Plan) {
     let claim = &*view.claim;
     if !volume_of(claim).is_empty() {
@@ -107,7 +107,7 @@ fn sync_unbound(view: &ClaimView, plan: &mut Plan) {
     }
 }
 
-/// A user has said which volume it is to be.
+/// Binds a claim that names its volume in `spec.volumeName`.
 fn bind_named(view: &ClaimView, plan: &mut Plan) {
     let claim = &*view.claim;
     let name = volume_of(claim);
@@ -132,7 +132,7 @@ fn find_volume<'a>(view: &'a ClaimView, name: &str) -> Option<&'a PersistentVolu
     view.volumes.iter().map(|volume| &**volume).find(|volume| object::name(&volume.metadata) == name)
 }
 
-/// Makes volume and claim each other's.
+/// Binds a volume and a claim to each other.
 fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim, plan: &mut Plan) {
     let existing = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     if existing.is_none_or(|existing| existing.uid != claim.metadata.uid) {
@@ -168,7 +168,7 @@ fn sync_status(volume: &PersistentVolume, claim: &PersistentVolumeClaim, plan: &
     }
 }
 
-/// Makes a directory of a node the claim's volume.
+/// Provisions a local-path volume and binds the claim to it.
 fn provision(view: &ClaimView, class: &StorageClass, plan: &mut Plan) {
     let claim = &*view.claim;
     let volumes = || view.volumes.iter().map(|volume| &**volume);
@@ -191,7 +191,7 @@ fn provision(view: &ClaimView, class: &StorageClass, plan: &mut Plan) {
             let message = format!("failed to provision volume with StorageClass \"{class}\": {error}");
             warn(claim, "ProvisioningFailed", message, plan);
             if selected_node(claim).is_some() {
-                // So the scheduler looks for another node.
+                // Removing the annotation makes the scheduler select another node.
                 let patch = json!({ "metadata": {
                     "uid": claim.metadata.uid, "annotations": { SELECTED_NODE: null },
                 }});
@@ -201,7 +201,7 @@ fn provision(view: &ClaimView, class: &StorageClass, plan: &mut Plan) {
     }
 }
 
-/// The node that the scheduler has chosen; without one that which has most room.
+/// The node that the scheduler selected, or else the one with the most free storage.
 fn target_node(view: &ClaimView) -> Option<&Node> {
     let mut nodes = view.nodes.iter().map(|node| &**node);
     match selected_node(&view.claim) {
@@ -212,7 +212,7 @@ fn target_node(view: &ClaimView) -> Option<&Node> {
     }
 }
 
-/// Tells the provisioner of somebody else that it is its turn.
+/// Annotates the claim for an external provisioner.
 fn provision_external(claim: &PersistentVolumeClaim, provisioner: &str, plan: &mut Plan) {
     if object::annotation(&claim.metadata, PROVISIONER) != Some(provisioner) {
         let mut annotated = claim.clone();

@@ -1,7 +1,7 @@
-//! Lets the volume of a claim grow that asks for more than it has.
+//! Expands the volume of a claim that requests more than its capacity.
 //!
-//! A directory of a node needs nothing but the promise of more of its disk; the claim's status goes through the
-//! same states as with an external resizer. Volumes of others are for their own resizers.
+//! Expanding a local-path volume only reserves more of the node's disk. The claim's status goes through the
+//! same states as with an external resizer. Other volumes are left to their own resizers.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition};
@@ -16,13 +16,13 @@ use crate::reason::Reason;
 use crate::storage::claim::{capacity_bytes, requested_bytes, status_bytes};
 use crate::storage::local_path::{self, ProvisionError};
 
-/// How soon to look again whether a full disk has room.
+/// Delay before retrying an expansion for which the node has no space.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(60);
-/// The conditions of a claim that tell of its growth.
+/// The claim conditions that report a resize.
 const CONDITIONS: [&str; 4] =
     ["Resizing", "FileSystemResizePending", "ControllerResizeError", "NodeResizeError"];
 
-/// Decides for a claim that is bound to `volume` and has been told so.
+/// Plans the expansion of a claim that is bound to `volume` and has an up-to-date status.
 pub(super) fn plan(view: &ClaimView, volume: &PersistentVolume, now: Timestamp, plan: &mut Plan) {
     let claim = &*view.claim;
     if local_path::node_of(volume).is_none() || object::is_deleting(&claim.metadata) {
@@ -48,7 +48,7 @@ pub(super) fn plan(view: &ClaimView, volume: &PersistentVolume, now: Timestamp, 
     record_event(claim, "VolumeResizeSuccessful", "Resize volume succeeded", plan);
 }
 
-/// Tells that the volume grows, and has it grow.
+/// Marks the resize as in progress and raises the volume's capacity.
 fn start_resize(claim: &PersistentVolumeClaim, volume: &PersistentVolume, now: Timestamp, plan: &mut Plan) {
     plan.write(status_patch(
         claim,
@@ -67,8 +67,7 @@ fn start_resize(claim: &PersistentVolumeClaim, volume: &PersistentVolume, now: T
     plan.write(Write::merge(volume, capacity));
 }
 
-/// The write that gives a claim what it asks for, if that is more than it has, and takes away what told of its
-/// growth.
+/// The patch that raises a claim's capacity to its request and clears the resize status.
 fn finish_resize(claim: &PersistentVolumeClaim) -> Write {
     let storage =
         if requested_bytes(claim) > status_bytes(claim) { requested(claim) } else { status_capacity(claim) };
@@ -114,7 +113,7 @@ fn is_resizing(claim: &PersistentVolumeClaim) -> bool {
     })
 }
 
-/// The claim's conditions with another one, or none, of its growth.
+/// The claim's conditions, with the resize conditions replaced by `resize`.
 fn conditions(
     claim: &PersistentVolumeClaim,
     resize: Option<PersistentVolumeClaimCondition>,

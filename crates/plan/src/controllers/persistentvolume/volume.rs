@@ -1,4 +1,4 @@
-//! What becomes of a volume.
+//! Reconciles a volume.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
@@ -10,7 +10,7 @@ use crate::reason::Reason;
 use crate::storage::claim::volume_of;
 use crate::storage::{BOUND_BY_CONTROLLER, PROVISIONED_BY, local_path};
 
-/// `claim` is what the volume refers to, if that is still there.
+/// Plans for a volume. `claim` is the target of its `claimRef`, if that still exists.
 pub(super) fn plan(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>, plan: &mut Plan) {
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     let uid = reference.and_then(|reference| reference.uid.as_deref()).filter(|uid| !uid.is_empty());
@@ -29,7 +29,7 @@ pub(super) fn plan(volume: &PersistentVolume, claim: Option<&PersistentVolumeCla
     }
 }
 
-/// Its claim is gone: the volume goes, or is kept for somebody to look at.
+/// Applies the reclaim policy to a volume that lost its claim.
 fn reclaim(volume: &PersistentVolume, plan: &mut Plan) {
     if phase(volume) == "Failed" {
         return;
@@ -61,7 +61,7 @@ fn fail(volume: &PersistentVolume, reason: &'static str, message: &str, plan: &m
     plan.event(object::reference(volume), Severity::Warning, reason, message);
 }
 
-/// The write that takes the claim out of a volume. What a user has promised stays promised to that name.
+/// Unbinds a volume. One that a user pre-bound stays reserved for that claim name.
 fn unbind(volume: &PersistentVolume) -> Write {
     let mut free = volume.clone();
     let spec = free.spec.get_or_insert_default();

@@ -1,4 +1,4 @@
-//! Which pod goes first when there are too many: the order is kube-controller-manager's.
+//! The order in which pods are deleted on scale-down, as in kube-controller-manager.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::object;
 use crate::scheduler::pod_info::node_name;
 
-/// The annotation by which users say what a pod's loss would cost; pods with less go first.
+/// Annotation with a pod's deletion cost; lower costs are deleted first.
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// `Less` if `a` goes before `b`: unassigned, then pending, then unready, then cheap, then from
@@ -57,7 +57,7 @@ fn restarts(pod: &Pod) -> i32 {
     statuses.into_iter().flatten().map(|status| status.restart_count).max().unwrap_or(0)
 }
 
-/// Compares ages by their binary logarithm; what has no time is youngest.
+/// Compares ages by their binary logarithm; a missing timestamp counts as youngest.
 fn younger_first(a: Option<Timestamp>, b: Option<Timestamp>, now: Timestamp) -> Ordering {
     let magnitude = |since: Option<Timestamp>| {
         let age_ns = since.map(|since| now.as_nanosecond().saturating_sub(since.as_nanosecond()))?;

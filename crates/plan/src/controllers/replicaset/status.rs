@@ -9,10 +9,10 @@ use super::Snapshot;
 use crate::action::Plan;
 use crate::object;
 
-/// The condition that tells of failed creations and deletions.
+/// The condition that reports failed creations and deletions.
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// The status that `pods` amount to. Asks to be called again when a ready pod becomes available.
+/// Computes the status from `pods`. Requeues for when a ready pod becomes available.
 pub(super) fn compute(
     snapshot: &Snapshot,
     pods: &[&Pod],
@@ -65,7 +65,7 @@ fn conditions(snapshot: &Snapshot, now: Timestamp) -> Option<Vec<ReplicaSetCondi
         (None, Some(at)) => {
             conditions.remove(at);
         }
-        // Told already: telling the same again would only make writes.
+        // Already reported; updating it would only cause more writes.
         (Some(_), Some(_)) => {}
         (Some(failure), None) => conditions.push(ReplicaSetCondition {
             type_: REPLICA_FAILURE.to_owned(),

@@ -1,5 +1,6 @@
-//! The size of a workload. It grows at once, shrinks to the most that was needed in the stabilisation window, and is zero
-//! after the idle time. Beside a HorizontalPodAutoscaler it only moves between zero and that one's minimum.
+//! A workload's replica count. It scales up immediately, down to the peak demand within the stabilisation
+//! window, and to zero after the idle time. With a HorizontalPodAutoscaler, this only scales to zero and back
+//! to `minReplicas`.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::workload::Workload;
 use crate::action::{Patch, Plan, Severity, Write, WrittenPart};
 use crate::reason::Reason;
 
-/// For how long fewer pods must have been enough before some go, unless the idle time is shorter.
+/// How long demand must stay low before scaling down, unless the idle time is shorter.
 const STABILIZATION_WINDOW: Duration = Duration::from_secs(60);
 
 /// What a workload's size depends on.
@@ -22,11 +23,11 @@ pub struct WorkloadSnapshot {
     pub concurrency: Option<u64>,
     /// `minReplicas` of the HorizontalPodAutoscaler that scales it, if one does.
     pub autoscaler_min: Option<i32>,
-    /// What the last decision left.
+    /// State from the previous reconcile.
     pub history: Option<History>,
 }
 
-/// What is kept from one decision to the next. Nothing is sampled: what was seen last has held until now.
+/// State kept between reconciles. Nothing is sampled: the last observation is valid until now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct History {
     replicas: i32,
@@ -43,12 +44,12 @@ pub struct History {
     warning: Option<String>,
 }
 
-/// A plan, and what the next decision is to know.
+/// A plan and the updated history.
 #[derive(Debug)]
 pub struct Decision {
     /// What to do.
     pub plan: Plan,
-    /// `None` for a workload at rest, which costs no memory.
+    /// `None` for a workload idle at zero, which then costs no memory.
     pub history: Option<History>,
 }
 
@@ -92,7 +93,7 @@ impl History {
             warning: None,
         };
         let Some(last) = &snapshot.history else { return next };
-        // Whoever scales it up by hand gets the full idle time.
+        // A manual scale-up restarts the idle time.
         if !is_active && !last.is_active && replicas <= last.replicas {
             next.active_at = last.active_at;
         }
@@ -104,7 +105,7 @@ impl History {
     }
 }
 
-/// The size that is right now. The plan is to be made again when that changes by time alone.
+/// The desired replica count. Requeues for when the idle time or stabilisation window expires.
 fn desired_replicas(snapshot: &WorkloadSnapshot, history: &History, now: Timestamp, plan: &mut Plan) -> i32 {
     let Workload { replicas, ref settings, is_rolling_out, .. } = snapshot.workload;
     let mut has_passed = |since: Timestamp, time: Duration| {

@@ -1,5 +1,6 @@
-//! The activation of a Service: there while it selects the pods of a workload that scales to zero, and with the reason
-//! while no pod comes. An ordinary wake-up does not change it, so nodes have nothing to rebuild.
+//! A Service's activation annotation. It is present while the Service selects a workload that scales to zero,
+//! and carries a reason while no pod can start. An ordinary wake-up does not change it, so nodes have nothing
+//! to rebuild.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::kubelet::reason::{COMPILING, CONTAINER_CREATING, POD_INITIALIZING};
 use crate::object;
 use crate::scale_to_zero::{ACTIVATION, Activation};
 
-/// Characters of a reason; the rest is cut off. It goes to every node, and to clients in a 503.
+/// Reasons are truncated to this length: they go to every node, and to clients in a 503.
 const REASON_CHARS_MAX: usize = 512;
 
 /// What a Service's activation depends on.
@@ -34,7 +35,7 @@ pub fn can_activate(service: &Service) -> bool {
     })
 }
 
-/// Why a pod does not get to run, if something is in its way.
+/// The reason why a pod cannot be scheduled or started, if any.
 #[must_use]
 pub fn blocker(pod: &Pod) -> Option<String> {
     let describe = |reason: &str, message: &Option<String>| match message {
@@ -74,7 +75,7 @@ pub fn plan_service(snapshot: &ServiceSnapshot) -> Plan {
     plan
 }
 
-/// The first workload that is to have pods and gets none, and why. `None` while any pod is ready.
+/// The first scaled-up workload whose pods cannot start, and why. `None` while any pod is ready.
 fn blocked(workloads: &[(Workload, Vec<Arc<Pod>>)]) -> Option<(&Workload, String)> {
     if workloads.iter().flat_map(|(_, pods)| pods).any(|pod| object::is_active(pod) && object::is_ready(pod))
     {
@@ -87,7 +88,7 @@ fn blocked(workloads: &[(Workload, Vec<Arc<Pod>>)]) -> Option<(&Workload, String
     })
 }
 
-/// Without the name of the pod that was refused, which is another at every attempt.
+/// Formats a creation error without the rejected pod's name, which changes with every attempt.
 fn creation_failure(message: &str) -> String {
     let cause = message.split_once(" is forbidden: ").map_or(message, |(_, cause)| cause);
     format!("FailedCreate: {cause}")

@@ -1,5 +1,5 @@
-//! The annotations of a workload. One that cannot be parsed is a problem to tell, and its default holds: a typing error
-//! must not keep an application from waking.
+//! Parses a workload's annotations. An invalid one is reported and falls back to its default: a typo must not
+//! keep an application from waking.
 
 use std::time::Duration;
 
@@ -15,27 +15,27 @@ const PREFIX: &str = "scale.coracle.dev/";
 
 /// Requests and connections for one pod, as in Knative.
 const TARGET_CONCURRENCY_DEFAULT: i32 = 100;
-/// What anybody who can connect can make a workload grow to.
+/// Bounds how far any client can scale a workload up.
 const MAX_REPLICAS_DEFAULT: i32 = 10;
 const ACTIVATION_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// The shortest and the longest idle time. Load is not reported more exactly than the first.
 const IDLE_TIME_MIN: Duration = Duration::from_secs(1);
 const IDLE_TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// What a workload asks for.
+/// A workload's scale-to-zero settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Settings {
-    /// `None`, where it cannot be parsed: never.
+    /// `None` if invalid: the workload then never scales to zero.
     pub(super) idle_time: Option<Duration>,
     pub(super) target_concurrency: i32,
     pub(super) max_replicas: i32,
-    /// For its Services, without a reason.
+    /// The activation for its Services, with `reason` unset.
     pub(super) activation: Activation,
     pub(super) problems: Vec<String>,
 }
 
 impl Settings {
-    /// `None` for a workload that does not ask.
+    /// Parses the annotations; `None` if there is no idle time annotation.
     pub(super) fn of(meta: &ObjectMeta) -> Option<Self> {
         object::annotation(meta, IDLE_TIME)?;
         let mut settings = Self {

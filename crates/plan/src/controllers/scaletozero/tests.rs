@@ -1,4 +1,4 @@
-//! Sizes over time, and what Services are marked with.
+//! Tests of replica counts over time and of Service annotations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,8 +51,8 @@ fn warnings(plan: &Plan) -> Vec<String> {
     warnings.collect()
 }
 
-/// Plans as the driver does: when the load changes at these seconds, after a write, and when a plan asks for it.
-/// Returns when the size became what.
+/// Plans as the driver does: on each load change, after a write and on requeue. Returns the time and replica
+/// count of each rescale.
 fn run(snapshot: &mut WorkloadSnapshot, loads: &[(i64, u64)]) -> Vec<(i64, i32)> {
     let (mut sizes, mut next) = (Vec::new(), Some(0));
     while let Some(now) = next {
@@ -158,7 +158,7 @@ fn a_custom_resource_is_read_by_its_paths() {
     assert_eq!((found.replicas, json!(found.pod_labels)), (2, json!({"a": "1", "b": "2"})));
 }
 
-/// The activation that a Service has after a plan, which must be the last.
+/// A Service's activation after one plan, which must converge.
 fn activation(
     service: &mut Service,
     workload: Option<Workload>,

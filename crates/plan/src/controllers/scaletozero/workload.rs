@@ -13,20 +13,20 @@ use crate::object::{self, Labels};
 /// The condition of a workload whose pods are refused, as by a quota.
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// Something with a scale subresource that asks to be scaled to zero.
+/// An object with a scale subresource that opted in to scale to zero.
 #[derive(Debug, Clone)]
 pub struct Workload {
-    /// Which it is.
+    /// Its kind, namespace and name.
     pub target: Target,
     /// Its uid.
     pub uid: String,
     /// The labels of its pods, by which Services select them.
     pub pod_labels: Labels,
-    /// The pods that it is to have.
+    /// Its `spec.replicas`.
     pub replicas: i32,
     pub(super) resource_version: Option<String>,
     pub(super) settings: Settings,
-    /// Whether a new revision is on its way. Scaling down would make its rollout look complete.
+    /// Whether a rollout is in progress. Scaling down would make it look complete.
     pub(super) is_rolling_out: bool,
     /// Why its pods cannot be created.
     pub(super) failure: Option<String>,
@@ -41,7 +41,7 @@ pub struct ScalePaths {
 }
 
 impl Workload {
-    /// `None`, as for each kind, where it lacks the annotation or is being deleted.
+    /// Converts a Deployment. As for every kind, `None` if it lacks the annotation or is being deleted.
     #[must_use]
     pub fn from_deployment(deployment: &Deployment) -> Option<Self> {
         let spec = deployment.spec.as_ref()?;
@@ -57,14 +57,14 @@ impl Workload {
         })
     }
 
-    /// Of a StatefulSet.
+    /// Converts a StatefulSet.
     #[must_use]
     pub fn from_stateful_set(set: &StatefulSet) -> Option<Self> {
         let spec = set.spec.as_ref()?;
         Self::new(Kind::of::<StatefulSet>(), &set.metadata, spec.replicas, Some(&spec.template))
     }
 
-    /// Of a ReplicaSet that nobody manages: Deployments copy their annotations to theirs.
+    /// Converts a ReplicaSet, unless it has a controller: Deployments copy their annotations to theirs.
     #[must_use]
     pub fn from_replica_set(set: &ReplicaSet) -> Option<Self> {
         let spec = set.spec.as_ref().filter(|_| object::controller_of(&set.metadata).is_none())?;
@@ -75,7 +75,7 @@ impl Workload {
         Some(Self { failure: failure.and_then(|it| it.message.clone()), ..workload })
     }
 
-    /// Of a ReplicationController.
+    /// Converts a ReplicationController.
     #[must_use]
     pub fn from_replication_controller(controller: &ReplicationController) -> Option<Self> {
         let (kind, spec) = (Kind::of::<ReplicationController>(), controller.spec.as_ref()?);
@@ -85,8 +85,8 @@ impl Workload {
         Some(Self { failure: failure.and_then(|it| it.message.clone()), ..workload })
     }
 
-    /// Of a custom resource with these `fields` beside its metadata. Its pods have the labels of
-    /// `spec.template.metadata` and those that its selector demands.
+    /// Converts a custom resource; `fields` is everything but its metadata. Pod labels come from
+    /// `spec.template.metadata` and the equality terms of its selector.
     #[must_use]
     pub fn from_custom(kind: &Kind, paths: &ScalePaths, meta: &ObjectMeta, fields: &Value) -> Option<Self> {
         let mut workload = Self::new(kind.clone(), meta, None, None)?;
@@ -123,7 +123,7 @@ impl Workload {
         })
     }
 
-    /// What events about it refer to.
+    /// The object reference for events.
     pub(super) fn reference(&self) -> ObjectReference {
         ObjectReference {
             api_version: Some(self.target.kind.api_version()),

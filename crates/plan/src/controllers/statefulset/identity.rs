@@ -1,4 +1,4 @@
-//! Who a StatefulSet's pods are: names, labels, host names, and the claims that are theirs.
+//! The identity of a StatefulSet's pods: names, labels, host names and claims.
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{
@@ -12,14 +12,14 @@ use crate::object;
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 
-/// The number in a pod's name, if it is called as the set's pods are.
+/// A pod's ordinal, if it is named `<set>-<ordinal>`.
 pub(super) fn ordinal_of(set: &StatefulSet, pod: &Pod) -> Option<i32> {
     let (parent, number) = object::name(&pod.metadata).rsplit_once('-')?;
     let plain = number == "0" || !number.starts_with(['0', '+']);
     (plain && parent == object::name(&set.metadata)).then(|| number.parse().ok())?
 }
 
-/// The pod with this number.
+/// Builds the pod with this ordinal.
 pub(super) fn pod(
     set: &StatefulSet,
     spec: &StatefulSetSpec,
@@ -49,7 +49,7 @@ pub(super) fn pod(
     pod
 }
 
-/// The claims of the pod with this number, each with the name of its volume.
+/// Builds the claims for this ordinal, each with the name of its volume.
 pub(super) fn claims(
     set: &StatefulSet,
     spec: &StatefulSetSpec,

@@ -1,6 +1,5 @@
-//! What becomes of a StatefulSet's claims when it, or one of its pods, goes: its
-//! `persistentVolumeClaimRetentionPolicy`. A claim that is to go belongs to what it is to go with,
-//! and the garbage collector does the rest.
+//! `persistentVolumeClaimRetentionPolicy`. A claim that is to be deleted with the set or with its pod gets
+//! that owner reference, and the garbage collector does the rest.
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -10,7 +9,7 @@ use super::{Claims, identity};
 use crate::action::{Plan, Write};
 use crate::object;
 
-/// Gives every claim of the set's pods the owner that the policy says.
+/// Sets the owner of every claim of the set's pods according to the policy.
 pub(super) fn update_claim_owners(
     set: &StatefulSet,
     spec: &StatefulSetSpec,
@@ -33,13 +32,13 @@ pub(super) fn update_claim_owners(
     }
 }
 
-/// Whether a claim is about to go with a pod that has gone: a new pod must not have it.
+/// Whether a claim is terminating or owned by an earlier pod of this name. A new pod must not use it.
 pub(super) fn is_stale(claim: &PersistentVolumeClaim, pod_name: &str) -> bool {
     let mut owners = claim.metadata.owner_references.iter().flatten();
     object::is_deleting(&claim.metadata) || owners.any(|owner| is_pod(owner, pod_name))
 }
 
-/// What a pod's claims go with.
+/// The owner that the policy gives a pod's claims.
 fn desired_owner(
     set: &StatefulSet,
     spec: &StatefulSetSpec,
@@ -57,7 +56,7 @@ fn desired_owner(
     }
 }
 
-/// The write that gives a claim its owner, if it has another.
+/// The update that sets a claim's owner, if it differs.
 fn owner_update(
     set: &StatefulSet,
     pod: &Pod,
@@ -70,7 +69,7 @@ fn owner_update(
     };
     let mut owners: Vec<OwnerReference> = existing.iter().filter(|owner| !is_ours(owner)).cloned().collect();
     if owners.iter().any(|owner| owner.controller == Some(true)) {
-        // Somebody else looks after it.
+        // Another controller manages the claim.
         return None;
     }
     owners.extend(desired.cloned());

@@ -1,4 +1,4 @@
-//! Which pod of a StatefulSet comes or goes next.
+//! Which pods of a StatefulSet to create or delete next.
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec};
@@ -11,20 +11,20 @@ use crate::controllers::history;
 use crate::object;
 use crate::reason::Reason;
 
-/// A StatefulSet between two templates, which may be the same.
+/// A StatefulSet with its current and update revisions, which may be the same.
 pub(super) struct Rollout<'a> {
     pub(super) set: &'a StatefulSet,
     pub(super) spec: &'a StatefulSetSpec,
-    /// What pods below the partition are made from.
+    /// The revision of pods below the partition.
     pub(super) current: &'a ControllerRevision,
-    /// What all others are made from.
+    /// The revision of all other pods.
     pub(super) update: &'a ControllerRevision,
     pub(super) claims: &'a Claims,
     pub(super) now: Timestamp,
 }
 
 impl Rollout<'_> {
-    /// How many pods there are to be.
+    /// The desired replica count.
     pub(super) fn size(&self) -> i32 {
         self.spec.replicas.unwrap_or(1).max(0)
     }
@@ -37,12 +37,12 @@ impl Rollout<'_> {
         self.spec.pod_management_policy.as_deref() != Some("Parallel")
     }
 
-    /// Whether a pod with this number is one too many.
+    /// Whether an ordinal is outside the desired range.
     pub(super) fn is_surplus(&self, ordinal: i32) -> bool {
         !(self.start_ordinal()..self.start_ordinal().saturating_add(self.size())).contains(&ordinal)
     }
 
-    /// What is to be done now; nothing when the set rests or waits.
+    /// The next creations and deletions; empty if the set is converged or waiting.
     pub(super) fn next_writes(&self, pods: &[&Pod], plan: &mut Plan) -> Vec<Write> {
         let mut writes = Vec::new();
         if self.ensure_replicas(pods, &mut writes, plan)
@@ -54,8 +54,7 @@ impl Rollout<'_> {
         writes
     }
 
-    /// Makes the pods that are missing, and ends those that have failed or cannot start. Whether
-    /// the next step may begin.
+    /// Creates missing pods and deletes finished or stuck ones. Returns whether the next step may run.
     fn ensure_replicas(&self, pods: &[&Pod], writes: &mut Vec<Write>, plan: &mut Plan) -> bool {
         for at in 0..self.size() {
             let ordinal = self.start_ordinal().saturating_add(at);
@@ -102,7 +101,7 @@ impl Rollout<'_> {
         true
     }
 
-    /// Ends the pods that are too many, the last first. Whether the next step may begin.
+    /// Deletes excess pods, highest ordinal first. Returns whether the next step may run.
     fn scale_down(&self, pods: &[&Pod], writes: &mut Vec<Write>, plan: &mut Plan) -> bool {
         let mut surplus: Vec<(i32, &Pod)> = pods
             .iter()
@@ -121,7 +120,7 @@ impl Rollout<'_> {
                 }
                 continue;
             }
-            // Where another one before it is ill too, that one has to recover first.
+            // If one with a lower ordinal is unavailable too, that one must recover first.
             if self.is_ordered() && !self.is_available(pod, plan) && first_unhealthy != Some(ordinal) {
                 plan.note(Reason::WaitsForPodsBefore(object::name(&pod.metadata).to_owned()));
                 return false;
@@ -134,8 +133,8 @@ impl Rollout<'_> {
         true
     }
 
-    /// Ends pods of another revision, from the last one down to the partition: one at a time, or as many as
-    /// `maxUnavailable` says.
+    /// Deletes outdated pods from the highest ordinal down to the partition, one or `maxUnavailable` at a
+    /// time.
     fn rolling_update(&self, pods: &[&Pod], writes: &mut Vec<Write>, plan: &mut Plan) {
         let rolling =
             self.spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
@@ -151,7 +150,7 @@ impl Rollout<'_> {
             if !self.is_updatable(at) || !self.is_outdated(at, pod) || object::is_deleting(&pod.metadata) {
                 continue;
             }
-            // One that is away already takes nothing away from anybody.
+            // Deleting an unavailable pod uses none of the budget.
             if self.is_available(pod, plan) {
                 if budget <= 0 {
                     continue;
@@ -163,7 +162,7 @@ impl Rollout<'_> {
         }
     }
 
-    /// Ends the last outdated pod, whatever its state, once all after it are available.
+    /// Deletes the highest outdated pod, whatever its state, once all higher ones are available.
     fn replace_next(&self, all: &[(i32, &Pod)], writes: &mut Vec<Write>, plan: &mut Plan) {
         for (at, pod) in all.iter().filter(|(at, _)| self.is_updatable(*at)) {
             let name = object::name(&pod.metadata);
@@ -191,7 +190,7 @@ impl Rollout<'_> {
         rolling.and_then(|rolling| rolling.partition).unwrap_or(0)
     }
 
-    /// Whether a pod is of another revision than one that would be made now.
+    /// Whether a pod's revision differs from the desired one.
     fn is_outdated(&self, at: i32, pod: &Pod) -> bool {
         revision_of(pod) != Some(object::name(&self.revision(at).metadata))
     }
@@ -200,7 +199,7 @@ impl Rollout<'_> {
         if at < self.partition() { self.current } else { self.update }
     }
 
-    /// Whether a pod is available; if it will be by waiting alone, the plan looks again then.
+    /// Whether a pod is available. Requeues if it is only waiting for `minReadySeconds`.
     pub(super) fn is_available(&self, pod: &Pod, plan: &mut Plan) -> bool {
         let min_ready_s = self.spec.min_ready_seconds.unwrap_or(0);
         match object::available_at(pod, min_ready_s) {
@@ -213,7 +212,7 @@ impl Rollout<'_> {
         }
     }
 
-    /// The writes that make a pod, its claims first.
+    /// Adds the writes that create a pod, its claims first.
     fn create(&self, at: i32, ordinal: i32, writes: &mut Vec<Write>, plan: &mut Plan) {
         let Some(mut missing) = self.missing_claims(ordinal, plan) else { return };
         writes.append(&mut missing);
@@ -228,7 +227,7 @@ impl Rollout<'_> {
         }));
     }
 
-    /// The writes that make a pod's claims, as far as they are missing; `None` while one of them is about to go.
+    /// The writes that create a pod's missing claims; `None` while one of its claims is stale.
     fn missing_claims(&self, ordinal: i32, plan: &mut Plan) -> Option<Vec<Write>> {
         let pod_name = format!("{}-{ordinal}", object::name(&self.set.metadata));
         let mut missing = Vec::new();
@@ -258,7 +257,7 @@ fn find<'a>(set: &StatefulSet, pods: &[&'a Pod], ordinal: i32) -> Option<&'a Pod
     pods.iter().copied().find(|pod| identity::ordinal_of(set, pod) == Some(ordinal))
 }
 
-/// Whether a pod waits for what may never come: a node, an image, or the end of its crashes.
+/// Whether a pod is `Pending` or has a waiting container, as in image pull or crash backoff.
 fn is_stuck(pod: &Pod) -> bool {
     let statuses = pod.status.iter().flat_map(|status| {
         let init = status.init_container_statuses.iter().flatten();

@@ -1,4 +1,4 @@
-//! A StatefulSet's status: counts of its pods, and between which revisions it is.
+//! A StatefulSet's status: replica counts and the current and update revisions.
 
 use k8s_openapi::api::apps::v1::StatefulSetStatus;
 use k8s_openapi::api::core::v1::Pod;
@@ -8,7 +8,7 @@ use super::rollout::Rollout;
 use crate::action::Plan;
 use crate::object;
 
-/// The status that `pods` amount to.
+/// Computes the status from `pods`.
 pub(super) fn compute(
     rollout: &Rollout<'_>,
     pods: &[&Pod],

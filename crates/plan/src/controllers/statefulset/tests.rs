@@ -1,4 +1,4 @@
-//! StatefulSets played through: what each round writes.
+//! Simulated StatefulSet reconciles and the writes of each round.
 
 use k8s_openapi::api::apps::v1::{
     RollingUpdateStatefulSetStrategy, StatefulSetOrdinals, StatefulSetPersistentVolumeClaimRetentionPolicy,
@@ -34,7 +34,7 @@ impl Fixture {
         Fixture { set, world: World::default(), claims: Claims::new(), now: 100 }
     }
 
-    /// One plan, carried out.
+    /// Plans once and applies the writes.
     fn step(&mut self) -> Vec<String> {
         let snapshot = Snapshot {
             set: Arc::new(self.set.clone()),
@@ -49,7 +49,7 @@ impl Fixture {
         summary
     }
 
-    /// Rounds until nothing is written, with every pod getting ready between them.
+    /// Reconciles until nothing is written, making all pods ready between rounds.
     fn settle(&mut self) -> Vec<String> {
         let mut summary = Vec::new();
         loop {
@@ -164,7 +164,7 @@ fn a_partition_keeps_the_first_pods_at_their_revision() {
     assert_eq!(fixture.settle(), ["delete web-2", "create web-2"]);
     assert_eq!(fixture.images(), ["v1", "v1", "v2"]);
     assert_eq!(fixture.status().updated_replicas, Some(1));
-    // One below it that is lost comes back as it was.
+    // A deleted pod below the partition is recreated at the old revision.
     fixture.world.pods.retain(|pod| pod.metadata.name.as_deref() != Some("web-0"));
     fixture.settle();
     assert_eq!(fixture.images(), ["v1", "v1", "v2"]);

@@ -1,5 +1,5 @@
-//! Where Gateways listen: at the addresses that they name, else at those of the nodes, or at one of their own where their
-//! class has a range. Statuses are the only state: a Gateway keeps what it has, and what is free goes to the oldest.
+//! Gateway addresses: those in `spec.addresses`, else one from the class's range, else the nodes'. Statuses
+//! are the only state: a Gateway keeps its address, and free ones go to the oldest.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -11,10 +11,10 @@ use super::objects::{Gateway, GatewayClass, Objects};
 use super::references::Lookup;
 use crate::object::annotation;
 
-/// On a GatewayClass: the addresses that its Gateways get, such as `127.0.2.0/24`.
+/// GatewayClass annotation: the address pool for its Gateways, such as `127.0.2.0/24`.
 const RANGE: &str = "gateway.coracle.dev/address-range";
 
-/// The addresses that Gateways have got of their classes' ranges, by namespace and name.
+/// The pool address assigned to each Gateway, by namespace and name.
 pub(super) struct Assignments<'a>(HashMap<(&'a str, &'a str), IpAddr>);
 
 impl<'a> Assignments<'a> {
@@ -26,13 +26,13 @@ impl<'a> Assignments<'a> {
             let Ok(Some(range)) = range(class) else { continue };
             let is_named = |address: IpAddr| named.iter().flatten().any(|it| *it == Some(address));
             let kept = published(gateway).find(|it| range.contains(it) && !is_named(*it));
-            // One that names what is no address gets none, but holds on to the one that it has.
+            // A Gateway with invalid addresses gets no new one, but keeps the one it has.
             if named.map_or(kept.is_some(), |named| named.contains(&None)) {
                 candidates.push((gateway, range, kept));
             }
         }
         candidates.sort_by_key(|(gateway, ..)| gateway.conflict_rank());
-        // A node's address is that of all Gateways without one of their own.
+        // Never assign a node's address: all Gateways without their own share it.
         let mut taken = HashSet::new();
         let mut take = |address: &IpAddr| taken.insert(*address) && !lookup.is_node_address(*address);
         candidates.iter_mut().for_each(|(.., kept)| *kept = kept.filter(&mut take));
@@ -44,7 +44,7 @@ impl<'a> Assignments<'a> {
         Self(assigned.collect())
     }
 
-    /// Where a Gateway listens; `None` stands for the nodes' own addresses. Nowhere when its range is exhausted.
+    /// A Gateway's listen addresses, with `None` for the nodes' own. Empty if its range is exhausted.
     pub(super) fn addresses(
         &self,
         gateway: &Gateway,
@@ -60,7 +60,7 @@ impl<'a> Assignments<'a> {
     }
 }
 
-/// The range of a class, if it has one. As those of load balancers it is of IPv4.
+/// Parses a class's address range, if it has one. IPv4 only, like that of load balancers.
 pub(super) fn range(class: &GatewayClass) -> Result<Option<IpNet>, Fault> {
     let parse = |text: &str| {
         let range = text.parse::<Ipv4Net>().ok().filter(|range| !range.network().is_unspecified());
@@ -70,7 +70,7 @@ pub(super) fn range(class: &GatewayClass) -> Result<Option<IpNet>, Fault> {
     annotation(&class.metadata, RANGE).map(parse).transpose()
 }
 
-/// What a Gateway asks for; `None` leaves the choice to us.
+/// Parses `spec.addresses`; `None` requests automatic assignment.
 fn requested_addresses(gateway: &Gateway) -> Result<Vec<Option<IpAddr>>, Fault> {
     let mut addresses = Vec::new();
     for address in &gateway.spec.addresses {
@@ -90,7 +90,7 @@ fn requested_addresses(gateway: &Gateway) -> Result<Vec<Option<IpAddr>>, Fault> 
     Ok(addresses)
 }
 
-/// Those of its status.
+/// The addresses in a Gateway's status.
 pub(super) fn published(gateway: &Gateway) -> impl Iterator<Item = IpAddr> {
     let entries = gateway.status["addresses"].as_array().into_iter().flatten();
     entries.filter_map(|entry| entry["value"].as_str()?.parse().ok())

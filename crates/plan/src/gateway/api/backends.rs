@@ -1,5 +1,5 @@
-//! References to Services, and the BackendTLSPolicies that say how those are spoken to. A port whose policy is
-//! invalid gets no request: it is never spoken to in plain text instead.
+//! Resolves backend references and their BackendTLSPolicies. A port with an invalid policy gets no requests:
+//! there is no fallback to plain text.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -26,14 +26,14 @@ pub(super) struct Policies<'a> {
 /// The index of a policy, and the name of the port that it is for.
 type Targeting<'a> = (usize, Option<&'a str>);
 
-/// A policy, and what was found out about it.
+/// A policy and its resolution results.
 pub(super) struct ResolvedPolicy<'a> {
     pub(super) object: &'a BackendTlsPolicy,
-    /// The Gateways whose routes lead to one of its targets, by namespace and name.
+    /// The Gateways whose routes reference one of its targets, by namespace and name.
     pub(super) ancestors: BTreeMap<(&'a str, &'a str), Ancestor>,
 }
 
-/// How a policy fares at one Gateway.
+/// A policy's status for one Gateway.
 #[derive(Default)]
 pub(super) struct Ancestor {
     pub(super) rejection: Option<Fault>,
@@ -96,9 +96,9 @@ impl<'a> Policies<'a> {
         Self { all, by_service }
     }
 
-    /// Gives `target` the TLS that its policy asks for. A policy for the port goes before one for the whole Service.
-    /// Every policy of the Service gets the parent's Gateway as an ancestor. `None` where the policy or the
-    /// Gateway's client certificate is invalid, which their statuses report.
+    /// Applies the matching policy's TLS settings to `target`. A port's policy takes precedence over the
+    /// whole Service's. Every policy of the Service gets the parent's Gateway as an ancestor. Returns `None`
+    /// if the policy or the Gateway's client certificate is invalid, which their statuses report.
     pub(super) fn apply(
         &mut self,
         target: ServicePort,
@@ -145,7 +145,7 @@ impl<'a> Policies<'a> {
 }
 
 impl<'a> ResolvedPolicy<'a> {
-    /// Its settings, unless it trusts nobody.
+    /// Resolves the policy's TLS settings; `None` if it has no valid CA.
     fn resolve(&mut self, gateway: &'a Gateway, resolver: &mut Resolver<'_>) -> Option<BackendTls> {
         let validation = &self.object.spec.validation;
         let from = Referrer { kind: "BackendTLSPolicy", namespace: self.object.namespace() };

@@ -11,20 +11,20 @@ use crate::action::{Kind, Target, Write, WrittenPart};
 use crate::gateway::{CLASS, CONTROLLER};
 use crate::object::{annotation, name};
 
-/// The release of the Gateway API that the definitions are those of.
+/// The Gateway API release of these definitions.
 const BUNDLE: &str = "v1.5.1";
 const BUNDLE_VERSION: &str = "gateway.networking.k8s.io/bundle-version";
 const CHANNEL: &str = "gateway.networking.k8s.io/channel";
 /// The bundle that Coracle installed. Applying another over it keeps this annotation, and changes the two above.
 const INSTALLED: &str = "gateway.coracle.dev/installed-bundle";
-/// Where the project approved that release, which a definition in a group of `k8s.io` must say.
+/// The `api-approved.kubernetes.io` URL, which CRDs in a `k8s.io` group require.
 const APPROVAL: &str = "https://github.com/kubernetes-sigs/gateway-api/pull/4530";
 
 struct Definition {
     kind: &'static str,
     plural: &'static str,
     short_names: &'static [&'static str],
-    /// The served ones; the first is stored.
+    /// The served versions; the first is the storage version.
     versions: &'static [&'static str],
     columns: &'static [Column],
 }
@@ -58,8 +58,8 @@ pub fn names() -> impl Iterator<Item = String> {
     DEFINITIONS.iter().map(Definition::name)
 }
 
-/// Creates the definitions that are not among `existing`, and upgrades those that an older Coracle installed.
-/// Each is made when it is asked for: together they are megabytes, which a process does not get back.
+/// Creates the definitions that are not in `existing`, and upgrades those that an older Coracle installed.
+/// Each is built lazily: together they take megabytes, which the process would not give back.
 pub fn writes(existing: &[ObjectMeta]) -> impl Iterator<Item = Write> + Send {
     DEFINITIONS.iter().filter_map(|definition| {
         let old = existing.iter().find(|old| name(old) == definition.name());

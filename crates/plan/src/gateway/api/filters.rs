@@ -1,4 +1,4 @@
-//! The filters and timeouts of a rule in the table's form, as far as they refer to nothing.
+//! Translates a rule's timeouts, and those filters that contain no references.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use super::conditions::Fault;
 use super::objects::{CorsSpec, FilterSpec, Header, HeaderModifier, PathModifier, TimeoutsSpec, UrlParts};
 use crate::gateway::table::{Cors, Filter, HeaderChanges, PathChange, Redirect, Timeouts};
 
-/// Any filter but a mirror; `None` for one that the gateway does not have. It fails for a value that HTTP does not
-/// allow where it would go.
+/// Translates any filter but a mirror; `None` if it is unsupported. Fails for a value that is invalid in an
+/// HTTP header or path.
 pub(super) fn translate(spec: &FilterSpec) -> Result<Option<Filter>, Fault> {
     Ok(Some(match spec {
         FilterSpec { request_header_modifier: Some(it), .. } => Filter::RequestHeaders(header_changes(it)?),
@@ -21,7 +21,7 @@ pub(super) fn translate(spec: &FilterSpec) -> Result<Option<Filter>, Fault> {
     }))
 }
 
-/// A limit of zero is none.
+/// Translates timeouts. Zero disables a timeout.
 pub(super) fn timeouts(spec: &TimeoutsSpec) -> Timeouts {
     let limit = |text: &Option<String>| duration(text.as_deref()?).filter(|limit| !limit.is_zero());
     Timeouts {
@@ -31,7 +31,7 @@ pub(super) fn timeouts(spec: &TimeoutsSpec) -> Timeouts {
     }
 }
 
-/// Reads GEP-2257's format, such as `1m30s`.
+/// Parses a GEP-2257 duration, such as `1m30s`.
 fn duration(text: &str) -> Option<Duration> {
     let numbers = text.split(char::is_alphabetic).filter(|number| !number.is_empty());
     let units = text.split(char::is_numeric).filter(|unit| !unit.is_empty());

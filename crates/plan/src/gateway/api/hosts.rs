@@ -16,7 +16,7 @@ pub(super) fn intersection<'a>(a: &'a Host, b: &'a Host) -> Option<&'a Host> {
     if contains(a, b) { Some(b) } else { contains(b, a).then_some(a) }
 }
 
-/// Greater for the pattern whose routes go first.
+/// A sort key that is greater for more specific patterns, whose routes take precedence.
 pub(super) fn specificity(host: &Host) -> (bool, usize) {
     match host {
         Host::Exact(name) => (true, name.len()),

@@ -15,7 +15,7 @@ const CERTIFICATE: Reasons =
 const AUTHORITY: Reasons =
     Reasons { wrong_kind: "InvalidCACertificateKind", invalid: "InvalidCACertificateRef" };
 
-/// A listener, and what was found out about it.
+/// A listener and its validation results.
 pub(super) struct ResolvedListener<'a> {
     /// Index of its Gateway or ListenerSet among the parents.
     pub(super) parent: usize,
@@ -25,7 +25,7 @@ pub(super) struct ResolvedListener<'a> {
     pub(super) kinds: Vec<&'static str>,
     /// `None` where TLS is not terminated.
     pub(super) tls: Option<ServerTls>,
-    /// The first of its references that leads nowhere.
+    /// The first reference that could not be resolved.
     pub(super) unresolved: Option<Fault>,
     /// Why it is not served.
     pub(super) rejection: Option<Fault>,
@@ -61,7 +61,8 @@ fn reject_mutual_conflicts(listeners: &mut [ResolvedListener<'_>], parents: &[Pa
     }
 }
 
-/// Why `listener` cannot be served beside `served`. The message does not name that one, which may be a stranger's.
+/// Why `listener` conflicts with `served`. The message does not name `served`, which may belong to another
+/// tenant.
 fn conflict(
     served: &ResolvedListener<'_>,
     listener: &ResolvedListener<'_>,
@@ -78,7 +79,7 @@ fn conflict(
         let message = format!("Another listener speaks {} at port {port}", served.spec.protocol);
         return Some(Fault::new("ProtocolConflict", message));
     }
-    // One that has a fault of its own reports that.
+    // A listener that is already invalid reports its own error instead.
     let can_merge = || {
         !a.shares_gateway_with(b)
             && (!listener.is_served() || served.client_validation() == listener.client_validation())
@@ -123,7 +124,7 @@ impl<'a> ResolvedListener<'a> {
         self.rejection.is_none()
     }
 
-    /// Which clients pass its handshake.
+    /// Its client CAs, and whether it allows unverified clients.
     fn client_validation(&self) -> Option<(&[Reference], bool)> {
         self.tls.as_ref().map(|tls| (tls.client_authorities.as_slice(), tls.allows_unverified_clients))
     }
@@ -163,7 +164,7 @@ impl<'a> ResolvedListener<'a> {
         self.tls = Some(tls);
     }
 
-    /// The valid ones of some certificates.
+    /// Resolves certificate references. Returns the valid ones and records the first error.
     fn resolve(
         &mut self,
         from: Referrer<'_>,

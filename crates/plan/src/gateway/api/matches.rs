@@ -6,7 +6,7 @@ use super::conditions::Fault;
 use super::objects::{Comparison, GrpcMethod, MatchSpec, MethodSpec};
 use crate::gateway::table::{Matcher, PathMatch, ValueMatch};
 
-/// Of two matches for one host the greater goes first. The fields are the specification's criteria, in its order.
+/// Of two matches for one host, the greater wins. The fields are the specification's criteria, in its order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Precedence {
     path: PathPrecedence,
@@ -15,8 +15,8 @@ pub(super) struct Precedence {
     query: usize,
 }
 
-/// With the lengths that decide within each form. The specification leaves open where expressions go: before
-/// prefixes, or the prefix `/` would hide them all.
+/// Precedence by path type, then length. The specification leaves regular expressions open; they rank above
+/// prefixes, or the prefix `/` would shadow them all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum PathPrecedence {
     Prefix(usize),
@@ -25,7 +25,7 @@ enum PathPrecedence {
     Exact,
 }
 
-/// One match. It fails for a regular expression that is none.
+/// Translates one match. Fails for an invalid regular expression.
 pub(super) fn translate(spec: &MatchSpec) -> Result<(Matcher, Precedence), Fault> {
     let ((path, path_precedence), method) = match &spec.method {
         Some(MethodSpec::Grpc(method)) => (grpc_path(method)?, None),
@@ -79,7 +79,7 @@ fn unanchored(pattern: &str) -> &str {
     pattern.trim_start_matches('^').trim_end_matches('$')
 }
 
-/// Of several comparisons of one name the first counts.
+/// Translates header or query matches. Only the first entry for each name counts.
 fn values(
     comparisons: &[Comparison],
     normalize: fn(&str) -> String,
@@ -103,7 +103,7 @@ fn anchored(pattern: &str) -> Result<String, Fault> {
     Ok(format!("^{}$", group(pattern)?))
 }
 
-/// The expression in parentheses. It is checked on its own as well, so that it cannot close them.
+/// Wraps a pattern in a group. It is also validated on its own, so that it cannot escape the group.
 fn group(pattern: &str) -> Result<String, Fault> {
     let group = format!("(?:{pattern})");
     match Regex::new(pattern).and_then(|_| Regex::new(&group)) {

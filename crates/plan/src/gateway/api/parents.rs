@@ -19,17 +19,17 @@ pub(super) struct Parent<'a> {
     pub(super) gateway: &'a Gateway,
     /// `None` for the Gateway itself.
     pub(super) set: Option<&'a ListenerSet>,
-    /// Why none of its listeners is looked at.
+    /// Why it is not accepted; its listeners are then ignored.
     pub(super) rejection: Option<Fault>,
     /// Where the Gateway listens; `None` stands for the nodes' own addresses.
     pub(super) addresses: Vec<Option<IpAddr>>,
-    /// That of its class.
+    /// Its class's address range.
     pub(super) range: Option<IpNet>,
-    /// Whether its addresses or its range cannot be read, so that it keeps what it has got of the range.
+    /// Whether its addresses or range are invalid, so that it keeps its published pool address.
     pub(super) keeps_published: bool,
-    /// Whether it names a node's address, where it meets the Gateways that name none.
+    /// Whether it requests a node's address, which it then shares with Gateways that request none.
     has_node_address: bool,
-    /// What the Gateway presents to backends.
+    /// The client certificate that the Gateway presents to backends.
     pub(super) client_certificate: Result<Option<Reference>, Fault>,
 }
 

@@ -1,5 +1,6 @@
-//! Follows references to objects outside of the Gateway API: Services, Namespaces and certificates. One that
-//! crosses namespaces is followed only where a ReferenceGrant allows it, and never tells whether its target exists.
+//! Resolves references to objects outside the Gateway API: Services, Namespaces and certificates. A
+//! cross-namespace reference needs a ReferenceGrant; without one, the error does not reveal whether the
+//! target exists.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,7 +13,7 @@ use super::objects::{GROUP, Namespaces, ObjectRef, ReferenceGrant};
 use crate::gateway::table::{Reference, ReferenceKind};
 use crate::object::selects;
 
-/// The rest of the cluster.
+/// Looks up objects outside the Gateway API.
 pub trait Lookup {
     /// The Service of this name.
     fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>>;
@@ -25,12 +26,12 @@ pub trait Lookup {
 /// Whether gateways can use a certificate for a purpose; `None` if they do not have it.
 pub type Validity<'a> = &'a dyn Fn(&Reference, Purpose) -> Option<bool>;
 
-/// What a certificate is referred to for.
+/// How a referenced certificate is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Purpose {
-    /// To prove who the gateway is: a Secret with `tls.crt` and `tls.key`.
+    /// The gateway's own identity: a Secret with `tls.crt` and `tls.key`.
     Identity,
-    /// To verify others: a ConfigMap or Secret with `ca.crt`.
+    /// A CA for verifying peers: a ConfigMap or Secret with `ca.crt`.
     Authority,
 }
 
@@ -48,7 +49,7 @@ pub(super) struct Reasons {
     pub(super) invalid: &'static str,
 }
 
-/// Follows references, and notes the certificates that they may have.
+/// Resolves references and collects the certificates that they are permitted to use.
 pub(super) struct Resolver<'a> {
     pub(super) lookup: &'a dyn Lookup,
     pub(super) validity: Validity<'a>,

@@ -1,5 +1,5 @@
-//! Attaches routes to listeners, and translates their rules. HTTPRoutes, GRPCRoutes and TLSRoutes all take this one
-//! way: each kind only lacks some fields.
+//! Attaches routes to listeners and translates their rules. HTTPRoutes, GRPCRoutes and TLSRoutes share this
+//! code: each kind only lacks some fields.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::{filters, hosts};
 use crate::action::Kind;
 use crate::gateway::table::{Backend, Filter, Host, Matcher, Rule, ServicePort, Source};
 
-/// What the share of a backend gets that leads nowhere.
+/// The response status for requests routed to an invalid backend.
 const NO_BACKEND: u16 = 500;
 
 /// A route of any kind.
@@ -28,7 +28,7 @@ pub(super) struct ResolvedRoute<'a> {
     pub(super) attachments: Vec<Attachment<'a>>,
 }
 
-/// What came of one of a route's `parentRefs`.
+/// The result of resolving one of a route's `parentRefs`.
 pub(super) struct Attachment<'a> {
     pub(super) reference: &'a ObjectRef,
     /// Indexes of the listeners, or why there are none.
@@ -41,9 +41,9 @@ pub(super) struct Attachment<'a> {
 pub(super) struct Rules {
     /// One for each match, in the route's order.
     pub(super) entries: Vec<(Matcher, Precedence, Arc<Rule>)>,
-    /// The first reference that leads nowhere.
+    /// The first reference that could not be resolved.
     pub(super) unresolved: Option<Fault>,
-    /// Why the first rule that was left out was.
+    /// The error of the first dropped rule.
     pub(super) dropped: Option<Fault>,
 }
 
@@ -71,7 +71,7 @@ impl<'a> ResolvedRoute<'a> {
         Self { kind: Kind::of::<K>(), source, object, hosts, attachments: Vec::new() }
     }
 
-    /// Follows its `parentRefs`. Those that name no parent of ours are some other controller's.
+    /// Resolves its `parentRefs`, skipping parents that are not ours.
     pub(super) fn attach(
         &mut self,
         parents: &[Parent<'a>],
@@ -97,7 +97,7 @@ impl<'a> ResolvedRoute<'a> {
         }
     }
 
-    /// Narrows a parent's listeners down. The step that leaves none gives the reason.
+    /// Filters a parent's listeners. The first filter that leaves none determines the error.
     fn select_listeners(
         &self,
         mut listeners: Vec<(usize, &ResolvedListener<'_>)>,
@@ -162,7 +162,7 @@ impl RuleTranslator<'_, '_, '_> {
             timeouts: filters::timeouts(&spec.timeouts),
             ..Rule::default()
         };
-        // Without backends the rule answers with an error, as it must where a filter cannot be applied.
+        // A rule without backends responds with an error, as required if a filter cannot be applied.
         if let Some(filters) = self.filters(&spec.filters)? {
             rule.filters = filters;
             for backend in &spec.backend_refs {
@@ -179,8 +179,8 @@ impl RuleTranslator<'_, '_, '_> {
         Ok(())
     }
 
-    /// `None` if the gateway lacks one of them: it might be what keeps strangers out. A mirror that leads nowhere is
-    /// left out.
+    /// Translates filters. Returns `None` if one is unsupported, since it might enforce access control.
+    /// Mirrors to invalid backends are skipped.
     fn filters(&mut self, specs: &[FilterSpec]) -> Result<Option<Vec<Filter>>, Fault> {
         let mut filters = Vec::new();
         for spec in specs {

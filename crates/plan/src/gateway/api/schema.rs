@@ -1,11 +1,11 @@
-//! Reads the notation of `definitions.txt`, which its head explains, into OpenAPI schemas. The text is part of the
-//! program, so a fault in it is a bug: it yields a schema that the API server and the tests refuse.
+//! Parses the notation of `definitions.txt`, explained in its header, into OpenAPI schemas. The file is
+//! compiled in, so an error in it is a bug: it yields a schema that the API server and the tests reject.
 
 use std::collections::HashMap;
 
 use serde_json::{Map, Value, json};
 
-/// What the text abbreviates. An expansion may use those that follow it.
+/// Abbreviations and their expansions. An expansion may use later abbreviations.
 const ABBREVIATIONS: [(&str, &str); 4] = [
     ("<domain>", r"<label>(\.<label>)*"),
     ("<label>", "[a-z0-9]([-a-z0-9]*[a-z0-9])?"),
@@ -17,10 +17,10 @@ const ABBREVIATIONS: [(&str, &str); 4] = [
     ),
 ];
 
-/// By the name of a type: what follows that on its line, and its indented lines.
+/// Type definitions by name: the rest of the first line, and the indented lines.
 type Types<'a> = HashMap<&'a str, (&'a str, Vec<&'a str>)>;
 
-/// The schema of one type of a text.
+/// Returns the schema of the type `name` in `text`.
 pub(super) fn parse(text: &str, name: &str) -> Value {
     let text = expand(text);
     let (mut types, mut current) = (Types::new(), "");
@@ -76,7 +76,7 @@ fn extend(extended: &mut Value, line: &str, types: &Types) {
     }
 }
 
-/// Adds to a list, which is made if there is none, what it does not have yet.
+/// Appends `item` unless it is present, creating the array if needed.
 fn push_unique(list: &mut Value, item: Value) {
     match list {
         Value::Array(items) if items.contains(&item) => {}

@@ -102,7 +102,7 @@ impl World {
         translate(&self.objects()).listeners(NODE)
     }
 
-    /// Those of the first listener.
+    /// The routes of the first listener.
     fn routes(&self) -> Vec<Route> {
         match self.listeners().remove(0).protocol {
             Protocol::Http(routes) | Protocol::Https(_, routes) => routes,
@@ -123,7 +123,7 @@ impl World {
         status::plan(&patches, Timestamp::from_second(at_s).unwrap()).writes().map(entry).collect()
     }
 
-    /// The reasons of the conditions at a place of an object's status, but for those that say that all is well.
+    /// The reasons of the abnormal conditions at a JSON pointer into an object's status.
     fn faults(&self, name: &str, pointer: &str) -> String {
         let conditions = self.writes(0)[name].pointer(pointer).unwrap()["conditions"].clone();
         let unusual = conditions
@@ -153,7 +153,7 @@ fn default(value: &mut Value, schema: &Value) {
     }
 }
 
-/// One with TLS has the certificate `tls`.
+/// A listener; with TLS it uses the certificate `tls`.
 fn listener(name: &str, port: u16, protocol: &str, hostname: &str) -> Value {
     let mut listener = json!({"name": name, "port": port, "protocol": protocol});
     if !hostname.is_empty() {

@@ -14,7 +14,7 @@ use super::references::{Lookup, Resolver, Validity};
 use super::routes::{self, ResolvedRoute, Rules};
 use crate::gateway::table::{Host, Listener, Protocol, Reference, Route, ServerTls, TlsRoute};
 
-/// What the objects of the Gateway API mean for Coracle.
+/// The Gateway API's objects, with references and conflicts resolved.
 pub struct Translation<'a> {
     pub(super) parents: Vec<Parent<'a>>,
     pub(super) listeners: Vec<ResolvedListener<'a>>,
@@ -49,7 +49,7 @@ impl<'a> Translation<'a> {
         Self { parents, listeners, routes, policies, attached, certificates: resolver.certificates }
     }
 
-    /// The Secrets and ConfigMaps that gateways need and may have, whether they exist or not.
+    /// The Secrets and ConfigMaps that gateways need and are permitted to use, including missing ones.
     #[must_use]
     pub fn certificates(&self) -> &BTreeSet<Reference> {
         &self.certificates
@@ -76,7 +76,7 @@ impl<'a> Translation<'a> {
         merged.into_iter().map(listener).collect()
     }
 
-    /// Of listeners that are merged; there is one at least.
+    /// The protocol and routes of a non-empty group of merged listeners.
     fn protocol(&self, host: &Host, members: &[usize]) -> Protocol {
         let routes = self.ordered_routes(host, members);
         let tls = members.iter().filter_map(|&index| self.listeners[index].tls.clone()).reduce(merge_tls);
@@ -90,7 +90,7 @@ impl<'a> Translation<'a> {
         }
     }
 
-    /// By the route's own host name, then by the match, then by the route's age, then in the route's order.
+    /// Orders routes by their own host name, then match precedence, then age, then rule order.
     fn ordered_routes(&self, listener_host: &Host, members: &[usize]) -> Vec<Route> {
         let mut attached: Vec<_> = members.iter().flat_map(|&index| &self.attached[index]).collect();
         attached.sort();

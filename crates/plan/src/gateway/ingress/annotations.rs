@@ -1,6 +1,6 @@
-//! The annotations of ingress-nginx that most manifests bring, with the meanings and defaults of its documentation.
-//! Others are reported. An Ingress that asks for access control which is not there serves nothing, since serving it
-//! would publish what its author meant to protect.
+//! The most common ingress-nginx annotations, with their documented semantics and defaults. Others are
+//! reported. An Ingress that requests unsupported access control fails closed, since serving it would expose
+//! what its author meant to protect.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::Problem;
 use crate::gateway::table::{CookieAffinity, Cors, Filter, HeaderChanges, PathChange, Redirect, Timeouts};
 
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
-/// The annotations that keep clients out.
+/// The annotations that restrict access.
 const ACCESS_CONTROL: [&str; 6] = [
     "auth-url",
     "auth-type",
@@ -20,18 +20,18 @@ const ACCESS_CONTROL: [&str; 6] = [
     "allowlist-source-range",
     "denylist-source-range",
 ];
-/// Paths that are expressions match from the start, in any case.
+/// Regex paths are anchored at the start and case-insensitive.
 const REGEX_START: &str = "(?i)^(?:";
-/// Bytes of a compiled expression: each node keeps it, and its size bounds the time of a match.
+/// Maximum size of a compiled regex: every node keeps it, and the size bounds the match time.
 const REGEX_BYTES_MAX: usize = 256 << 10;
-/// Bytes of a value, and items of a list. Each path of the Ingress has a copy, on every node.
+/// Limits on a value's bytes and a list's items. Every node has a copy per path of the Ingress.
 const VALUE_BYTES_MAX: usize = 2048;
 const ITEMS_MAX: usize = 64;
 const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
 const CORS_MAX_AGE_S: u32 = 1_728_000;
 
-/// What the annotations of an Ingress say.
+/// The parsed annotations of an Ingress.
 #[derive(Debug, Default)]
 pub(super) struct Annotations {
     pub(super) uses_regex: bool,
@@ -46,11 +46,11 @@ pub(super) struct Annotations {
     ssl_redirect: bool,
     /// `force-ssl-redirect`: for all hosts.
     force_ssl_redirect: bool,
-    /// Those that all rules have.
+    /// Filters that apply to every rule.
     filters: Vec<Filter>,
     rewrite_target: Option<String>,
     upstream_host: Option<String>,
-    /// Its attributes lack the path.
+    /// The affinity cookie, without its `Path` attribute.
     cookie: Option<CookieAffinity>,
     cookie_path: Option<String>,
 }
@@ -64,7 +64,7 @@ impl Annotations {
         (annotations, reader.finish())
     }
 
-    /// The filters of a rule for a host that is among those of `spec.tls`, or is not.
+    /// The filters for a rule; `has_tls` is whether `spec.tls` covers its host.
     pub(super) fn filters(&self, has_tls: bool) -> Vec<Filter> {
         let redirect =
             (self.force_ssl_redirect || (self.ssl_redirect && has_tls)).then_some(Filter::RequireTls);
@@ -85,30 +85,30 @@ impl Annotations {
     }
 }
 
-/// Bytes of the path that an expression was made of.
+/// The length of the path that a regex was built from.
 pub(super) fn path_bytes(regex: &str) -> usize {
     regex.len().saturating_sub(REGEX_START.len() + 1)
 }
 
-/// An expression for all that a backend might take for `path` or for something below it: in any case, with repeated
-/// slashes, with anything behind. Of a path that is an expression itself, the literal beginning counts.
+/// A regex for everything that a backend might treat as `path` or below it: any case, repeated slashes, any
+/// suffix. If `path` is itself a regex, its literal prefix is used.
 pub(super) fn guard_regex(path: &str) -> String {
     let literal =
         path.split(|it: char| !it.is_ascii_alphanumeric() && !"/-_".contains(it)).next().unwrap_or_default();
     format!("{REGEX_START}/+{})", literal.trim_matches('/').replace('/', "/+"))
 }
 
-/// The expression that a path stands for, or why it is none.
+/// Builds and validates the regex for a path.
 pub(super) fn path_regex(path: &str) -> Result<String, String> {
     let regex = format!("{REGEX_START}{path})");
     match regex::RegexBuilder::new(&regex).size_limit(REGEX_BYTES_MAX).build() {
         Ok(_) => Ok(regex),
-        // The lines before show the place.
+        // The earlier lines only show the error's position.
         Err(error) => Err(error.to_string().lines().last().unwrap_or_default().to_owned()),
     }
 }
 
-/// Takes annotations one by one, so that those left over are the ones without effect.
+/// Consumes annotations one by one, so that those left over are the ones without effect.
 struct Reader<'a> {
     unread: BTreeMap<&'a str, &'a str>,
     problems: Vec<Problem>,
@@ -155,7 +155,7 @@ impl Reader<'_> {
 
     fn cors(&mut self) -> Option<Filter> {
         self.flag("enable-cors").filter(|enabled| *enabled)?;
-        // A list that cannot be read must not become the default, which is everybody.
+        // An invalid list must not fall back to the default, which allows every origin.
         let named = self.unread.contains_key("cors-allow-origin");
         let origins = self.take("cors-allow-origin", "a list with commas, of 64 at most", list);
         let origins = origins.or_else(|| list(if named { "" } else { "*" }))?;
@@ -172,8 +172,8 @@ impl Reader<'_> {
                 .take("cors-max-age", "seconds", |text| text.parse().ok())
                 .unwrap_or(CORS_MAX_AGE_S),
         };
-        // ingress-nginx answers `*`, with which browsers send no credentials whatever else is said. With credentials
-        // the gateway would name the origin instead, and so let every site act as the user.
+        // ingress-nginx responds with `*`, for which browsers never allow credentials. With credentials, our
+        // gateway would echo the origin instead, letting any site act as the user.
         cors.allows_credentials &= !cors.origins.iter().any(|origin| origin == "*");
         Some(Filter::Cors(cors))
     }
@@ -191,7 +191,7 @@ impl Reader<'_> {
 
     fn cookie(&mut self) -> Option<CookieAffinity> {
         self.take("affinity", "cookie", |text| (text == "cookie").then_some(()))?;
-        // Sessions are never moved while their endpoint is there, which both modes allow.
+        // Sessions never move while their endpoint exists, which both modes allow.
         self.take("affinity-mode", "balanced or persistent", |it| {
             matches!(it, "balanced" | "persistent").then_some(())
         });
@@ -264,12 +264,12 @@ fn with_request_uri(url: &str, status: u16) -> Option<Redirect> {
     Some(Redirect { scheme, host, port, path: None, status })
 }
 
-/// Text that can stand in a header or a request line: it has no space and no control character.
+/// Accepts text that is safe in a header or request line: visible ASCII only.
 fn word(text: &str) -> Option<String> {
     (!text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())).then(|| text.to_owned())
 }
 
-/// One that begins with `$` gets its slash from what is captured.
+/// Accepts a path. One that begins with `$` gets its leading slash from the capture.
 fn path(text: &str) -> Option<String> {
     word(text).filter(|path| path.starts_with(['/', '$']))
 }
@@ -278,7 +278,7 @@ fn host(text: &str) -> Option<String> {
     word(text).filter(|host| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.:_".contains(&byte)))
 }
 
-/// Part of a cookie.
+/// Accepts a cookie attribute value.
 fn attribute(text: &str) -> Option<String> {
     word(text).filter(|value| !value.contains(';'))
 }
@@ -293,7 +293,7 @@ fn seconds(text: &str) -> Option<Duration> {
     (seconds > 0).then(|| Duration::from_secs(seconds.into()))
 }
 
-/// Bytes, as nginx writes them: `512`, `8k`, `8m`, `1g`.
+/// Parses an nginx size into bytes: `512`, `8k`, `8m`, `1g`.
 fn size(text: &str) -> Option<u64> {
     let text = text.to_ascii_lowercase();
     let unit = [('k', 10), ('m', 20), ('g', 30)].into_iter().find(|(letter, _)| text.ends_with(*letter));

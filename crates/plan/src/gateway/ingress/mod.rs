@@ -1,5 +1,6 @@
-//! Ingresses as routes (`networking.k8s.io/v1`): classes, hosts, path types and their precedence, default backends
-//! and TLS. What is wrong with one costs it that part, never the routes of another, and is reported as a [`Problem`].
+//! Translates Ingresses (`networking.k8s.io/v1`) to routes: classes, hosts, path types and their precedence,
+//! default backends and TLS. An error affects only that part of that Ingress, and is reported as a
+//! [`Problem`].
 
 mod annotations;
 #[cfg(test)]
@@ -19,29 +20,29 @@ use super::table::{
 };
 use crate::object;
 
-/// On an IngressClass: it is that of Ingresses which name none.
+/// Annotation that marks the default IngressClass.
 pub const IS_DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
 /// How an Ingress named its class before Kubernetes 1.18.
 const LEGACY_CLASS: &str = "kubernetes.io/ingress.class";
-/// What requests get whose backend does not exist, as from ingress-nginx.
+/// The response status for a missing backend, as in ingress-nginx.
 const NO_BACKEND: u16 = 503;
 
-/// Paths of one Ingress; further ones are left out.
+/// Maximum paths per Ingress; further ones are ignored.
 const PATHS_MAX: usize = 2000;
 
 /// Finds a Service by namespace and name.
 pub type Services<'a> = &'a dyn Fn(&str, &str) -> Option<Arc<Service>>;
 
-/// What one Ingress means.
+/// The routes and certificates of one Ingress.
 #[derive(Debug, Default)]
 pub struct Translation {
-    /// In the order of the object.
+    /// The path routes, in the object's order.
     pub routes: Vec<Route>,
-    /// Those to the default backend, which follow the routes of all Ingresses.
+    /// The fallback routes, tried after the path routes of all Ingresses.
     pub default_routes: Vec<Route>,
     /// Which Secret has the certificate for which host.
     pub certificates: Vec<(Host, Reference)>,
-    /// What its author should hear of.
+    /// Problems to report as events.
     pub problems: Vec<Problem>,
 }
 
@@ -72,7 +73,7 @@ pub fn is_served(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
     })
 }
 
-/// Of two Ingresses that claim the same, the lesser one has it: the older, then the first by name.
+/// The sort key for conflicts. The lesser wins: the older, then the first by namespace and name.
 pub fn conflict_rank(ingress: &Ingress) -> impl Ord {
     let meta = &ingress.metadata;
     (meta.creation_timestamp.as_ref().map(|time| time.0), &meta.namespace, &meta.name)
@@ -99,7 +100,7 @@ pub fn table(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], services
 fn precedence(path: &PathMatch) -> (bool, Reverse<usize>) {
     match path {
         PathMatch::Exact(_) => (false, Reverse(0)),
-        // With the slash that it stands for.
+        // Count the implied trailing slash.
         PathMatch::Prefix(prefix) => (true, Reverse(prefix.len() + 1)),
         PathMatch::StartsWith(text) => (true, Reverse(text.len())),
         PathMatch::Regex(regex) => (true, Reverse(annotations::path_bytes(regex))),
@@ -112,7 +113,7 @@ pub fn secrets(ingress: &Ingress) -> impl Iterator<Item = Reference> {
     entries.filter_map(|tls| secret(ingress, tls.secret_name.as_deref()))
 }
 
-/// The names of the Services that an Ingress leads to.
+/// The names of an Ingress's backend Services.
 pub fn service_names(ingress: &Ingress) -> impl Iterator<Item = &str> {
     let default = ingress.spec.iter().flat_map(|spec| &spec.default_backend);
     let backends = paths(ingress).map(|(_, path)| &path.backend).chain(default);
@@ -127,7 +128,7 @@ pub fn paths(ingress: &Ingress) -> impl Iterator<Item = (&str, &HTTPIngressPath)
     })
 }
 
-/// What one Ingress means, whatever its class.
+/// Translates one Ingress, regardless of its class.
 pub fn translate(ingress: &Ingress, services: Services<'_>) -> Translation {
     let (annotations, problems) = Annotations::parse(&ingress.metadata);
     let certificates = certificates(ingress);
@@ -170,7 +171,7 @@ impl Translator<'_> {
         self.translation.routes.push(route(host, matched, rule));
     }
 
-    /// Adds what is there once for each host: redirects of the root and of the other name, and the default backend.
+    /// Adds the per-host routes: the `app-root` and `www` redirects, and the default backend.
     fn add_hosts(&mut self) {
         let Some(spec) = &self.ingress.spec else { return };
         let rules = spec.rules.iter().flatten();
@@ -280,7 +281,7 @@ impl Translator<'_> {
     }
 }
 
-/// An entry of `tls` without hosts is for those of the rules.
+/// The TLS Secret for each host. A `tls` entry without hosts applies to those of the rules.
 fn certificates(ingress: &Ingress) -> Vec<(Host, Reference)> {
     let Some(spec) = &ingress.spec else { return Vec::new() };
     let mut certificates = Vec::new();

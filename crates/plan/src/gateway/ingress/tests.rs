@@ -1,4 +1,4 @@
-//! What Ingresses mean, as tables. Requests are matched against such tables in the gateway's own tests.
+//! Tests of Ingress translation. Request matching is tested in the gateway crate.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn backend(service: &str, port: Value) -> Value {
     json!({"service": {"name": service, "port": if port.is_string() { json!({"name": port}) } else { json!({"number": port}) }}})
 }
 
-/// One for `a.test`, with paths as type and text, and annotations of ingress-nginx.
+/// An Ingress for `a.test`, with `(type, path)` pairs and ingress-nginx annotations.
 fn ingress(name: &str, paths: &[(&str, &str)], annotations: &[(&str, &str)]) -> Ingress {
     let path = |(type_, path): &(&str, &str)| json!({"pathType": type_, "path": path, "backend": backend(name, 80.into())});
     let annotation =

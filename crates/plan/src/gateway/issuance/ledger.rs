@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 const HOUR_S: i64 = 60 * 60;
 const WEEK_S: i64 = 7 * 24 * HOUR_S;
 
-/// So many orders in so many seconds, and what they are called in an event.
+/// A rate limit: maximum orders, window in seconds, and its description in events.
 struct Limit(usize, i64, &'static str);
 
 const ORDERS: Limit = Limit(300, 3 * HOUR_S, "orders of the account");
@@ -19,11 +19,12 @@ const CERTIFICATES_PER_SET: Limit = Limit(5, WEEK_S, "certificates for these ver
 /// Renewals are exempt.
 const CERTIFICATES_PER_DOMAIN: Limit = Limit(50, WEEK_S, "new certificates for one domain");
 
-/// The pause after a first failure for some hosts, in seconds; it doubles with each further one.
+/// The backoff after the first failure for a set of hosts, in seconds; it doubles with each further one.
 const BACKOFF_S_MIN: i64 = 60;
-/// The longest such pause. Let's Encrypt forgives one failure a day, so at this pace it never suspends a name.
+/// The maximum backoff. Let's Encrypt forgives one failure a day, so at this rate it never pauses a name.
 const BACKOFF_S_MAX: i64 = 24 * HOUR_S;
-/// Of the ledger as JSON, which must fit a Secret; beyond it orders wait until old ones have been forgotten.
+/// Maximum size of the ledger as JSON, which must fit a Secret. Beyond it, orders wait for old entries to
+/// expire.
 const LEDGER_BYTES_MAX: usize = 900_000;
 
 /// The orders of one account that still count, the oldest first.
@@ -38,25 +39,25 @@ struct Entry {
     at: i64,
     hosts: BTreeSet<String>,
     is_renewal: bool,
-    /// `None` for one whose end nobody saw, which counts both as failed and as issued.
+    /// `None` if the outcome is unknown, which counts both as failed and as issued.
     is_issued: Option<bool>,
     /// The orders for these hosts that have failed in a row, this one included.
     failures: u32,
-    /// Not before this may they be ordered again.
+    /// The earliest retry for these hosts, in Unix seconds.
     retry_at: i64,
 }
 
 /// Why an order has to wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OrderDelay {
-    /// Until when.
+    /// The earliest time for the order.
     pub until: Timestamp,
-    /// What there have been too many of.
+    /// The limit that was reached.
     pub cause: &'static str,
 }
 
 impl Ledger {
-    /// What keeps these hosts from being ordered now; of several things, the one that lasts longest.
+    /// The longest delay that a backoff or rate limit imposes on ordering these hosts, if any.
     #[must_use]
     pub fn delay(&self, hosts: &BTreeSet<String>, is_renewal: bool, now: Timestamp) -> Option<OrderDelay> {
         let is_full = self.to_json().len() > LEDGER_BYTES_MAX;
@@ -82,8 +83,8 @@ impl Ledger {
         Some(OrderDelay { until: Timestamp::from_second(until).unwrap_or(Timestamp::MAX), cause })
     }
 
-    /// Records an order that is about to be placed, and forgets those that no longer count. Answers how many for
-    /// these hosts have failed in a row before it.
+    /// Records an order about to be placed and drops expired entries. Returns the number of earlier
+    /// consecutive failures for these hosts.
     pub fn begin(&mut self, hosts: &BTreeSet<String>, is_renewal: bool, now: Timestamp) -> u32 {
         let (at, earlier) = (now.as_second(), self.latest(hosts).map_or(0, |latest| latest.failures));
         self.0.retain(|it| match it.is_issued {
@@ -97,14 +98,14 @@ impl Ledger {
         earlier
     }
 
-    /// Records that the order which began last has brought a certificate.
+    /// Records that the latest order was issued.
     pub fn succeed(&mut self, now: Timestamp) {
         if let Some(last) = self.0.last_mut() {
             (last.at, last.is_issued, last.failures, last.retry_at) = (now.as_second(), Some(true), 0, 0);
         }
     }
 
-    /// Records that it has failed, and for how many seconds the server wants to be left alone.
+    /// Records that the latest order failed, with the server's `Retry-After` in seconds.
     pub fn fail(&mut self, retry_after_s: u64, now: Timestamp) {
         if let Some(last) = self.0.last_mut() {
             let delay_s =
@@ -114,7 +115,7 @@ impl Ledger {
         }
     }
 
-    /// As it is stored.
+    /// Serialises the ledger for storage.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()
@@ -124,7 +125,7 @@ impl Ledger {
         self.0.iter().rfind(|it| it.hosts == *hosts)
     }
 
-    /// When the window has room for one more of the orders that count.
+    /// When `limit` next allows an order, given the entries that `counts` selects.
     fn exceeded(&self, limit: &Limit, counts: impl Fn(&Entry) -> bool) -> Option<(i64, &'static str)> {
         let Limit(orders_max, window_s, cause) = *limit;
         self.0

@@ -1,5 +1,5 @@
-//! Certificates that Ingresses and Gateways ask for by an annotation: which are wanted, when one is due, and the
-//! Secret that holds it. A Secret whose certificate somebody else put there is never written.
+//! Certificates that Ingresses and Gateways request by annotation: collects the requests, decides when to
+//! issue, and builds the Secret. A certificate that Coracle did not issue is never overwritten.
 
 mod ledger;
 #[cfg(test)]
@@ -28,58 +28,59 @@ pub const ISSUER: &str = "gateway.coracle.dev/issuer";
 const ISSUED_BY: &str = "gateway.coracle.dev/issued-by";
 /// On a Secret: the digest of the certificate that Coracle put there. Whoever replaces that takes the Secret over.
 const DIGEST: &str = "gateway.coracle.dev/certificate-sha256";
-/// The domains that the cluster's authority signs for, which exist nowhere else (RFC 6761). Its signature under any
-/// other name would let the author of an Ingress pose as the API server, a node or a webhook.
+/// The reserved domains (RFC 6761) that the cluster CA signs for. Signing any other name would let the author
+/// of an Ingress impersonate the API server, a node or a webhook.
 const DEVELOPMENT_DOMAINS: [&str; 2] = [".localhost", ".test"];
 /// Names in one certificate (Let's Encrypt's limit); a request for more is refused.
 const HOSTS_MAX: usize = 100;
 /// How long a certificate of the cluster's authority is valid, in seconds.
 pub const CLUSTER_LIFETIME_S: i64 = 90 * 24 * 60 * 60;
 
-/// Who is asked for a certificate.
+/// The type of issuer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Issuer {
-    /// The cluster's own authority.
+    /// The cluster's own CA.
     Cluster,
     /// The configured ACME server.
     Acme,
 }
 
-/// An issuer that the controller can ask.
+/// An issuer that is available to the controller.
 #[derive(Debug, Clone, Copy)]
 pub struct Authority<'a> {
-    /// Which.
+    /// Its type.
     pub issuer: Issuer,
-    /// `cluster`, or the URL of ACME's directory. A certificate of another is replaced, such as a staging server's.
+    /// `cluster`, or the ACME directory URL. A certificate from another issuer, such as a staging server, is
+    /// replaced.
     pub id: &'a str,
-    /// Whether it can be asked for `*.example.com`.
+    /// Whether it can issue wildcard certificates.
     pub has_wildcards: bool,
 }
 
-/// A certificate that is asked for.
+/// A requested certificate.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Request {
-    /// Namespace of the Secret, and of all who ask.
+    /// Namespace of the Secret and its requesters.
     pub namespace: String,
     /// Name of the Secret.
     pub secret: String,
-    /// The hosts of all who name that Secret.
+    /// The hosts of all requesters with this Secret and issuer.
     pub hosts: BTreeSet<String>,
-    /// Whom the oldest of them asks; or the value of [`ISSUER`] that is none.
+    /// The oldest requester's issuer, or its invalid [`ISSUER`] value.
     pub issuer: Result<Issuer, String>,
-    /// That oldest one, which gets the events.
+    /// The oldest requester, which gets the events.
     pub regarding: ObjectReference,
 }
 
-/// What a Secret's certificate says: its hosts, when it begins and when it ends.
+/// A certificate's hosts, `notBefore` and `notAfter`.
 pub type CertificateInfo = (Vec<String>, Timestamp, Timestamp);
 
 /// What to do about a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// Nothing, before this time.
+    /// Keep the certificate until this renewal time.
     Keep(Timestamp),
-    /// Nothing but a warning with this reason and message.
+    /// Only record a warning with this reason and message.
     Refuse(&'static str, String),
     /// Get a certificate.
     Issue {
@@ -88,8 +89,8 @@ pub enum Decision {
     },
 }
 
-/// What the Ingresses and Gateways that Coracle serves ask for. The annotations of cert-manager and kube-lego count
-/// only where ACME is configured: elsewhere they are meant for somebody else.
+/// Collects the requests of the Ingresses and Gateways that Coracle serves. The annotations of cert-manager
+/// and kube-lego count only if ACME is configured; otherwise they are meant for another controller.
 #[must_use]
 pub fn requests(
     ingresses: &[Arc<Ingress>],
@@ -166,8 +167,8 @@ fn requests_of<K: k8s_openapi::Resource + k8s_openapi::Metadata<Ty = ObjectMeta>
 }
 
 impl Request {
-    /// Decides, for a Secret as it is and the issuer that is asked, if the controller has that one. A certificate is
-    /// renewed when two thirds of its time are over, as Let's Encrypt recommends.
+    /// Decides whether to issue, given the current Secret. `authority` is `None` if the requested issuer is
+    /// unavailable. A certificate is renewed after two thirds of its lifetime, as Let's Encrypt recommends.
     #[must_use]
     pub fn decide(
         &self,
@@ -268,11 +269,11 @@ impl Request {
 /// A new certificate.
 #[derive(Clone)]
 pub struct Issued {
-    /// It, and those between it and the root.
+    /// The leaf certificate and the intermediates.
     pub chain_pem: String,
     /// Its key.
     pub key_pem: String,
-    /// The root; empty for a public one, which clients know.
+    /// The root CA; empty for a publicly trusted one.
     pub authority_pem: String,
 }
 

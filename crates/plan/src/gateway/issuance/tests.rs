@@ -1,4 +1,4 @@
-//! What is asked for, what is due, and the pace of orders.
+//! Tests of certificate requests, renewal and order rate limits.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! DefaultBinder: a pod is given its node by creating its `binding` subresource.
+//! DefaultBinder: binds a pod by creating its `binding` subresource.
 
 use crate::scheduler::framework::{Action, Bind, ExtensionPoints, Plugin};
 use crate::scheduler::pod_info::PodInfo;

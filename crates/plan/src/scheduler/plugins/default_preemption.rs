@@ -1,5 +1,5 @@
-//! DefaultPreemption: when no node can run a pod, says why removing other pods did not help. Whether it
-//! does is [`crate::scheduler::preemption`]'s to find; then this is not told.
+//! DefaultPreemption: explains why preemption did not help an unschedulable pod. The search itself is in
+//! [`crate::scheduler::preemption`]; if it succeeds, this message is not reported.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

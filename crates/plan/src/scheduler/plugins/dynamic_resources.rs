@@ -1,4 +1,4 @@
-//! DynamicResources: no node has devices to give, so that a pod with claims for some waits.
+//! DynamicResources: no node offers DRA devices, so pods with resource claims stay pending.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::pod_info::PodInfo;
 
 const NAME: &str = "DynamicResources";
-/// Kubernetes' words, and what a user can do about it.
+/// Kubernetes' message, followed by advice for the user.
 const REASON: &str = "cannot allocate all claims: this cluster's nodes have no devices to give, and only a pod \
                       without spec.resourceClaims can run";
 
@@ -34,7 +34,7 @@ impl Filter for DynamicResources {
 
 impl PostFilter for DynamicResources {
     fn post_filter(&self, pod: &PodInfo, _: &Cluster, _: &[(Arc<str>, Rejection)]) -> String {
-        // What is told of every pod that no node can run, devices or not.
+        // Reported for every unschedulable pod, with or without claims.
         let text = if has_claims(pod) { "still not schedulable" } else { "no new claims to deallocate" };
         text.to_owned()
     }

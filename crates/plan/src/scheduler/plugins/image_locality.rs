@@ -1,5 +1,5 @@
-//! ImageLocality: nodes that already hold the pod's images are liked better, the more so the
-//! larger the images, and the less so the fewer nodes hold them, lest all pods go there.
+//! ImageLocality: prefers nodes that already have the pod's images. Each counts by its size, scaled by the
+//! fraction of nodes that have it, so that pods do not pile up on one node.
 
 use k8s_openapi::api::core::v1::Container;
 
@@ -9,9 +9,9 @@ use crate::scheduler::node_info::NodeInfo;
 use crate::scheduler::pod_info::PodInfo;
 
 const WEIGHT: i64 = 1;
-/// Images below this size, together, count for nothing.
+/// A total image size below this scores zero.
 const BYTES_MIN: i64 = 23 * 1024 * 1024;
-/// Images of this size, per container, count fully.
+/// A total of this size per container gets the maximum score.
 const BYTES_MAX_PER_CONTAINER: i64 = 1000 * 1024 * 1024;
 
 /// The plugin.
@@ -51,7 +51,7 @@ fn spread_bytes(container: &Container, node: &NodeInfo, cluster: &Cluster) -> i6
     i64::try_from(spread).unwrap_or(i64::MAX / 2).min(BYTES_MAX_PER_CONTAINER)
 }
 
-/// An image without tag or digest is its `latest`.
+/// Appends `:latest` to an image without tag or digest.
 fn with_tag(image: &str) -> std::borrow::Cow<'_, str> {
     let last = image.rsplit('/').next().unwrap_or(image);
     if last.contains([':', '@']) { image.into() } else { format!("{image}:latest").into() }

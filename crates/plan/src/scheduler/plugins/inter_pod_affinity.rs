@@ -1,6 +1,5 @@
-//! InterPodAffinity: pods that want to be near others, or away from them, by what their nodes have
-//! in common (a host name, a zone). Those that are there already are heeded too: a pod is not put
-//! where one of them wants it away.
+//! InterPodAffinity: pod affinity and anti-affinity by topology domain, such as host or zone. The required
+//! anti-affinity of existing pods is honoured too.
 
 use std::sync::Arc;
 
@@ -25,20 +24,20 @@ const WEIGHT: i64 = 2;
 /// The plugin.
 pub(super) struct InterPodAffinity;
 
-/// A topology key, and some pods by its domains.
+/// A topology key and the pod counts of its domains.
 type TermCounts = (String, Arc<DomainCounts>);
 
-/// What one cycle knows of the pods around.
+/// The plugin's cycle state.
 struct AffinityCounts {
-    /// Existing pods that want this one away.
+    /// Existing pods whose anti-affinity matches this one.
     existing_anti_affinity: Vec<TermCounts>,
-    /// The pods that it wants to be away from.
+    /// The pods that match its required anti-affinity.
     anti_affinity: Vec<TermCounts>,
     /// For each term of required affinity, the pods that match all terms.
     affinity: Vec<TermCounts>,
-    /// Whether the pod itself is what it wants to be near to: then it may be the first.
+    /// Whether the pod matches its own affinity terms, so that it may be the first of its group.
     matches_self: bool,
-    /// Pods that it would like to be near to, or with a weight below zero away from.
+    /// The pods that match its preferred terms, with weights that are negative for anti-affinity.
     preferred: Vec<(TermCounts, i64)>,
 }
 
@@ -59,7 +58,7 @@ impl Plugin for InterPodAffinity {
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
-        // A pod that comes can only help one that wants to be near others.
+        // A newly assigned pod can only help a pod with required affinity.
         !matches!(event, ClusterEvent::PodAssigned(_)) || !required_affinity(pod).is_empty()
     }
 }
@@ -252,7 +251,7 @@ mod tests {
         assert_eq!(fits(&cluster, near("db", "host")), ["a1"]);
         assert!(fits(&cluster, near("db", "rack")).is_empty(), "no node has a rack");
         assert!(fits(&cluster, near("web", "zone")).is_empty());
-        // The first of a group that wants to be together may go anywhere.
+        // The first pod of a group with self-affinity may go anywhere.
         assert_eq!(fits(&cluster, near("web", "zone").label("app", "web")).len(), 3);
         let both = vec![term("db", "zone"), term("web", "zone")];
         assert!(fits(&cluster, MakePod::new("p").spec(|spec| wants(spec, both))).is_empty());

@@ -1,4 +1,4 @@
-//! The rules of the scheduler, one file each, and the list of those in use.
+//! The scheduler plugins, one file each, and the list of those in use.
 
 mod default_binder;
 mod default_preemption;
@@ -19,8 +19,7 @@ mod volume_restrictions;
 
 use super::framework::{Plugin, SCORE_MAX};
 
-/// The plugins in use, in the order in which they are asked at each of their points: cheap
-/// and telling ones first.
+/// The enabled plugins, in the order they run at each extension point: cheap and decisive ones first.
 pub const ALL: &[&dyn Plugin] = &[
     &scheduling_gates::SchedulingGates,
     &priority_sort::PrioritySort,
@@ -40,7 +39,7 @@ pub const ALL: &[&dyn Plugin] = &[
     &default_binder::DefaultBinder,
 ];
 
-/// Stretches scores so that the best is [`SCORE_MAX`]; `reverse` makes the lowest the best.
+/// Scales scores so that the highest is [`SCORE_MAX`]; `reverse` makes the lowest the best.
 fn normalize(scores: &mut [i64], reverse: bool) {
     let max = scores.iter().copied().max().unwrap_or(0);
     for score in scores {
@@ -49,7 +48,7 @@ fn normalize(scores: &mut [i64], reverse: bool) {
     }
 }
 
-/// As [`normalize`], but from the worst to the best, which may be below zero.
+/// As [`normalize`], after shifting the lowest score, which may be negative, to zero.
 fn normalize_range(scores: &mut [i64], reverse: bool) {
     let min = scores.iter().copied().min().unwrap_or(0);
     scores.iter_mut().for_each(|score| *score -= min);

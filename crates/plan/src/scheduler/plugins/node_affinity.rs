@@ -1,5 +1,4 @@
-//! NodeAffinity: the pod's `nodeSelector` and required node affinity must hold; preferred
-//! node affinity makes a node better liked.
+//! NodeAffinity: filters by `nodeSelector` and required node affinity, and scores by preferred node affinity.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! NodeName: a pod that names its node goes there and nowhere else. The API server's pods
-//! that come with a node are not the scheduler's, so this only guards against mistakes.
+//! NodeName: a pod with `spec.nodeName` only fits that node. Such pods bypass the scheduler, so this only
+//! guards against mistakes.
 
 use crate::scheduler::framework::{
     ClusterEvent, CycleState, EventMask, ExtensionPoints, Filter, Plugin, Rejection,

@@ -1,4 +1,4 @@
-//! NodePorts: two pods of a node cannot have the same port of the host.
+//! NodePorts: two pods on a node cannot use the same host port.
 
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{

@@ -1,5 +1,5 @@
-//! NodeResourcesFit: a node must have room for what the pod asks for; the more is left
-//! over, the better (LeastAllocated).
+//! NodeResourcesFit: filters nodes by the pod's requests and prefers those with the most left over
+//! (LeastAllocated).
 
 use std::borrow::Cow;
 
@@ -37,7 +37,7 @@ impl Plugin for NodeResourcesFit {
             ClusterEvent::NodeAdded(node) | ClusterEvent::NodeUpdated(node, _) => {
                 shortages(pod, node).is_empty()
             }
-            // A place among the node's pods is always freed.
+            // This always frees a pod slot.
             ClusterEvent::PodLeft(_) => true,
             _ => false,
         }
@@ -70,8 +70,8 @@ impl Score for NodeResourcesFit {
     }
 }
 
-/// What is left of a resource with the pod there, in 0..=[`SCORE_MAX`]; nothing is said
-/// about a resource that the node does not have.
+/// The share of a resource left after adding the pod, in 0..=[`SCORE_MAX`]; `None` if the node has none of
+/// it.
 fn share_left(allocatable: i64, used: i64, requested: i64) -> Option<i64> {
     if allocatable <= 0 {
         return None;
@@ -136,7 +136,7 @@ mod tests {
         }
     }
 
-    /// What a pod asks for, the reasons against it, and whether removing pods could help.
+    /// A pod's requests, the rejection reasons, and whether preemption could help.
     type Case = (&'static [(&'static str, &'static str)], &'static [&'static str], bool);
 
     #[test]

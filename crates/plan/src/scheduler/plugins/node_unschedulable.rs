@@ -1,5 +1,4 @@
-//! NodeUnschedulable: a cordoned node takes no pods but those that tolerate the taint of
-//! the same meaning.
+//! NodeUnschedulable: a cordoned node only accepts pods that tolerate the `unschedulable` taint.
 
 use k8s_openapi::api::core::v1::Taint;
 

@@ -1,6 +1,5 @@
-//! PodTopologySpread: keeps the numbers of like pods in zones, on hosts or in whatever nodes are
-//! labelled with no more than `maxSkew` apart. `DoNotSchedule` keeps a pod waiting where it would
-//! tip the scales, `ScheduleAnyway` only prefers the lighter side.
+//! PodTopologySpread: keeps the counts of matching pods across topology domains within `maxSkew`.
+//! `DoNotSchedule` filters out nodes that would exceed it; `ScheduleAnyway` only prefers emptier domains.
 
 use std::sync::Arc;
 
@@ -25,16 +24,16 @@ const WEIGHT: i64 = 2;
 /// The plugin.
 pub(super) struct PodTopologySpread;
 
-/// One constraint with what there is now.
+/// A constraint with its current counts.
 struct Spread {
     key: String,
     is_hard: bool,
     max_skew: usize,
-    /// Like pods by the value of the label.
+    /// Matching pods per domain.
     counts: Arc<DomainCounts>,
-    /// The fewest in any place that counts.
+    /// The minimum count over the eligible domains.
     min_count: usize,
-    /// 1 if the pod itself is one of those that are counted.
+    /// 1 if the pod matches its own selector.
     self_match: usize,
 }
 
@@ -111,7 +110,7 @@ impl PreScore for PodTopologySpread {
 }
 
 impl Score for PodTopologySpread {
-    /// How many like pods are around; nodes without the label count as the fullest.
+    /// Counts the matching pods in the node's domains. A node without the label counts as the fullest.
     fn score(&self, state: &CycleState, _pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
         let spreads = state.read::<Vec<Spread>>(NAME).map(Vec::as_slice).unwrap_or_default();
         let per_constraint =
@@ -163,7 +162,7 @@ fn matches_constraint(constraint: &TopologySpreadConstraint, pod: &PodInfo, othe
 fn eligible(constraint: &TopologySpreadConstraint, pod: &PodInfo, is_hard: bool) -> EligibleNodes {
     let binding = constraints(pod).iter().filter(|one| is_hard && one.when_unsatisfiable != "ScheduleAnyway");
     let spec = pod.spec().filter(|_| constraint.node_affinity_policy.as_deref() != Some("Ignore"));
-    // No more than what selects nodes, so that pods which differ otherwise share a count.
+    // Keep only the fields that select nodes, so that otherwise different pods share a cached count.
     let affinity = spec.map(|spec| {
         let node_affinity = spec.affinity.as_ref().and_then(|all| all.node_affinity.clone());
         let affinity = Some(Affinity { node_affinity, ..Affinity::default() });
@@ -235,7 +234,7 @@ mod tests {
         let is_hard = "DoNotSchedule";
         assert_eq!(fits(&uneven, web(is_hard, |_| {})), ["b1"]);
         assert_eq!(fits(&uneven, web(is_hard, |one| one.max_skew = 2)), ["a1", "a2", "b1"]);
-        // One that is not counted itself tips nothing.
+        // A pod that does not match the selector adds no skew.
         assert_eq!(fits(&uneven, web(is_hard, |_| {}).label("app", "db")), ["a1", "a2", "b1"]);
         assert_eq!(fits(&uneven, web(is_hard, |one| one.min_domains = Some(3))), Vec::<String>::new());
         let even = cluster(&[("a1", "a", 1), ("b1", "b", 1)]);

@@ -1,4 +1,4 @@
-//! PrioritySort: higher priority first; among equals, whoever has been ready for longest.
+//! PrioritySort: higher priority first, then the longest time in the active queue.
 
 use std::cmp::Reverse;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! TaintToleration: a node's NoSchedule and NoExecute taints keep out pods that do not
-//! tolerate them; PreferNoSchedule taints make it less liked.
+//! TaintToleration: filters out nodes with untolerated NoSchedule or NoExecute taints. Untolerated
+//! PreferNoSchedule taints lower the score.
 
 use k8s_openapi::api::core::v1::Taint;
 

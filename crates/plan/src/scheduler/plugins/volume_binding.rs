@@ -1,8 +1,8 @@
-//! VolumeBinding: a pod goes where its volumes are, and claims that waited for it get theirs there.
+//! VolumeBinding: places a pod where its volumes are reachable, and binds its `WaitForFirstConsumer` claims.
 //!
-//! Claims that are settled say where by their volumes. For one that waits for its first pod a free
-//! volume is looked for that the node can reach, or the class' provisioner is asked to make one
-//! there; both are written before the pod is bound, and the binding waits for it.
+//! Bound claims restrict nodes by their volumes' node affinity. An unbound claim gets a free volume that the
+//! node can reach, or one provisioned there. Either is written before the pod's binding, which waits for the
+//! claims to be bound.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,30 +31,30 @@ const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affini
 const BIND_CONFLICT: &str = "node(s) didn't find available persistent volumes to bind";
 const NOT_ENOUGH_SPACE: &str = "node(s) did not have enough free storage";
 const LOST: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
-/// The provisioner of classes whose volumes people make.
+/// The provisioner of classes with static volumes only.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
 /// The plugin.
 pub(super) struct VolumeBinding;
 
-/// What the pod's claims need.
+/// The plugin's cycle state: the pod's claims.
 #[derive(Default)]
 struct PodClaims {
-    /// Volumes that it has already.
+    /// The volumes of its bound claims.
     bound: Vec<Arc<PersistentVolume>>,
-    /// Claims that waited for it.
+    /// Its unbound `WaitForFirstConsumer` claims.
     unbound: Vec<UnboundClaim>,
-    /// Bytes of each node's disk that local volumes have.
+    /// Bytes reserved by local-path volumes, by node.
     local_bytes: HashMap<String, i128>,
-    /// What was found for the waiting claims, by node.
+    /// The volume sources chosen for the unbound claims, by node.
     sources: Mutex<HashMap<Arc<str>, Vec<VolumeSource>>>,
 }
 
-/// A claim that waited for its first pod.
+/// An unbound `WaitForFirstConsumer` claim.
 struct UnboundClaim {
     claim: Arc<PersistentVolumeClaim>,
     class: Arc<StorageClass>,
-    /// Free volumes that will do, the smallest first.
+    /// Matching volumes: pre-bound ones first, then by size.
     candidates: Vec<Arc<PersistentVolume>>,
 }
 
@@ -112,7 +112,7 @@ impl PreFilter for VolumeBinding {
     }
 }
 
-/// Sorts one claim in.
+/// Looks up a claim and records it as bound or unbound.
 fn classify_claim(
     pod: &PodInfo,
     name: &str,
@@ -170,7 +170,7 @@ impl Filter for VolumeBinding {
 }
 
 impl PodClaims {
-    /// Where the waiting claims' volumes would come from on a node.
+    /// Chooses a volume source on `node` for each unbound claim.
     fn find_sources(&self, node: &Node) -> Result<Vec<VolumeSource>, &'static str> {
         let mut found: Vec<VolumeSource> = Vec::new();
         let mut local_bytes = self.local_bytes.get(object::name(&node.metadata)).copied().unwrap_or(0);
@@ -206,7 +206,7 @@ impl PodClaims {
     }
 }
 
-/// Whether volumes of a class may be made for a node.
+/// Whether a node matches a class's `allowedTopologies`.
 fn is_allowed(class: &StorageClass, node: &Node) -> bool {
     let terms = class.allowed_topologies.as_deref().unwrap_or_default();
     let label = |key: &str| node.metadata.labels.as_ref().and_then(|labels| labels.get(key));

@@ -1,4 +1,4 @@
-//! VolumeRestrictions: a claim that only one pod may have is not given to a second one.
+//! VolumeRestrictions: a `ReadWriteOncePod` claim cannot be used by a second pod.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ const IN_USE: &str =
 /// The plugin.
 pub(super) struct VolumeRestrictions;
 
-/// Names of the pod's claims that are for one pod alone.
+/// Names of the pod's `ReadWriteOncePod` claims.
 struct Exclusive(BTreeSet<String>);
 
 impl Plugin for VolumeRestrictions {
@@ -57,7 +57,7 @@ impl PreFilter for VolumeRestrictions {
         if exclusive.is_empty() {
             return Ok(PreFiltered::Skip);
         }
-        // Whoever has it may be on any node.
+        // The pod that uses the claim may be on any node.
         let in_use = cluster.nodes_from(0).any(|node| uses_any_claim(node, pod, &exclusive));
         if !in_use {
             return Ok(PreFiltered::Skip);

@@ -1,4 +1,4 @@
-//! Frames of SPDY/3.1 as bytes.
+//! Encoding and decoding of SPDY/3.1 frames.
 //!
 //! | bytes | data | control |
 //! |---|---|---|
@@ -11,11 +11,11 @@ use bytes::{Buf, Bytes};
 use super::headers::Writer;
 
 pub(super) const HEADER_BYTES: usize = 8;
-/// Largest control frame: a header block that may not be larger itself, and some numbers.
+/// Maximum control frame size: the largest header block plus fixed fields.
 const CONTROL_BYTES_MAX: usize = 80 << 10;
 const VERSION: u16 = 3;
 const FLAG_FIN: u8 = 1;
-/// A stream that was not looked at.
+/// The RST_STREAM status for a stream refused before any processing.
 pub(super) const REFUSED_STREAM: u32 = 3;
 
 const SYN_STREAM: u16 = 1;
@@ -24,7 +24,7 @@ const RST_STREAM: u16 = 3;
 const PING: u16 = 6;
 const HEADERS: u16 = 8;
 
-/// A frame that cannot be read.
+/// A malformed frame.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum FrameError {
     #[error("a control frame has {0} bytes")]
@@ -33,7 +33,7 @@ pub(crate) enum FrameError {
     Truncated(u16),
 }
 
-/// The first bytes of a frame.
+/// A frame header.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum FrameHeader {
     Data { stream: u32, is_last: bool, length: usize },
@@ -52,12 +52,12 @@ impl FrameHeader {
     }
 }
 
-/// Checks the length of a control frame before room is made for it.
+/// Validates a control frame's length before allocating for it.
 pub(super) fn control_length(length: usize) -> Result<usize, FrameError> {
     if length > CONTROL_BYTES_MAX { Err(FrameError::TooLarge(length)) } else { Ok(length) }
 }
 
-/// What is about streams, or about the connection.
+/// A control frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Control {
     SynStream { stream: u32, is_last: bool, block: Bytes },
@@ -68,10 +68,10 @@ pub(super) enum Control {
 }
 
 impl Control {
-    /// The meaning of a control frame; none where it has none for a server of streams.
+    /// Parses a control frame. Returns `None` for types that this server ignores.
     ///
     /// # Errors
-    /// [`BrokenFrame::CutOff`].
+    /// [`FrameError::Truncated`].
     pub(super) fn parse(kind: u16, flags: u8, mut content: Bytes) -> Result<Option<Self>, FrameError> {
         let needed = match kind {
             SYN_STREAM => 10,
@@ -86,7 +86,7 @@ impl Control {
         let stream = number & 0x7fff_ffff;
         Ok(Some(match kind {
             SYN_STREAM => {
-                // The stream it belongs to, priority and credential slot.
+                // Skip the associated stream id, priority and credential slot.
                 content.advance(6);
                 Self::SynStream { stream, is_last: flags & FLAG_FIN != 0, block: content }
             }

@@ -11,7 +11,7 @@ const BLOCK_BYTES_MAX: usize = 64 << 10;
 /// Most headers of a stream.
 const HEADERS_MAX: usize = 256;
 
-/// Words of the dictionary that stand behind their length, as in a block.
+/// The length-prefixed words that start the dictionary.
 const WORDS: &str = "options|head|post|put|delete|trace|accept|accept-charset|accept-encoding|accept-language|\
     accept-ranges|age|allow|authorization|cache-control|connection|content-base|content-encoding|\
     content-language|content-length|content-location|content-md5|content-range|content-type|date|etag|expect|\
@@ -19,7 +19,7 @@ const WORDS: &str = "options|head|post|put|delete|trace|accept|accept-charset|ac
     location|max-forwards|pragma|proxy-authenticate|proxy-authorization|range|referer|retry-after|server|te|\
     trailer|transfer-encoding|upgrade|user-agent|vary|via|warning|www-authenticate|method|get|status|200 OK|\
     version|HTTP/1.1|url|public|set-cookie|keep-alive|origin";
-/// What follows them.
+/// The rest of the dictionary.
 const TEXT: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505\
     203 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized\
     403 Forbidden404 Not Found500 Internal Server Error501 Not Implemented503 Service Unavailable\
@@ -34,7 +34,7 @@ static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
     dictionary
 });
 
-/// A block cannot be read.
+/// A malformed header block.
 #[derive(Debug, thiserror::Error)]
 #[error("a header block is broken: {0}")]
 pub(crate) struct HeaderBlockError(&'static str);
@@ -47,7 +47,7 @@ fn write_string(block: &mut Vec<u8>, text: &str) {
     block.extend_from_slice(text.as_bytes());
 }
 
-/// Reads the blocks of a connection, in their order.
+/// Decompresses a connection's header blocks, which must be passed in order.
 pub(crate) struct Reader(Decompress);
 
 impl Reader {
@@ -55,17 +55,17 @@ impl Reader {
         Self(Decompress::new(true))
     }
 
-    /// The headers in a block.
+    /// Decodes one header block.
     ///
     /// # Errors
-    /// [`BrokenBlock`]; no later block can be read then.
+    /// [`HeaderBlockError`]; no later block can be decoded after that.
     pub(crate) fn read(&mut self, block: &[u8]) -> Result<Headers, HeaderBlockError> {
         parse(&self.inflate(block)?)
     }
 
     fn inflate(&mut self, block: &[u8]) -> Result<Vec<u8>, HeaderBlockError> {
         let begin = self.0.total_in();
-        // More room than a block may fill: one that fills it is too large.
+        // One spare byte, to detect an oversized block.
         let mut out = Vec::with_capacity(BLOCK_BYTES_MAX + 1);
         let mut inflated = self.0.decompress_vec(block, &mut out, FlushDecompress::Sync);
         if inflated.as_ref().is_err_and(|error| error.needs_dictionary().is_some()) {
@@ -100,7 +100,7 @@ fn read_string(block: &mut &[u8]) -> Result<String, HeaderBlockError> {
     Ok(String::from_utf8_lossy(text).into_owned())
 }
 
-/// Writes the blocks of a connection, which are read in this order.
+/// Compresses a connection's header blocks, which must be sent in order.
 pub(crate) struct Writer(Compress);
 
 impl Writer {
@@ -111,7 +111,7 @@ impl Writer {
         Self(compress)
     }
 
-    /// A block with these headers.
+    /// Encodes one header block.
     pub(crate) fn write(&mut self, headers: &[(&str, &str)]) -> Vec<u8> {
         let mut block = (headers.len() as u32).to_be_bytes().to_vec();
         for (name, value) in headers {

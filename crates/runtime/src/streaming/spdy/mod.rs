@@ -2,8 +2,8 @@
 //! this side answers on them. It is HTTP/2's forerunner; kubectl up to 1.30 speaks it for
 //! everything, and every kubectl for port forwarding.
 //!
-//! Flow control is left out on both sides: these clients send no WINDOW_UPDATE and wait for none.
-//! What a stream's reader does not take makes the whole connection wait.
+//! There is no flow control: these clients neither send nor wait for WINDOW_UPDATE. A slow reader of one
+//! stream blocks the whole connection.
 
 mod frame;
 mod headers;
@@ -23,9 +23,9 @@ pub(super) use headers::Headers;
 
 /// Streams of one connection at a time; the next is refused.
 const STREAMS_MAX: usize = 1024;
-/// New streams that wait to be taken up, and answers of the connection itself that wait to be sent.
+/// Capacity of the queues of new streams and of outgoing control frames.
 const QUEUE_MAX: usize = 64;
-/// Bytes of one piece of a frame's content.
+/// Data frames are read in chunks of this size.
 const CHUNK_BYTES: usize = 32 << 10;
 
 /// The streams of a connection, as the client opens them. The connection lasts as long as this or a
@@ -52,7 +52,7 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// The value of a header, or nothing.
+    /// Returns a header's value, or the empty string.
     pub(super) fn header(&self, name: &str) -> &str {
         self.headers.iter().find(|(own, _)| own == name).map_or("", |(_, value)| value)
     }
@@ -60,12 +60,12 @@ impl Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        // What still comes holds nobody up.
+        // Discard further data, so that it does not block the connection.
         self.input.close();
     }
 }
 
-/// Why a connection ended before its time.
+/// Why a connection failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectionError {
     #[error(transparent)]
@@ -76,10 +76,10 @@ pub(super) enum ConnectionError {
     Block(#[from] headers::HeaderBlockError),
 }
 
-/// Serves a connection: the streams that the client opens, and the work that carries all of them.
-/// The work ends when the client hangs up. It is given a while for that once [`Streams`] and every stream were
-/// dropped and all was sent: kubectl throws away what it has not looked at yet when this side hangs up, and without
-/// the last words of a command it takes every command for a success.
+/// Returns the streams that the client opens, and a future that drives the connection until the client
+/// disconnects. Once [`Streams`] and all streams are dropped and flushed, it lingers for the client to close
+/// first: otherwise kubectl discards unread data, and without the final status it reports every command as
+/// successful.
 pub(super) fn serve<T: AsyncRead + AsyncWrite + Send + 'static>(
     io: T,
 ) -> (Streams, impl Future<Output = Result<(), ConnectionError>> + Send) {
@@ -141,7 +141,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
-    /// Content of a stream, however long; of one that is unknown or not read any more it is dropped.
+    /// Reads a data frame of any length. Data for an unknown or closed stream is discarded.
     async fn read_data(
         &mut self,
         stream: u32,
@@ -163,11 +163,11 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Ok(())
     }
 
-    /// False when the connection is over.
+    /// Handles a control frame. Returns `false` if the connection is closed.
     async fn handle_control(&mut self, control: Control) -> Result<bool, ConnectionError> {
         match control {
             Control::SynStream { stream, is_last, block } => {
-                // Read in any case: later blocks build on it.
+                // Always decode: later blocks depend on the compression state.
                 let headers = self.blocks.read(&block)?;
                 return Ok(self.accept_stream(stream, is_last, headers).await);
             }
@@ -187,7 +187,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 
     async fn accept_stream(&mut self, id: u32, is_last: bool, headers: Headers) -> bool {
-        // Those whose reader has gone count no more.
+        // Streams whose reader is gone do not count towards the limit.
         self.inputs.retain(|_, input| input.writable_bytes().is_ok());
         let is_accepting = !self.opened.is_closed() && self.inputs.len() < STREAMS_MAX;
         let chunks = self.chunks.upgrade().filter(|_| is_accepting && !self.inputs.contains_key(&id));
@@ -204,13 +204,13 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             false => drop(self.inputs.insert(id, input.clone())),
         }
         let replied = self.reply.send(Control::SynReply { stream: id }).await.is_ok();
-        // Whoever has stopped looking for streams since drops it.
+        // If the receiver was closed meanwhile, the stream is dropped.
         let _ = self.opened.send(Stream { headers, input, output: Output::new(id, chunks) }).await;
         replied
     }
 }
 
-/// Sends answers first, so that a stream's reply is before its content.
+/// Writes frames, control frames first, so that a stream's SYN_REPLY precedes its data.
 async fn write<W: AsyncWrite + Unpin>(
     to: &mut W,
     mut replies: mpsc::Receiver<Control>,

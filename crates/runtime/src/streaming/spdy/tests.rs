@@ -1,4 +1,4 @@
-//! A client's side of a connection, written down frame by frame.
+//! Tests with a scripted client that writes raw frames.
 
 use super::*;
 use bytes::Bytes;
@@ -53,7 +53,7 @@ async fn a_stream_in_both_directions() {
     let (head, _) = client.receive().await;
     assert!(matches!(head, FrameHeader::Control { kind: 2, .. }), "{head:?}");
 
-    // Longer than one piece, and than what is on its way at a time.
+    // Longer than one chunk, and than the buffers in between.
     let long = vec![7; 3 * CHUNK_BYTES + 5];
     let read = async {
         let mut all = Vec::new();
@@ -93,7 +93,7 @@ async fn pings_are_answered_and_streams_that_nobody_wants_refused() {
     drop(streams);
     client.open(3, &[]).await;
     assert_eq!(client.receive().await.1[..], [0, 0, 0, 3, 0, 0, 0, 3]);
-    // The client hangs up, which is the end of all input.
+    // A disconnect is EOF on every stream.
     drop(client);
     assert_eq!(stream.input.recv(1).await, None);
     driver.await.unwrap().unwrap();

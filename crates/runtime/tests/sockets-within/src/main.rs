@@ -1,5 +1,5 @@
-//! A guest that tests `wasi:sockets` from inside, both ends of each connection being its own. It prints each
-//! check that holds, and ends at the first that does not.
+//! A guest that tests `wasi:sockets` from the inside by connecting to itself. It prints each check that
+//! passes, and exits at the first failure.
 //!
 //! `../cri/sockets-within.wasm` is built from it:
 //!
@@ -21,7 +21,7 @@ use wasip2::sockets::udp::{OutgoingDatagram, UdpSocket};
 use wasip2::sockets::udp_create_socket::create_udp_socket;
 
 type Checked = Result<(), String>;
-/// To be taken apart: streams have to go before their socket, and a tuple's first part goes first.
+/// Destructure this: streams must be dropped before their socket, but a tuple drops its first field first.
 type Ends = (TcpSocket, InputStream, OutputStream);
 
 const LOOPBACK: (u8, u8, u8, u8) = (127, 0, 0, 1);
@@ -58,7 +58,7 @@ fn told<T, E: Debug>(result: Result<T, E>) -> Result<T, String> {
     result.map_err(|error| format!("{error:?}"))
 }
 
-/// That something was refused with this error.
+/// Checks that `result` is the `expected` error.
 fn refused<T>(what: &str, result: Result<T, ErrorCode>, expected: ErrorCode) -> Checked {
     let found = result.err();
     ensure(found == Some(expected), (what, found))
@@ -99,7 +99,7 @@ fn connect(port: u16) -> Result<Ends, ErrorCode> {
     }
 }
 
-/// Both ends of a new connection: who connected, and who accepted.
+/// Returns the client and server ends of a new connection.
 fn pair() -> Result<(Ends, Ends), String> {
     let (listener, port) = listener()?;
     let near = told(connect(port))?;
@@ -132,7 +132,7 @@ fn connections() -> Checked {
     ensure(matches!(input.read(10), Ok(nothing) if nothing.is_empty()), "something that nobody sent")
 }
 
-/// One side says that it is done, and still hears the other.
+/// After a half-close, a socket can still receive.
 fn half_a_connection() -> Checked {
     let ((near, input, output), (_far, far_input, far_output)) = pair()?;
     told(output.blocking_write_and_flush(b"last"))?;
@@ -160,7 +160,7 @@ fn options() -> Checked {
     refused("no idle time", near.set_keep_alive_idle_time(0), ErrorCode::InvalidArgument)
 }
 
-/// What is done in the wrong order.
+/// Operations in the wrong socket state.
 fn states() -> Checked {
     let network = instance_network();
     let socket = told(create_tcp_socket(IpAddressFamily::Ipv4))?;
@@ -231,7 +231,7 @@ fn datagrams() -> Checked {
     refused("a datagram to nobody", outgoing.send(&[nowhere]), ErrorCode::InvalidArgument)
 }
 
-/// A socket that has a peer hears nobody else, and needs no address.
+/// A connected socket receives only from its peer, and sends without an address.
 fn connected_datagrams() -> Checked {
     let ((near, near_port), (far, far_port), (other, _)) = (udp()?, udp()?, udp()?);
     let (incoming, outgoing) = told(near.stream(Some(v4(LOOPBACK, far_port))))?;

@@ -1,6 +1,5 @@
-//! Each answer against the store's own account, and each revision against what was asked
-//! for: acknowledged writes are where the answer said, and nothing happened that nobody
-//! asked for, or twice.
+//! Checks responses against the observed revisions, and revisions against requests: acknowledged writes are
+//! at their reported revision, and no change is unrequested or applied twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +32,7 @@ fn events(history: &History, revision: i64) -> Vec<Event> {
     history.revisions.get(&revision).map(|reported| reported.events.clone()).unwrap_or_default()
 }
 
-/// Which acknowledged call has which revision.
+/// Maps revisions to the acknowledged calls that created them.
 fn owners<'a>(history: &'a History, truth: &Truth, findings: &mut Findings) -> BTreeMap<i64, &'a Call> {
     let mut owners: BTreeMap<i64, &Call> = BTreeMap::new();
     for call in &history.calls {
@@ -49,7 +48,7 @@ fn owners<'a>(history: &'a History, truth: &Truth, findings: &mut Findings) -> B
     owners
 }
 
-/// An answer against the state at its revision.
+/// Checks a response against the state at its revision.
 fn check_response(
     call: &Call,
     revision: i64,
@@ -70,7 +69,7 @@ fn check_response(
             }
         }
         Act::Swap { key, expect, .. } => {
-            // A comparison that held was judged just before its own write.
+            // A successful comparison saw the state just before its own write.
             let held = truth.at(if changed { revision - 1 } else { revision }).get(key.as_bytes());
             let holds = held.map(|kv| kv.value.as_ref()) == expect.as_ref().map(|value| value.as_bytes());
             if holds != changed || (!changed && held != seen.first()) {
@@ -87,7 +86,7 @@ fn check_response(
     }
 }
 
-/// Whether a revision did what the call asked for.
+/// Whether a revision's events match the call.
 fn matches_call(call: &Call, events: &[Event]) -> bool {
     let put = |event: &Event, key: &str, value: &str, lease: i64| {
         event.kind == EventKind::Put
@@ -106,7 +105,7 @@ fn matches_call(call: &Call, events: &[Event]) -> bool {
     }
 }
 
-/// The lease whose keys, all of them and nothing else, a revision deletes.
+/// Returns a lease's id if the revision deletes exactly that lease's keys.
 pub(super) fn ends_lease(events: &[Event], truth: &Truth, revision: i64) -> Option<i64> {
     let before = truth.at(revision - 1);
     let lease = before.get(&events.first()?.kv.key)?.lease;
@@ -116,8 +115,8 @@ pub(super) fn ends_lease(events: &[Event], truth: &Truth, revision: i64) -> Opti
     (lease != 0 && attached == deleted && deleted.len() == events.len()).then_some(lease)
 }
 
-/// Revisions that no acknowledged call claims must be explained by one whose outcome is not
-/// known, once, or by a lease's end.
+/// A revision without an acknowledged call must come from a lease's end, or from a call with an unknown
+/// outcome that explains no other revision.
 fn explain(history: &History, truth: &Truth, owners: &BTreeMap<i64, &Call>, findings: &mut Findings) {
     let by_value: BTreeMap<&str, &Call> =
         history.calls.iter().filter_map(|call| Some((call.value()?, call))).collect();

@@ -1,8 +1,8 @@
-//! Leases: they end with one revision for all their keys, by a revocation or when their
-//! time is over by some member's clock, never before; and they do end.
+//! Checks that leases end, with all their keys in one revision, and only by revocation or after their TTL on
+//! some member's clock.
 //!
-//! Which member's clock counts is the cluster's affair, and clocks may jump. So an end is
-//! early only if no clock at all went far enough since the last renewal was asked for.
+//! Any member may be the leader, and clocks may jump. So an expiry is early only if no clock has advanced by
+//! the TTL since the last renewal was invoked.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use coracle_store::Error;
 use super::{Findings, Truth, ViolationKind, calls::ends_lease};
 use crate::support::history::{Act, Call, Clocks, History, Outcome, Tick};
 
-/// What is known of a lease.
+/// The recorded calls of a lease.
 struct Lease<'a> {
     ttl_ms: u64,
     granted: &'a Call,
     /// Renewals that were acknowledged.
     renewals: Vec<&'a Call>,
-    /// When a revocation was first asked for.
+    /// When a revocation was first invoked.
     revoked: Option<Tick>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
     }
 }
 
-/// The leases that were granted for certain.
+/// The leases whose grant was acknowledged.
 fn leases(history: &History) -> BTreeMap<i64, Lease<'_>> {
     let mut leases = BTreeMap::new();
     for call in &history.calls {
@@ -82,7 +82,7 @@ fn leases(history: &History) -> BTreeMap<i64, Lease<'_>> {
     leases
 }
 
-/// Whether no clock went far enough for the lease to be over at a moment.
+/// Whether ending the lease at `tick` would be too early on every clock.
 fn is_early(lease: &Lease<'_>, tick: Tick, clocks: &Clocks) -> bool {
     if lease.revoked.is_some_and(|asked| asked < tick) {
         return false;
@@ -92,7 +92,7 @@ fn is_early(lease: &Lease<'_>, tick: Tick, clocks: &Clocks) -> bool {
     clocks.iter().zip(since).all(|(now, then)| now.saturating_sub(*then) < lease.ttl_ms)
 }
 
-/// A lease with a single key looks the same when a client deletes that key.
+/// Deleting a lease's only key is indistinguishable from the lease's end.
 fn asked_to_delete(history: &History, events: &[coracle_store::Event], seen: Tick) -> bool {
     let [event] = events else { return false };
     history.calls.iter().any(|call| {
@@ -102,7 +102,7 @@ fn asked_to_delete(history: &History, events: &[coracle_store::Event], seen: Tic
     })
 }
 
-/// When everything ran out, no lease has left a key behind.
+/// Checks that no leased key remains after all leases have expired.
 fn check_no_leftovers(history: &History, truth: &Truth, findings: &mut Findings) {
     if history.survivors.is_empty() {
         return;

@@ -1,10 +1,8 @@
-//! Judges a [`History`]. Every check is one file; together they say what the store promises
-//! to its clients.
+//! Checks a [`History`] against the store's guarantees, with one module per check.
 //!
-//! A revision is the store's own order of all writes, so a history is linearizable as a
-//! whole if that order explains every answer and agrees with real time; `order` and `calls`
-//! check that. `registers` does not believe in revisions: it asks a checker of
-//! linearizability (Wing, Gong and Lowe's) for some order per key.
+//! Revisions are the store's own total order of writes. A history is linearizable if that order explains
+//! every response and agrees with real time, which `order` and `calls` check. `registers` ignores revisions
+//! and runs the Wing-Gong-Lowe linearizability checker per key.
 
 mod calls;
 mod leases;
@@ -20,42 +18,42 @@ use crate::support::history::History;
 
 pub(crate) use truth::Truth;
 
-/// Which promise was broken.
+/// Which guarantee was violated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum ViolationKind {
-    /// Two members tell a revision differently.
+    /// Two members report different events for a revision.
     Diverged,
-    /// A revision is missing, or its marks do not follow from what was before.
+    /// A revision is missing, or its key metadata does not follow from the previous state.
     Incoherent,
-    /// An acknowledged write is not where the answer said, or not as it was asked for.
+    /// An acknowledged write is not at its reported revision, or differs from the request.
     LostWrite,
     /// A revision was given to two writes, or a write has two.
     RepeatedRevision,
-    /// Something happened that nobody asked for, or that was refused.
+    /// A change was applied that was not requested, or was rejected.
     Unasked,
-    /// An answer is not what the store held at the answer's revision.
+    /// A response does not match the state at its revision.
     WrongRead,
-    /// An answer is older than what was known before the question, or from the future.
+    /// A response is older than a revision observed before the request, or from the future.
     StaleRead,
-    /// A write's revision is before one that was known before it was asked for.
+    /// A write's revision precedes one that was observed before the write was invoked.
     OutOfOrder,
-    /// No order of the answers of one key explains them.
+    /// The calls on one key have no valid linearization.
     NotLinearizable,
-    /// A watch left something out.
+    /// A watch missed an event.
     WatchMissed,
     /// A watch reported something twice, out of order, or differently.
     WatchDisorder,
-    /// A lease ended before its time.
+    /// A lease expired early.
     EarlyLeaseEnd,
     /// A lease ended without all of its keys at once, or did not end.
     HalfLeaseEnd,
-    /// A refusal that the state of things does not justify.
+    /// A rejection that the state does not justify.
     WrongRefusal,
-    /// A member does not hold what it should after everything healed.
+    /// A member has the wrong state after all faults have healed.
     NotConverged,
 }
 
-/// A broken promise, with the evidence.
+/// A violated guarantee, with the evidence.
 #[derive(Debug, Clone)]
 pub(crate) struct Violation {
     pub(crate) kind: ViolationKind,
@@ -68,7 +66,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Where checks put what they find.
+/// Collects the violations of all checks.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) violations: Vec<Violation>,
@@ -80,7 +78,7 @@ impl Findings {
     }
 }
 
-/// All that is wrong with a history.
+/// Runs all checks and returns the violations.
 pub(crate) fn check(history: &History) -> Vec<Violation> {
     let mut findings = Findings::default();
     let truth = Truth::new(history, &mut findings);

@@ -1,5 +1,5 @@
-//! Revisions against real time: whatever was known before a call began is not unknown to
-//! it, and reads at one member never go back.
+//! Checks revisions against real time: a call sees every revision observed before it began, and reads on one
+//! member are monotonic.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
     monotonic(history, findings);
 }
 
-/// What had been seen at which time, by anybody.
+/// The latest revision observed by any client, over time.
 struct ObservedRevisions {
     /// Tick and the newest revision known then.
     steps: Vec<(Tick, i64)>,
@@ -59,12 +59,12 @@ impl ObservedRevisions {
     }
 }
 
-/// When the write of a revision was asked for, as far as it is known.
+/// Maps revisions to the invocation times of their acknowledged writes.
 fn write_start_ticks(history: &History) -> BTreeMap<i64, Tick> {
     history.calls.iter().filter_map(|call| Some((call.written_revision()?, call.begin))).collect()
 }
 
-/// Writes of unknown outcome that did happen came after what was known before them.
+/// Checks that applied writes with an unknown outcome follow the revisions observed before them.
 fn unknown_writes(history: &History, observed: &ObservedRevisions, findings: &mut Findings) {
     let unknown: BTreeMap<&[u8], &Call> = history
         .calls
@@ -82,7 +82,7 @@ fn unknown_writes(history: &History, observed: &ObservedRevisions, findings: &mu
     }
 }
 
-/// Refusals that speak of revisions.
+/// Checks rejections that depend on revisions.
 fn check_rejection(call: &Call, floor: i64, truth: &Truth, findings: &mut Findings) {
     let Outcome::Refused(error) = &call.outcome else { return };
     let (Act::Read { revision, .. } | Act::Compact { revision }) = call.act else { return };
@@ -100,7 +100,7 @@ fn check_rejection(call: &Call, floor: i64, truth: &Truth, findings: &mut Findin
     }
 }
 
-/// Between two of its starts, a member only goes forward.
+/// Checks that a member's reads are monotonic between restarts.
 fn monotonic(history: &History, findings: &mut Findings) {
     let mut by_site: BTreeMap<Incarnation, Vec<&Call>> = BTreeMap::new();
     for call in &history.calls {

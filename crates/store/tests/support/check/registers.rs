@@ -1,6 +1,5 @@
-//! Linearizability per key, without believing in revisions: some order of the calls of a
-//! key must explain every answer and agree with real time. Keys under [`PREFIX`] are only
-//! changed by calls, never by leases.
+//! Per-key linearizability, independent of revisions: some order of a key's calls must explain every response
+//! and agree with real time. Keys under [`PREFIX`] are changed only by calls, never by leases.
 
 use std::collections::BTreeMap;
 
@@ -16,20 +15,20 @@ use todc_utils::{
 use super::{Findings, ViolationKind};
 use crate::support::history::{Act, Call, History, Outcome, Tick};
 
-/// Where the keys are that are checked.
+/// The prefix of the checked keys.
 pub(crate) const PREFIX: &str = "r/";
 
-/// A call of one key, with its answer.
+/// A call on one key, with its result.
 #[derive(Debug, Clone)]
 enum Operation {
     Write(String),
-    /// What was found and whether it was replaced; `None` when the outcome is not known.
+    /// The result is `Ok` if swapped, `Err` with the actual value if not, and `None` if unknown.
     Swap {
         expect: Option<String>,
         value: String,
         result: Option<Result<(), Option<String>>>,
     },
-    /// What was there; `None` when the outcome is not known.
+    /// The result is the previous value, or `None` if unknown.
     Delete {
         result: Option<Option<String>>,
     },
@@ -75,9 +74,9 @@ pub(crate) fn check(history: &History, findings: &mut Findings) {
         let mut end = call.end;
         if let (Outcome::Unknown, Some(value)) = (&call.outcome, call.value()) {
             match seen.get(value.as_bytes()) {
-                // Somebody saw it, so it happened before that.
+                // The value was observed, so the write took effect by then.
                 Some(tick) => end = *tick,
-                // Nobody ever did. If it happened all the same, a read will not fit.
+                // Never observed. If it took effect anyway, a read will fail the check.
                 None => continue,
             }
         }
@@ -92,7 +91,7 @@ pub(crate) fn check(history: &History, findings: &mut Findings) {
     }
 }
 
-/// A call of one key, and when.
+/// An operation with its invocation and completion times.
 #[derive(Debug)]
 struct Timed {
     begin: Tick,
@@ -100,8 +99,8 @@ struct Timed {
     operation: Operation,
 }
 
-/// Which values were written for certain, and by when. This keeps the search short: calls
-/// of unknown outcome that go on for ever double it each.
+/// Maps written values to when they were observed. This keeps the search short: each call that never
+/// completes doubles it.
 fn values_seen(history: &History) -> BTreeMap<&[u8], Tick> {
     let reported = history
         .revisions
@@ -110,8 +109,8 @@ fn values_seen(history: &History) -> BTreeMap<&[u8], Tick> {
     reported.map(|(tick, event)| (event.kv.value.as_ref(), tick)).collect()
 }
 
-/// What a call did to the keys that are checked. Refused calls did nothing; reads of the
-/// past and serializable ones promise less.
+/// A call's operations on the checked keys. Skips rejected calls, which have no effect, and historical and
+/// serializable reads, which are not linearizable.
 fn operations(call: &Call) -> Vec<(&str, Operation)> {
     if matches!(call.outcome, Outcome::Refused(_)) {
         return Vec::new();
@@ -143,8 +142,8 @@ fn seen(call: &Call) -> Option<String> {
     seen.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
 }
 
-/// Each call is a process of its own. One that nobody saw end goes on for ever, and so may
-/// come last, where it does not matter whether it happened.
+/// Models each call as its own process. A call that never completed may be ordered last, where it does not
+/// matter whether it took effect.
 fn actions(operations: &[Timed]) -> Actions<Operation> {
     let mut actions: Vec<(Tick, bool, usize)> = Vec::new();
     for (process, timed) in operations.iter().enumerate() {

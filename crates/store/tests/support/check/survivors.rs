@@ -1,5 +1,4 @@
-//! Members after everything healed: all hold the same, which is the newest revision of the
-//! store's own account.
+//! Checks that, once faults have healed, all members hold the state of the latest observed revision.
 
 use super::{Findings, Truth, ViolationKind};
 use crate::support::history::History;

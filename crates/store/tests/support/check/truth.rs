@@ -1,5 +1,5 @@
-//! The store's own account: every revision with its changes. It must be without gaps, and
-//! each key's marks must follow from its past; then it says what was there at any revision.
+//! Reconstructs the state at every revision from the observed events. Revisions must have no gaps, and each
+//! key's metadata must follow from its previous version.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use coracle_store::{Event, EventKind, KeyRange, KeyValue};
 use super::{Findings, ViolationKind};
 use crate::support::history::History;
 
-/// What the store held, by key.
+/// The store's contents at one revision.
 pub(crate) type Keyspace = BTreeMap<Bytes, KeyValue>;
 
-/// What was there at each revision.
+/// The reconstructed state at each revision.
 pub(crate) struct Truth {
     /// At index `n`, the state at revision `n + 1`.
     states: Vec<Keyspace>,
@@ -58,7 +58,7 @@ impl Truth {
         (1..=self.newest()).contains(&revision)
     }
 
-    /// What was there at a revision, or at the nearest that exists.
+    /// The state at a revision, clamped to those that exist.
     pub(crate) fn at(&self, revision: i64) -> &Keyspace {
         &self.states[(revision.clamp(1, self.newest()) - 1) as usize]
     }

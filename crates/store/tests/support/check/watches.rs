@@ -1,5 +1,4 @@
-//! Watches: every matching change of the store's own account, once, in order, from where
-//! the watch began.
+//! Checks that each watch delivers every matching event exactly once and in order, from its start.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +36,7 @@ fn shown(watch: &Watch) -> String {
     format!("{:?} [{}]", watch.range, revisions.join(" "))
 }
 
-/// All revisions that match, with what the watch should say of them.
+/// The events that match the watch, by revision.
 fn expected(history: &History, watch: &Watch) -> BTreeMap<i64, Vec<Event>> {
     let matching = history.revisions.iter().map(|(revision, reported)| {
         let events = reported.events.iter().filter(|event| watch.range.contains(&event.kv.key));
@@ -51,7 +50,7 @@ fn check_watch(
     expected: &BTreeMap<i64, Vec<Event>>,
     begins: &BTreeMap<i64, Tick>,
 ) -> Result<(), (ViolationKind, String)> {
-    // The next revision that must be told, once it is certain where the watch began.
+    // The next revision to deliver, once the watch's start is known.
     let mut next = (watch.start > 0).then_some(watch.start);
     for (_, item) in &watch.items {
         let (Item::Events { revision, .. } | Item::Progress { revision }) = item;
@@ -90,8 +89,7 @@ fn check_watch(
     }
 }
 
-/// A watch from now on may begin anywhere before the first write that was asked for after
-/// the store said that it watches.
+/// A watch from now on may start anywhere before the first write invoked after it was created.
 fn first_due(
     watch: &Watch,
     expected: &BTreeMap<i64, Vec<Event>>,

@@ -1,7 +1,7 @@
 //! The cluster roles of kube-controller-manager's controllers, in the form of [`super::roles`].
 //!
-//! Each is bound to the ServiceAccount of its name in `kube-system`, so that a real controller manager,
-//! or one controller that runs alone, has its rights here. Coracle's own controllers do not use them.
+//! Each is bound to the `kube-system` ServiceAccount of the same name, so that an upstream controller manager
+//! or a standalone controller works here. Coracle's own controllers do not use them.
 
 /// Name after `system:controller:`, and rules.
 pub(super) const CONTROLLERS: &[(&str, &str)] = &[

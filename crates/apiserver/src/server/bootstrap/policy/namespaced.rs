@@ -1,7 +1,7 @@
-//! The default roles of single namespaces and who has them, in the form of [`super::roles`].
+//! The default namespaced roles and bindings, in the format of [`super::roles`].
 //!
-//! They are for components that look at one namespace only: extension servers that ask whom to trust,
-//! controllers of bootstrap tokens, those that elect a leader, and nodes that report load.
+//! They are for extension servers reading their authentication settings, bootstrap token controllers, leader
+//! election, and nodes that report load.
 
 use coracle_plan::rbac::GROUP;
 
@@ -97,7 +97,7 @@ const BINDINGS: &[Binding] = &[
     ),
 ];
 
-/// Everything, ready to be written.
+/// All default Roles and RoleBindings.
 pub(super) fn desired_objects() -> Vec<RequiredObject> {
     let mut all = Vec::new();
     for (namespace, name, text) in ROLES {

@@ -1,10 +1,9 @@
-//! The rules of the default cluster roles, as a table that reads like RBAC is spoken.
+//! The rules of the default cluster roles, as a text table.
 //!
-//! One rule per line: `verbs | groups | resources`, with `| names` where a rule is for some objects
-//! only, or `verbs | paths` for paths that are no resources. `core` is the core group, and the line
-//! `events` stands for the right to record them. Names and rules, and their order, follow
-//! kube-apiserver's, since people read and compare them; what Coracle's own components need beyond
-//! that is in roles called `system:coracle:…`.
+//! One rule per line: `verbs | groups | resources`, optionally followed by `| names`, or `verbs | paths` for
+//! non-resource URLs. `core` is the core group, and the line `events` is shorthand for permission to record
+//! events. Names, rules and order follow kube-apiserver's, for easy comparison. Extra permissions for
+//! Coracle's components are in `system:coracle:…` roles.
 
 use coracle_plan::rbac::{Rule, aggregate};
 
@@ -77,20 +76,20 @@ pub(super) const CLUSTER_ROLES: &[Role] = &[
     ("system:kube-scheduler", None, SCHEDULER),
     ("system:kube-controller-manager", None, CONTROLLER_MANAGER),
     ("system:coracle:master-joiner", None, "post | /coracle/v1/masters"),
-    // Everybody has it: the request itself proves a node whose certificate has expired.
+    // Granted to anonymous users: the request itself authenticates a node whose certificate has expired.
     ("system:coracle:node-returner", None, "post | /coracle/v1/node-certificates"),
     ("system:coracle:controllers", None, CORACLE_CONTROLLERS),
-    // Beside `system:node`, what a node may do with what is its own: volumes are folders of nodes here.
+    // Extends `system:node` for a node's own objects: volumes here are directories on nodes.
     ("system:coracle:node", None, "get list patch watch | core | persistentvolumes"),
-    // Beside `system:node-proxier`, what a proxy holds its node's pods to, and whom that is about.
+    // Extends `system:node-proxier` with what a proxy needs to enforce NetworkPolicies.
     (
         "system:coracle:network-policies",
         None,
         "list watch | core | namespaces pods\nlist watch | networking.k8s.io | networkpolicies",
     ),
-    // What a gateway routes by. Of Secrets it reads only the copies in its own namespace.
+    // A gateway's routing configuration. It reads only the copies of Secrets in its own namespace.
     ("system:coracle:gateway", None, GATEWAY),
-    // The proxy of a worker acts as itself, not as the node, which may not read of others.
+    // A worker's proxy impersonates `system:kube-proxy`, since a node may not read other nodes' objects.
     ("system:coracle:node-proxy", None, "impersonate | core | users | system:kube-proxy"),
     (
         "system:coracle:selfnodeserver",
@@ -253,8 +252,8 @@ const CONTROLLER_MANAGER: &str = "\
     list watch | * | *
     create | core | serviceaccounts/token";
 
-/// Coracle's controllers run as one user: the garbage collector and the deletion of namespaces need
-/// nearly everything but the right to make things.
+/// Coracle's controllers run as one user. Garbage collection and namespace deletion need nearly every verb
+/// except `create`.
 const CORACLE_CONTROLLERS: &str = "\
     delete deletecollection get list patch update watch | * | *
     create | core | configmaps endpoints persistentvolumeclaims persistentvolumes pods serviceaccounts
@@ -271,8 +270,8 @@ const CORACLE_CONTROLLERS: &str = "\
     create escalate | rbac.authorization.k8s.io | clusterroles
     approve sign | certificates.k8s.io | signers";
 
-/// The aggregated roles, each with the role that it is itself labelled for and its rules, in the
-/// order in which the controller of such roles would gather them.
+/// The aggregated roles: name, the role it aggregates into, and its rules in the aggregation controller's
+/// order.
 pub(super) fn aggregated() -> [(&'static str, Option<&'static str>, Vec<Rule>); 3] {
     let labelled = |target: &str| -> Vec<Rule> {
         CLUSTER_ROLES
@@ -287,7 +286,7 @@ pub(super) fn aggregated() -> [(&'static str, Option<&'static str>, Vec<Rule>); 
     [("admin", None, admin), ("edit", Some("admin"), edit), ("view", Some("edit"), view)]
 }
 
-/// Reads the table's text.
+/// Parses rules from the table format.
 pub(super) fn rules(text: &str) -> Vec<Rule> {
     let words = |part: &str| -> Vec<String> { part.split_whitespace().map(str::to_owned).collect() };
     text.lines()

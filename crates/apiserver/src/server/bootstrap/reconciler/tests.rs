@@ -1,4 +1,4 @@
-//! What is kept up comes back, and what is a user's stays.
+//! Maintained objects are restored, and user-owned changes are kept.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::{loopback, registry};
 
-/// How long a watch may take to tell of a change.
+/// How long to wait for a drift notification.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn cluster() -> (Registry, Reconciler, Masters) {
@@ -23,7 +23,7 @@ async fn cluster() -> (Registry, Reconciler, Masters) {
     (registry, reconciler, masters)
 }
 
-/// Each object's place and version.
+/// Each object's name and resourceVersion.
 async fn versions(registry: &Registry, reconciler: &Reconciler) -> Vec<(String, Value)> {
     let mut versions = Vec::new();
     for maintained in reconciler.objects.iter().chain(&reconciler.endpoints) {
@@ -70,7 +70,7 @@ async fn what_is_deleted_is_told_of_and_comes_back() {
         loopback::delete(&registry, at).await.unwrap();
         let mut back = loopback::get(&registry, at).await;
         assert_eq!(back.as_ref().unwrap_err().code, 404, "{at:?}");
-        // What the last round wrote may be told of first.
+        // The previous round's own writes may be reported first.
         while back.is_err() {
             tokio::time::timeout(WATCH_TIMEOUT, reconciler.drifted()).await.unwrap();
             reconciler.reconcile(&registry, &masters).await.unwrap();

@@ -1,8 +1,7 @@
-//! Rewrites the links of an HTML page while it passes by.
+//! Rewrites the links of an HTML page as it streams.
 //!
-//! A tokenizer that knows as much of HTML as it takes to tell attributes from everything else: tags, quotes,
-//! comments, and elements whose content is text. It holds back the beginning of a link at most; everything else
-//! goes out as it came, byte by byte.
+//! A minimal tokenizer that recognises just enough to find attributes: tags, quotes, comments and raw text
+//! elements. It buffers at most the start of a link; all other bytes pass through unchanged.
 
 use super::links::Links;
 
@@ -42,7 +41,7 @@ const NAME_BYTES_MAX: usize = 16;
 /// How much of a link may come before its path: scheme and host, in bytes.
 const ORIGIN_BYTES_MAX: usize = 512;
 
-/// Where in a page the rewriter is.
+/// The tokenizer state.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum State {
     Content,
@@ -62,7 +61,7 @@ enum State {
     BeforeValue,
     /// In a value that ends with this byte, or without quotes with a space or `>`.
     Value(Option<u8>),
-    /// In an element whose content is text, after so much of its end tag.
+    /// In a raw text element, with this many bytes of its end tag matched.
     Text(usize),
 }
 
@@ -70,20 +69,20 @@ enum State {
 pub(super) struct Rewriter {
     links: Links,
     state: State,
-    /// The element whose tag this is, and its attribute, in lower case.
+    /// The current element and attribute names, in lower case.
     element: Vec<u8>,
     attribute: Vec<u8>,
-    /// The beginning of a link that cannot be judged yet.
+    /// The buffered start of a link.
     pending_link: Option<Vec<u8>>,
 }
 
 impl Rewriter {
-    /// For a page that begins now.
+    /// Creates a rewriter for a new page.
     pub(super) fn new(links: Links) -> Self {
         Self { links, state: State::Content, element: Vec::new(), attribute: Vec::new(), pending_link: None }
     }
 
-    /// Takes the next part of the page and adds what can go out to `out`.
+    /// Consumes the next chunk and appends the output to `out`.
     pub(super) fn write(&mut self, page: &[u8], out: &mut Vec<u8>) {
         for &byte in page {
             let (before, next) = (self.state, self.next(byte));
@@ -112,15 +111,15 @@ impl Rewriter {
         }
     }
 
-    /// Adds what was held back at the end of the page.
+    /// Flushes any buffered link at the end of the page.
     pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
         self.flush_link(out);
     }
 
-    /// Lets the beginning of a link go, rewritten if it has to be.
+    /// Writes out the buffered link, rewritten if necessary.
     fn flush_link(&mut self, out: &mut Vec<u8>) {
         let Some(link) = self.pending_link.take() else { return };
-        // Bytes that are no text, or part of a character at the end, are not in front of a path.
+        // Only the valid UTF-8 prefix matters: invalid or split characters do not precede a path.
         let readable = match std::str::from_utf8(&link) {
             Ok(text) => text,
             Err(error) => std::str::from_utf8(&link[..error.valid_up_to()]).unwrap_or_default(),
@@ -197,7 +196,7 @@ impl Rewriter {
         }
     }
 
-    /// The state after a byte of an element's text, of whose end tag `matched` bytes were there.
+    /// The state after a byte of raw text, with `matched` bytes of the end tag seen.
     fn text(&self, matched: usize, byte: u8) -> State {
         let expected = match matched {
             0 => b'<',
@@ -217,7 +216,7 @@ impl Rewriter {
         State::Text(usize::from(byte == b'<'))
     }
 
-    /// Room for a value that begins now, if it is a link.
+    /// An empty buffer if the current attribute holds a link.
     fn link_buffer(&self) -> Option<Vec<u8>> {
         let attributes = LINKS.iter().find(|(element, _)| element.as_bytes() == self.element);
         let is_link =
@@ -226,7 +225,7 @@ impl Rewriter {
     }
 }
 
-/// Adds a byte to a name, in lower case, as long as it may be one that is looked for.
+/// Appends a lower-cased byte, unless the name is already too long to match.
 fn push_name_byte(name: &mut Vec<u8>, byte: u8) {
     if name.len() <= NAME_BYTES_MAX {
         name.push(byte.to_ascii_lowercase());
@@ -237,7 +236,7 @@ fn push_name_byte(name: &mut Vec<u8>, byte: u8) {
 mod tests {
     use super::*;
 
-    /// The page after it came in parts of so many bytes.
+    /// Rewrites a page fed in chunks of `part` bytes.
     fn rewritten(page: &str, part: usize) -> String {
         let mut rewriter = Rewriter::new(Links { prefix: "/P".into(), ..Links::default() });
         let mut out = Vec::new();

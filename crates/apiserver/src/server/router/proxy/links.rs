@@ -1,9 +1,9 @@
-//! Where links lead that a proxied server gives: those to itself have to go through the proxy too.
+//! Rewrites a backend's links to itself so that they go through the proxy.
 
-/// What is known of a proxied request, to tell links to its server from others.
+/// The request details needed to recognise links to the backend.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Links {
-    /// Path of the proxy, before what the server sees of it.
+    /// The proxy's path prefix, which the backend does not see.
     pub(super) prefix: String,
     /// Host and port by which the client reached the API server.
     pub(super) client_host: String,
@@ -12,9 +12,8 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// The link through the proxy; `None` for one that is right as it is: it leads to another host, is relative to
-    /// the page, or goes through the proxy already. The beginning of a link is enough, as long as its path begins
-    /// in it; what follows stays as it is.
+    /// Rewrites a link. `None` if it needs no change: it points to another host, is page-relative, or already
+    /// goes through the proxy. `link` may be truncated after the start of its path.
     pub(super) fn through_proxy(&self, link: &str) -> Option<String> {
         let scheme = link.split_once(':').map(|(scheme, _)| scheme).filter(|scheme| is_scheme(scheme));
         let rest = scheme.map_or(link, |scheme| &link[scheme.len() + 1..]);

@@ -1,5 +1,5 @@
-//! The answer of a proxied server as its client has to see it: links lead through the proxy, in headers and in
-//! HTML pages. Pages are rewritten while they pass by, compressed ones too; other bodies stay as they are.
+//! Rewrites links in a proxied response's headers and HTML. Pages, including gzipped ones, are rewritten as
+//! they stream; other bodies are untouched.
 
 use std::io::{self, Write};
 use std::pin::Pin;
@@ -20,20 +20,20 @@ use http_body::{Body as _, Frame};
 use super::html::Rewriter;
 use super::links::Links;
 
-/// What a server says of pages of other sites is about itself, not about the API server.
+/// The backend's CORS headers, which must not apply to the API server's origin.
 const CORS_HEADERS: [HeaderName; 4] = [
     ACCESS_CONTROL_ALLOW_CREDENTIALS,
     ACCESS_CONTROL_ALLOW_HEADERS,
     ACCESS_CONTROL_ALLOW_METHODS,
     ACCESS_CONTROL_ALLOW_ORIGIN,
 ];
-/// Pages of up to this length, in bytes, are rewritten before the answer begins, so that it can say its new
-/// length. Longer ones, and those that do not say theirs, have none then.
+/// Pages up to this length are buffered, so that they keep a `Content-Length`. Longer ones, and those of
+/// unknown length, are streamed without it.
 const BUFFERED_BYTES_MAX: u64 = 64 * 1024;
-/// Compressed bytes that are unpacked at a time, so that a small part cannot become more than some 4 MiB.
+/// Compressed bytes inflated per step, which bounds the output to about 4 MiB.
 const INFLATE_STEP_BYTES: usize = 4 * 1024;
 
-/// Rewrites an answer.
+/// Rewrites a response.
 pub(super) async fn rewrite(mut response: Response<Body>, links: Links) -> Response<Body> {
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         return response;
@@ -79,7 +79,7 @@ pub(super) async fn rewrite(mut response: Response<Body>, links: Links) -> Respo
     }
 }
 
-/// Whether a page is compressed; `None` for what is no page, or compressed in another way than gzip.
+/// Whether an HTML page is gzipped; `None` for other content types or encodings.
 fn page_encoding(headers: &HeaderMap) -> Option<bool> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let kind = text(CONTENT_TYPE).split(';').next().unwrap_or_default().trim();
@@ -91,7 +91,7 @@ fn page_encoding(headers: &HeaderMap) -> Option<bool> {
     }
 }
 
-/// Unpacks a page and packs it again.
+/// Decompresses a page and recompresses it.
 struct GzipCodec {
     decoder: MultiGzDecoder<Vec<u8>>,
     encoder: GzEncoder<Vec<u8>>,
@@ -106,18 +106,18 @@ impl GzipCodec {
     }
 }
 
-/// A page on its way.
+/// A body that is rewritten as it streams.
 struct Page {
     body: Body,
     gzip: Option<GzipCodec>,
     rewriter: Rewriter,
-    /// Came, and is to be looked at.
+    /// Input that is not yet processed.
     pending: Bytes,
     is_done: bool,
 }
 
 impl Page {
-    /// Rewrites some of what came.
+    /// Rewrites some of the pending input.
     fn advance(&mut self) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
         match &mut self.gzip {
@@ -136,7 +136,7 @@ impl Page {
         Ok(out)
     }
 
-    /// What is left when the page has ended.
+    /// Returns the remaining output at the end of the page.
     fn finish(&mut self) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
         if let Some(gzip) = &mut self.gzip {
@@ -168,7 +168,7 @@ impl http_body::Body for Page {
                 return Poll::Ready(None);
             } else {
                 match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
-                    // Trailers are about the body as it was.
+                    // Drop trailers, which describe the original body.
                     Some(Ok(frame)) => {
                         self.pending = frame.into_data().unwrap_or_default();
                         continue;

@@ -1,5 +1,5 @@
-//! Keeps what pods, nodes and extension servers answer out of this server's origin, which is the console's: a
-//! script there could read the token of whoever is signed in.
+//! Isolates responses of pods, nodes and extension servers from this server's origin. The console shares that
+//! origin, so a script there could read the signed-in user's token.
 
 use axum::body::Body;
 use coracle_api::status::Status;
@@ -18,8 +18,8 @@ const ORIGIN_WIDE: [HeaderName; 5] = [
     HeaderName::from_static("nel"),
 ];
 
-/// Refuses code to a page of this origin, whose policy allows all that comes from `'self'`. Requests of a sandboxed
-/// page are cross-site (Fetch Metadata).
+/// Rejects same-origin requests for scripts, styles and workers, since this origin's CSP trusts `'self'`. A
+/// sandboxed page's requests are cross-site (Fetch Metadata).
 pub(super) fn reject_same_origin_code(parts: &Parts) -> Result<(), Status> {
     let header = |name| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let destination = header("sec-fetch-dest");
@@ -34,7 +34,7 @@ pub(super) fn reject_same_origin_code(parts: &Parts) -> Result<(), Status> {
     Ok(())
 }
 
-/// The answer in a sandbox. A policy of its own stays: browsers enforce both.
+/// Adds the sandbox CSP and strips origin-wide headers. The backend's own CSP stays; browsers enforce both.
 pub(super) fn confine(mut response: Response<Body>) -> Response<Body> {
     let headers = response.headers_mut();
     for name in ORIGIN_WIDE {

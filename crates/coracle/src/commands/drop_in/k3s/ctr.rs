@@ -1,4 +1,4 @@
-//! `ctr images import` and `ls`, by which users of k3s give it images: `coracle image` under containerd's words.
+//! `ctr images import` and `ls`, which k3s users load images with, mapped to `coracle image`.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::commands::drop_in::flags::IgnoredFlags;
 use crate::commands::{block_on, image};
 use crate::logs;
 
-/// There is one store of images, and of an image it takes what is WebAssembly.
+/// There is only one image store, and it always selects the WebAssembly platform.
 const IGNORED: IgnoredFlags = IgnoredFlags {
     switches: "all-platforms digests local no-unpack",
     with_value: "address platform snapshotter",
@@ -52,7 +52,7 @@ pub(in crate::commands::drop_in) fn run(arguments: &[OsString]) -> Result<()> {
     let mut spooled = None;
     let command = match command {
         Images::Import { file } if file == Path::new("-") => {
-            // An archive is read out of order.
+            // Reading an archive requires seeking, so spool stdin to a file.
             let file = spooled.insert(tempfile::NamedTempFile::new().context("no room for the archive")?);
             std::io::copy(&mut std::io::stdin(), file)?;
             ImageCommand::Load { file: file.path().to_owned(), reference: None }

@@ -1,5 +1,5 @@
-//! k3s's folder of manifests: each file is applied when it appears or changes, and again until that succeeds, since
-//! it may need a kind or a namespace of another file. Nothing is ever deleted.
+//! k3s's auto-deploy manifest directory. Each file is applied when it appears or changes, and retried until
+//! it succeeds, since it may depend on a CRD or namespace from another file. Objects are never deleted.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -10,23 +10,23 @@ use crate::manifest;
 
 /// How often the folder is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Most levels of folders below it; deeper files are not seen.
+/// Maximum subdirectory depth; deeper files are ignored.
 const DEPTH_MAX: usize = 8;
 
-/// The folder, and what came of its files.
+/// The manifest directory and the last outcome for each file.
 pub(super) struct Manifests {
     client: kube::Client,
     dir: PathBuf,
-    /// Names of files and folders, without endings, that are left out.
+    /// Names of files and directories to skip, without extensions.
     disabled: Vec<String>,
     outcomes: HashMap<PathBuf, Outcome>,
 }
 
 #[derive(PartialEq)]
 enum Outcome {
-    /// It was applied when it had this time and length.
+    /// Applied at this modification time and length.
     Applied(SystemTime, u64),
-    /// It failed so, which is in the log.
+    /// Failed with this error, which has been logged.
     Failed(String),
 }
 
@@ -35,7 +35,7 @@ impl Manifests {
         Self { client, dir, disabled, outcomes: HashMap::new() }
     }
 
-    /// Goes on applying what changes.
+    /// Polls the directory forever, applying changes.
     pub(super) async fn watch(&mut self) -> Infallible {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -43,7 +43,7 @@ impl Manifests {
         }
     }
 
-    /// Applies what is not applied as it is now, in the order of the names.
+    /// Applies new, changed and previously failed files in name order.
     pub(super) async fn apply_changed(&mut self) {
         let mut before = std::mem::take(&mut self.outcomes);
         for file in self.files(&self.dir, DEPTH_MAX) {
@@ -65,7 +65,8 @@ impl Manifests {
         }
     }
 
-    /// Tries every document, since an earlier one may need a later one; the error is the first.
+    /// Applies every document even after a failure, since an earlier one may depend on a later one. Returns
+    /// the first error.
     async fn apply(&self, file: &Path) -> Result<(), manifest::Error> {
         let mut outcome = Ok(());
         for document in manifest::read(file)? {

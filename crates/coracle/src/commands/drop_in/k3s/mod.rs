@@ -1,5 +1,5 @@
-//! `k3s server`, as Testcontainers starts it: a cluster of one node, with k3s's paths and the log line that is
-//! waited for. `CORACLE_K3S_ROOT` names a directory that stands for `/`.
+//! A drop-in `k3s server` for Testcontainers: a single-node cluster with k3s's paths and readiness log line.
+//! `CORACLE_K3S_ROOT` replaces `/` as the root directory.
 
 pub(super) mod ctr;
 mod manifests;
@@ -23,18 +23,18 @@ use crate::progress::Progress;
 use crate::server::Server;
 use manifests::Manifests;
 
-/// What Testcontainers waits for, in every language.
+/// The log line that all Testcontainers implementations wait for.
 const READY_LINE: &str = "Node controller sync successful";
 const KUBECONFIG: &str = "etc/rancher/k3s/k3s.yaml";
 const MANIFESTS: &str = "var/lib/rancher/k3s/server/manifests";
 /// Coracle's data directory.
 const DATA_DIR: &str = "var/lib/rancher/k3s/coracle";
 
-/// Components of k3s, and the controllers that do their work here.
+/// k3s components and the equivalent Coracle controllers.
 const COMPONENTS: [(&str, &str); 3] =
     [("servicelb", "service-lb"), ("local-storage", "local-path"), ("metrics-server", "metrics-api")];
 
-/// What is about Linux containers, or about parts of k3s that are not here.
+/// Flags for Linux containers, or for k3s components that Coracle lacks.
 const IGNORED: IgnoredFlags = IgnoredFlags {
     switches: "cluster-init disable-cloud-controller disable-helm-controller disable-network-policy
         prefer-bundled-bin rootless secrets-encryption",
@@ -80,7 +80,7 @@ struct ServerFlags {
     debug: bool,
 }
 
-/// Whether arguments of `coracle` are those of k3s: `server` with a flag that Testcontainers always gives, and that
+/// Whether the arguments are meant for k3s: `server` with a flag that Testcontainers always passes and
 /// `coracle server` does not have.
 pub(super) fn matches_arguments(arguments: &[OsString]) -> bool {
     let mut names =
@@ -99,7 +99,8 @@ pub(super) fn run(arguments: &[OsString]) -> Result<()> {
     block_on(serve(flags))
 }
 
-/// `cat FILE…`, by which Testcontainers for Python reads the kubeconfig from an image that has nothing but us.
+/// `cat FILE…`. Testcontainers for Python reads the kubeconfig with it, and the image contains no other
+/// binary.
 pub(super) fn cat(files: &[OsString]) -> Result<()> {
     for file in files {
         let copied =
@@ -162,7 +163,7 @@ fn default_route_address() -> Option<Ipv4Addr> {
     }
 }
 
-/// Everything in it is called `default`: Testcontainers for Java selects that context.
+/// Cluster, user and context are all named `default`, the context that Testcontainers for Java selects.
 fn write_kubeconfig(flags: &ServerFlags, server: &Server) -> Result<()> {
     let credential = &server.pki().issue(&CertRequest::client("system:admin", Some("system:masters")))?;
     let (ca_pem, name) = (server.pki().ca_pem(), "default");

@@ -1,4 +1,4 @@
-//! `--oidc-*` and `--anonymous-auth`, said as the `AuthenticationConfiguration` that replaces them.
+//! Translates `--oidc-*` and `--anonymous-auth` into an `AuthenticationConfiguration`.
 
 use std::path::PathBuf;
 
@@ -39,8 +39,8 @@ pub(super) struct OidcFlags {
     required_claims: Vec<String>,
 }
 
-/// Adds what the flags say to the text of `--authentication-config`, whose own word on anonymous requests stands.
-/// Health stays open to all: envtest waits for it without credentials.
+/// Merges the flags into the text of `--authentication-config`, whose `anonymous` setting takes precedence.
+/// Health endpoints stay open, since envtest polls them without credentials.
 pub(super) fn configuration(
     configured: Option<&str>,
     oidc: &OidcFlags,

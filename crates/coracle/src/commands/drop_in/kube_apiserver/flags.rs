@@ -1,5 +1,5 @@
-//! The flags of kube-apiserver that have an effect, and what they make of a master. Defaults are kube-apiserver's,
-//! but for the address, which is loopback.
+//! The supported kube-apiserver flags and their translation into master settings. Defaults match
+//! kube-apiserver's, except that the address is loopback.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
@@ -19,9 +19,9 @@ use crate::logs;
 use crate::overrides::Overrides;
 use crate::store::Datastore;
 
-/// The plugin that Coracle runs by default, and kube-apiserver only when asked to.
+/// Enabled by default in Coracle, but opt-in in kube-apiserver.
 const NODE_RESTRICTION: &str = "NodeRestriction";
-/// Requests at a time where a flag asks for no limit: the connections' limit is met first.
+/// The in-flight limit used for "unlimited"; the connection limit is reached first.
 const IN_FLIGHT_UNLIMITED: usize = 1_000_000;
 
 /// Coracle's API server in the place of kube-apiserver, for envtest.
@@ -126,12 +126,12 @@ enum Mode {
 }
 
 impl Flags {
-    /// Starts logging as the flags say.
+    /// Initialises logging from the flags.
     pub(super) fn start_logging(&self) {
         logs::init(if self.verbosity >= 4 { 2 } else { self.verbosity.min(1) }, self.logging_format);
     }
 
-    /// The etcd.
+    /// The etcd connection settings.
     pub(super) fn datastore(&self) -> Datastore {
         Datastore {
             endpoints: self.etcd_servers.clone(),
@@ -141,7 +141,7 @@ impl Flags {
         }
     }
 
-    /// The flags that `coracle server` has as well.
+    /// Validates and returns the flags shared with `coracle server`.
     pub(super) fn security(&self) -> Result<SecurityArgs> {
         ensure!(
             self.authorization_mode.contains(&Mode::Webhook)
@@ -151,7 +151,7 @@ impl Flags {
         Ok(self.security.clone())
     }
 
-    /// The other flags, for a master without controllers and nodes.
+    /// Converts the remaining flags to overrides for a master without controllers or nodes.
     pub(super) fn overrides(&self) -> Result<Overrides> {
         if self.authorization_config.is_some() {
             bail!("--authorization-config is not supported: use --authorization-mode");
@@ -161,7 +161,7 @@ impl Flags {
             always_allow || self.authorization_mode.contains(&Mode::Rbac),
             "--authorization-mode needs RBAC or AlwaysAllow among its modes"
         );
-        // Else everybody who reaches the port were an administrator.
+        // With `AlwaysAllow`, anonymous access would make anyone who reaches the port an administrator.
         let allows_anonymous = self.anonymous_auth != Some(false) && !always_allow;
         let configured = self.security.authentication_config.as_deref().map(read).transpose()?;
         Ok(Overrides {

@@ -1,5 +1,5 @@
-//! The flags of kube-apiserver 1.36, hidden and deprecated ones among them, that have no effect here. With those of
-//! [`super::flags`] they are all that it has.
+//! The ignored flags of kube-apiserver 1.36, including hidden and deprecated ones. Together with
+//! [`super::flags`] they cover all of its flags.
 
 use crate::commands::drop_in::flags::IgnoredFlags;
 

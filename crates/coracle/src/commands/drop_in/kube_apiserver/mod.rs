@@ -1,9 +1,9 @@
-//! `kube-apiserver`, as envtest starts it: an API server over an etcd, with controllers and nodes only if the
-//! environment asks for them.
+//! A drop-in `kube-apiserver` for envtest: an API server backed by etcd. Environment variables enable
+//! controllers and nodes.
 //!
-//! envtest's certificate names the loopback address alone, and its authority is in no file, so pods could not verify
-//! it. Hence there are two listeners: `--secure-port` with envtest's certificate, and one on a free port of loopback
-//! with the cluster's own, through which pods and nodes come.
+//! Pods cannot verify envtest's certificate: it covers only loopback, and its CA is not written to a file. So
+//! there are two listeners: `--secure-port` with envtest's certificate, and a free loopback port with the
+//! cluster's own, for pods and nodes.
 
 mod authentication;
 mod flags;
@@ -27,9 +27,9 @@ use crate::progress::Progress;
 use crate::server::SERVICE_CIDR;
 use flags::Flags;
 
-/// Most nodes, as for `coracle up`.
+/// Maximum number of nodes, as for `coracle up`.
 const NODES_MAX: u16 = 100;
-/// Without these a node gets no addresses for pods, and stays tainted.
+/// Without these controllers a node gets no pod CIDR and stays tainted.
 const NODE_CONTROLLERS: &str = "node-ipam,node-lifecycle";
 
 pub(super) fn run(arguments: &[OsString]) -> Result<()> {
@@ -48,7 +48,7 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
     let addresses = (config.agents > 0).then(LoopbackBlock::reserve).transpose()?;
     config.node_ip = addresses.as_ref().map_or(config.node_ip, LoopbackBlock::first);
     let (client_ca_pem, tls_policy) = (config.overrides.client_ca_pem.clone(), config.security.tls());
-    // Bound now and served last: envtest's probe waits in the queue until all is ready.
+    // Bind now but accept last, so that envtest's probe waits in the backlog until the cluster is ready.
     let listener = TcpListener::bind((flags.bind_address, flags.secure_port))
         .await
         .with_context(|| format!("cannot listen on port {} of {}", flags.secure_port, flags.bind_address))?;
@@ -65,7 +65,7 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
         let authorities = format!("{}{client_ca_pem}", server.pki().ca_pem());
         let tls = tls::server_as(&identity, Some(&authorities), &tls_policy).context("--client-ca-file")?;
         println!("API server: https://{}", listener.local_addr()?);
-        // It ends with the API server.
+        // The task stops with the API server.
         tokio::spawn(server.api().serve_on(listener, Arc::new(tls)));
         tokio::select! {
             error = cluster.failed() => Err(error),
@@ -98,7 +98,7 @@ fn cluster_config(flags: &Flags) -> Result<ClusterConfig> {
     config.overrides.controllers = controllers.parse().context("CORACLE_CONTROLLERS")?;
     config.console.no_console = true;
     config.overrides.has_nodes = nodes > 0;
-    // It would install the kinds of the Gateway API, of which a test may bring another version.
+    // The gateway would install the Gateway API CRDs, and a test may bring a different version.
     config.gateway.is_disabled = true;
     if nodes > 0 {
         ensure!(
@@ -110,8 +110,8 @@ fn cluster_config(flags: &Flags) -> Result<ClusterConfig> {
     Ok(config)
 }
 
-/// The certificate of `--secure-port`. Where there is none, one is made and kept with its authority after it, so that
-/// clients can trust the file, as with kube-apiserver.
+/// Loads the certificate for `--secure-port`, or generates one. A generated certificate is saved with its CA
+/// appended, as kube-apiserver does, so that clients can use the file as a trust root.
 fn serving_credential(flags: &Flags, pki: &Pki) -> Result<Credential> {
     let cert = flags.tls_cert_file.clone().unwrap_or_else(|| flags.cert_dir.join("apiserver.crt"));
     let key = flags.tls_private_key_file.clone().unwrap_or_else(|| flags.cert_dir.join("apiserver.key"));

@@ -1,4 +1,4 @@
-//! Rules of pod specs that few pods come near, and what is made of the rarer fields.
+//! Tests of rarely used pod spec fields and their validation.
 
 use super::*;
 

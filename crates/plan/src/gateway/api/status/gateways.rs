@@ -17,10 +17,10 @@ use crate::gateway::api::parents::Parent;
 use crate::gateway::api::translation::Translation;
 use crate::gateway::nodes::GatewayNode;
 
-/// Addresses that a Gateway's status may have; of more nodes the least addresses are shown.
+/// Maximum addresses in a Gateway's status; the lowest are listed.
 const ADDRESSES_MAX: usize = 16;
 
-/// What the status of one Gateway or ListenerSet lacks.
+/// The status patch for one Gateway or ListenerSet, if it needs one.
 pub(super) fn parent_patch(
     translation: &Translation<'_>,
     index: usize,
@@ -57,7 +57,7 @@ pub(super) fn parent_patch(
     let mut conditions =
         vec![accepted, true_unless("Programmed", unprogrammed.as_ref()), resolved_refs(parent, &own)];
     conditions.extend(insecure_mode(parent.gateway));
-    // When a mistake is put right, no Gateway must get another's address.
+    // Keep the published address while the configuration is invalid, so that fixing it reassigns nothing.
     let addresses = if parent.keeps_published { Ok(published(parent.gateway).collect()) } else { addresses };
     let addresses = addresses.iter().flatten().take(ADDRESSES_MAX);
     let status = json!({
@@ -116,12 +116,12 @@ fn closed_port(listener: &ResolvedListener<'_>, parent: &Parent<'_>, nodes: &[Ga
     }
 }
 
-/// One that the Gateway asks for must be a node's, of its class's range, or a loopback address, which every node has.
+/// The addresses to publish. A requested one must be a node's, in the class's range, or loopback.
 fn addresses(parent: &Parent<'_>, nodes: &[GatewayNode]) -> Result<BTreeSet<IpAddr>, Fault> {
     if parent.addresses.is_empty() {
         return Err(Fault::new("AddressNotAssigned", "No address of the class's range is free"));
     }
-    // Also while no node is Ready: a Gateway keeps only what its status has.
+    // Pool addresses are published even while no node is Ready: the status is their only record.
     let is_in_range = |it: &IpAddr| parent.range.is_some_and(|range| range.contains(it));
     let is_node_address = |it: &IpAddr| nodes.iter().any(|node| node.address == *it || it.is_loopback());
     let mut addresses = BTreeSet::new();
@@ -160,7 +160,7 @@ fn insecure_mode(gateway: &Gateway) -> Option<Value> {
     Some(condition("InsecureFrontendValidationMode", true, "ConfigurationChanged", message))
 }
 
-/// The ListenerSets of a Gateway that have a listener that is served.
+/// Counts a Gateway's ListenerSets that have a served listener.
 fn attached_sets(translation: &Translation<'_>, gateway: &Parent<'_>) -> usize {
     let parents = translation.listeners.iter().filter(|it| it.is_served()).map(|it| it.parent);
     let is_its_set = |parent: &Parent<'_>| parent.set.is_some() && parent.shares_gateway_with(gateway);

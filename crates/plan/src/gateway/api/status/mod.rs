@@ -16,7 +16,7 @@ use crate::gateway::CONTROLLER;
 use crate::gateway::nodes::GatewayNode;
 pub use patch::{StatusPatch, plan};
 
-/// What a GatewayClass of ours reports, by the names of the conformance suite, in alphabetical order.
+/// Our GatewayClasses' `supportedFeatures`: the conformance suite's names, in alphabetical order.
 const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule Gateway \
     GatewayAddressEmpty GatewayBackendClientCertificate GatewayFrontendClientCertificateValidation \
     GatewayFrontendClientCertificateValidationInsecureFallback GatewayHTTPListenerIsolation \
@@ -35,7 +35,7 @@ const PARENTS_MAX: usize = 32;
 /// The same for a policy's `status.ancestors`.
 const ANCESTORS_MAX: usize = 16;
 
-/// What a GatewayClass lacks, if it is ours.
+/// The status patch for a GatewayClass, if it is ours and needs one.
 #[must_use]
 pub fn class_patch(class: &GatewayClass) -> Option<StatusPatch> {
     let features: Vec<_> = FEATURES.split(' ').map(|name| json!({ "name": name })).collect();
@@ -43,7 +43,7 @@ pub fn class_patch(class: &GatewayClass) -> Option<StatusPatch> {
     StatusPatch::owned(Kind::of::<GatewayClass>(), class, status).filter(|_| class.is_ours())
 }
 
-/// What Gateways, ListenerSets, routes and policies lack.
+/// The status patches needed for Gateways, ListenerSets, routes and policies.
 #[must_use]
 pub fn object_patches(translation: &Translation<'_>, nodes: &[GatewayNode]) -> Vec<StatusPatch> {
     let parents =

@@ -1,4 +1,4 @@
-//! From the status that an object should have to the write that gives it that, if one is needed.
+//! Turns a desired status into a patch, if it differs from the current one.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -8,13 +8,13 @@ use crate::action::{Action, Kind, Patch, Plan, Target, Write, WrittenPart};
 use crate::gateway::CONTROLLER;
 use crate::gateway::api::objects::Object;
 
-/// The fields that tell the entries of a status' lists apart.
+/// The fields that identify an entry in a status list.
 const ENTRY_KEYS: [&str; 3] = ["name", "parentRef", "ancestorRef"];
-/// The types of conditions that are ours to remove; those of other types are somebody else's and stay.
+/// The condition types that we own. Others are preserved.
 const CONDITION_TYPES: &str = "Accepted Conflicted InsecureFrontendValidationMode OverlappingTLSConfig PartiallyInvalid Programmed ResolvedRefs";
 const TIME: &str = "lastTransitionTime";
 
-/// A status that differs from the one that its object has. Conditions that change have no time yet.
+/// A pending status change. Conditions that transition have no timestamp yet.
 #[derive(Debug, Clone)]
 pub struct StatusPatch {
     target: Target,
@@ -22,7 +22,7 @@ pub struct StatusPatch {
     status: Value,
 }
 
-/// Writes the statuses, each on condition that its object is still the one that it was made for.
+/// Plans the status patches, each with a resourceVersion precondition.
 #[must_use]
 pub fn plan(patches: &[StatusPatch], now: Timestamp) -> Plan {
     let write = |patch: &StatusPatch| {
@@ -35,7 +35,7 @@ pub fn plan(patches: &[StatusPatch], now: Timestamp) -> Plan {
 }
 
 impl StatusPatch {
-    /// For an object whose status is ours alone.
+    /// The patch for an object whose status only we write.
     pub(super) fn owned<S>(kind: Kind, object: &Object<S>, mut status: Value) -> Option<Self> {
         let generation = object.metadata.generation;
         carry_over(&mut status, &object.status, generation);
@@ -46,7 +46,7 @@ impl StatusPatch {
         Self::if_changed(kind, object, status)
     }
 
-    /// For an object whose status is a list in which each controller has entries. All keep their places, or two
+    /// The patch for a status list shared between controllers. Entries keep their positions, or two
     /// controllers would reorder the list for ever.
     pub(super) fn shared<S>(
         kind: Kind,
@@ -88,7 +88,8 @@ impl StatusPatch {
     }
 }
 
-/// Completes the conditions of `new`: the generation, the times of those that stay, and those of others.
+/// Sets `observedGeneration` in `new`, and copies unchanged transition times and foreign conditions from
+/// `old`.
 fn carry_over(new: &mut Value, old: &Value, generation: Option<i64>) {
     let Some(conditions) = new["conditions"].as_array_mut() else { return };
     let old = items(&old["conditions"]);
