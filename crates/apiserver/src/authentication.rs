@@ -8,7 +8,7 @@
 //! handled here too.
 
 mod bootstrap;
-mod given;
+mod external_tokens;
 mod impersonate;
 mod nodes;
 mod oidc;
@@ -33,7 +33,7 @@ use crate::outbound::ReviewWebhook;
 use crate::registry::Registry;
 use crate::request::Peer;
 use bootstrap::BootstrapTokenError;
-use given::{ReviewError, StaticTokens};
+use external_tokens::{ReviewError, StaticTokens};
 use oidc::{Anonymous, Configuration, Issuer, IssuerTokenError};
 use tokens::AccountTokenError;
 
@@ -185,7 +185,7 @@ impl Authenticator {
             return Ok(issuer.authenticate(token, outbound).await?);
         }
         match (self.tokens.authenticate(token).await, &self.webhook) {
-            (Err(_), Some(webhook)) => Ok(given::review_token(webhook, outbound, token).await?),
+            (Err(_), Some(webhook)) => Ok(external_tokens::review_token(webhook, outbound, token).await?),
             (own, _) => Ok(own?),
         }
     }

@@ -4,7 +4,7 @@
 //! [`Index`], which [`crate::server::rbac_informer`] keeps up to date, and formats denials.
 
 mod relations;
-mod reviewer;
+mod webhook;
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use parking_lot::RwLock;
 use crate::request::{RequestInfo, Verb};
 
 pub(crate) use relations::NodeRelations;
-pub(crate) use reviewer::WebhookAuthorizer;
+pub(crate) use webhook::WebhookAuthorizer;
 
 /// Paths that anyone may read, so that probes work before the roles have loaded.
 const ALWAYS_ALLOWED: [&str; 3] = ["/healthz", "/livez", "/readyz"];

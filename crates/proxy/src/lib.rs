@@ -16,10 +16,10 @@
 
 mod checkpoint;
 mod health;
-mod lifeline;
 mod load;
 mod policies;
 mod problems;
+mod restart_detector;
 mod wire;
 
 use std::net::IpAddr;
@@ -50,9 +50,9 @@ use tracing::{debug, info, warn};
 
 use crate::checkpoint::Checkpoint;
 use crate::health::HealthServers;
-use crate::lifeline::RestartDetector;
 use crate::policies::Policies;
 use crate::problems::PortProblems;
+use crate::restart_detector::RestartDetector;
 
 /// The interval between syncs is at least this, and [`SYNC_INTERVAL_FACTOR`] times the last sync's duration,
 /// so that a large, busy cluster costs a bounded share of a core.

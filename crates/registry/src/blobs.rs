@@ -15,7 +15,7 @@ use http::StatusCode;
 use rustix::fs::{FlockOperation, flock};
 use tokio::io::AsyncWriteExt;
 
-use crate::answer::RegistryError;
+use crate::response::RegistryError;
 
 /// How long an upload may stall.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);

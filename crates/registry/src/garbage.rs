@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use coracle_images::{Digest, Document};
 
-use crate::names::{Inventory, Stored, link_key, manifest_key};
+use crate::metadata::{Inventory, Stored, link_key, manifest_key};
 
 /// Grace period for an untagged manifest: pods may still pull it by digest.
 pub(crate) const UNTAGGED_S: i64 = 7 * 24 * 3600;
@@ -58,7 +58,7 @@ pub(crate) fn find(inventory: &Inventory, untagged_s: i64, now: i64) -> Vec<Stri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::Link;
+    use crate::metadata::Link;
     use serde_json::json;
 
     fn stored(text: serde_json::Value, at: i64) -> Stored {

@@ -29,12 +29,12 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod answer;
 mod blobs;
 mod garbage;
 mod manifests;
-mod names;
+mod metadata;
 mod pulls;
+mod response;
 mod route;
 mod service;
 #[cfg(test)]

@@ -7,8 +7,8 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt, Limited};
 
-use crate::answer::{HandlerResult, RegistryError, created, empty, with_body};
-use crate::names::Stored;
+use crate::metadata::Stored;
+use crate::response::{HandlerResult, RegistryError, created, empty, with_body};
 use crate::route::{ManifestReference, Repository};
 use crate::service::{Service, now_s};
 

@@ -11,8 +11,8 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
 
-use crate::answer::{HandlerResult, RegistryError, empty, json, with_body};
-use crate::names::Link;
+use crate::metadata::Link;
+use crate::response::{HandlerResult, RegistryError, empty, json, with_body};
 use crate::route::Repository;
 use crate::service::Service;
 
@@ -100,7 +100,7 @@ impl Service {
     }
 
     pub(crate) async fn delete_blob(&self, repository: &Repository, digest: &Digest) -> HandlerResult {
-        let key = crate::names::link_key(repository.as_str(), digest);
+        let key = crate::metadata::link_key(repository.as_str(), digest);
         if !self.0.metadata.delete_keys(vec![key]).await? {
             return Err(RegistryError::not_found("BLOB_UNKNOWN", digest));
         }

@@ -3,7 +3,7 @@
 use coracle_images::{Digest, Reference};
 use http::Method;
 
-use crate::answer::RegistryError;
+use crate::response::RegistryError;
 
 /// A repository name, validated against the image reference grammar.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,10 +11,10 @@ use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 
-use crate::answer::{HandlerResult, RegistryError, empty};
 use crate::blobs::Blobs;
 use crate::garbage;
-use crate::names::MetadataStore;
+use crate::metadata::MetadataStore;
+use crate::response::{HandlerResult, RegistryError, empty};
 use crate::route::{Repository, Route};
 
 /// Where the API is served.

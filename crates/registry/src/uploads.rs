@@ -6,9 +6,9 @@ use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use http::request::Parts;
 use http::{Method, StatusCode};
 
-use crate::answer::{HandlerResult, RegistryError, created, empty};
 use crate::garbage;
-use crate::names::Link;
+use crate::metadata::Link;
+use crate::response::{HandlerResult, RegistryError, created, empty};
 use crate::route::Repository;
 use crate::service::{Access, Service, check_access, now_s};
 

@@ -39,7 +39,6 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod account;
-mod ahead;
 mod compiler;
 mod cost;
 mod cpu;
@@ -63,6 +62,7 @@ mod log;
 mod mounts;
 mod node;
 mod permissions;
+mod precompile;
 mod preview1;
 mod process;
 mod program;
@@ -77,9 +77,9 @@ mod stdio;
 mod streaming;
 mod workload;
 
-pub use ahead::{CompileError, compile};
 pub use compiler::compile_if_child;
 pub use functions::{FunctionError, Functions, Limits};
 pub use host::{HostError, WarmEngine, warm_engine};
+pub use precompile::{CompileError, compile};
 pub use record::StateError;
 pub use server::{Config, Error, Service};

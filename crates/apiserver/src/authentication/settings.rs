@@ -6,7 +6,7 @@ use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use futures::future::BoxFuture;
 
-use crate::authentication::given::TokenFileError;
+use crate::authentication::external_tokens::TokenFileError;
 use crate::authentication::oidc::ConfigurationError;
 use crate::outbound::{ConfigFile, KubeconfigError};
 

@@ -12,8 +12,8 @@ use http::{StatusCode, Uri};
 use hyper_util::client::legacy;
 use rustls::pki_types::InvalidDnsNameError;
 
-use super::directory::ServiceError;
 use super::kubelet;
+use super::resolver::ServiceError;
 
 /// An invalid server address. It has no `source`, since printing the chain would repeat the cause.
 #[derive(Debug, thiserror::Error)]

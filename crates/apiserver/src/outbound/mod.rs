@@ -4,10 +4,10 @@
 //! one of its endpoints. There is one HTTP client per server, each with a connection pool.
 
 mod connect;
-mod directory;
 mod error;
 mod kubeconfig;
 pub(crate) mod kubelet;
+mod resolver;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -35,11 +35,11 @@ use tokio_rustls::TlsConnector;
 use connect::Connector;
 
 pub(crate) use coracle_uplink::Io;
-pub(crate) use directory::ServiceResolver;
 pub use error::AddressError;
 pub(crate) use error::{CallError, ConnectError, SendError};
 pub(crate) use kubeconfig::ReviewWebhook;
 pub use kubeconfig::{ConfigFile, KubeconfigError};
+pub(crate) use resolver::ServiceResolver;
 
 /// A larger response body is an error.
 const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;

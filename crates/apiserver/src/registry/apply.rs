@@ -10,8 +10,8 @@ use coracle_machinery::decode::{self, FieldValidation};
 use coracle_machinery::managed;
 use serde_json::{Map, Value};
 
-use crate::registry::change::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::fields::{self, FieldTracking};
+use crate::registry::guaranteed_update::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::read::{namespace_of, object_key};
 use crate::registry::{Registry, Reply, bodies, render};
 use crate::request::Call;

@@ -12,9 +12,9 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::registry::change::{ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::conditions::set_condition;
 use crate::registry::create::created_status;
+use crate::registry::guaranteed_update::{ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::strategy::Strategy;
 use crate::registry::unstored::posted_attributes;
 use crate::registry::{Registry, Reply, bodies};

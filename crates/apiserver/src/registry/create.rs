@@ -9,8 +9,8 @@ use coracle_machinery::{defaults, kinds};
 use serde_json::{Value, json};
 
 use crate::admission::{AdmissionOutput, Attributes, Operation};
-use crate::registry::change::ObjectPart;
 use crate::registry::fields::{self, FieldTracking};
+use crate::registry::guaranteed_update::ObjectPart;
 use crate::registry::rights::WriteRequest;
 use crate::registry::services::Reservation;
 use crate::registry::{Registry, Reply, bodies, custom, metadata, render, strategy};

@@ -6,7 +6,7 @@ use coracle_api::time;
 use coracle_api::user::UserInfo;
 use serde_json::{Map, Value, json};
 
-use crate::registry::change::ObjectPart;
+use crate::registry::guaranteed_update::ObjectPart;
 use crate::registry::strategy::Strategy;
 
 pub(super) struct CertificateSigningRequestStrategy;

@@ -12,7 +12,7 @@ use coracle_api::user::UserInfo;
 use serde_json::{Value, json};
 
 use crate::admission::{AdmissionOutput, Attributes, Operation};
-use crate::registry::change::ATTEMPTS_MAX;
+use crate::registry::guaranteed_update::ATTEMPTS_MAX;
 use crate::registry::options::DeleteOptions;
 use crate::registry::read::object_key;
 use crate::registry::{Registry, Reply, render, strategy};

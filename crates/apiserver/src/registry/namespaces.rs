@@ -5,8 +5,8 @@ use coracle_api::time;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::registry::change::ObjectPart;
 use crate::registry::delete::DeleteAction;
+use crate::registry::guaranteed_update::ObjectPart;
 use crate::registry::strategy::Strategy;
 
 pub(super) struct NamespaceStrategy;

@@ -14,10 +14,10 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::registry::change::{ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::conditions::set_condition;
 use crate::registry::create::created_status;
 use crate::registry::delete::check_preconditions;
+use crate::registry::guaranteed_update::{ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::options::DeleteOptions;
 use crate::registry::read::object_key;
 use crate::registry::strategy::Strategy;

@@ -8,7 +8,7 @@ use coracle_api::status::Status;
 use coracle_store::{DeleteRequest, KeyRange, Op, TXN_OPS_MAX, TxnRequest};
 
 use crate::registry::Registry;
-use crate::registry::change::ATTEMPTS_MAX;
+use crate::registry::guaranteed_update::ATTEMPTS_MAX;
 use crate::storage::key::prefix;
 use crate::storage::{self, Codec as _, StorageError, TxnOutcome};
 

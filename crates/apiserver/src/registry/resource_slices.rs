@@ -5,7 +5,7 @@ use coracle_api::user::UserInfo;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::registry::change::ObjectPart;
+use crate::registry::guaranteed_update::ObjectPart;
 use crate::registry::strategy::Strategy;
 
 pub(super) struct ResourceSliceStrategy;

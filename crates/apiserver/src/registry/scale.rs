@@ -13,8 +13,8 @@ use coracle_machinery::{kinds, managed, patch};
 use serde_json::{Value, json};
 
 use crate::registry::apply::{self, ApplyConfiguration};
-use crate::registry::change::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::fields::{self, FieldTracking};
+use crate::registry::guaranteed_update::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::patch::{PatchType, is_apply};
 use crate::registry::read::{namespace_of, object_key};
 use crate::registry::{Registry, Reply, bodies, render};

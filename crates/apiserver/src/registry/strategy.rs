@@ -15,8 +15,8 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::registry::change::ObjectPart;
 use crate::registry::delete::DeleteAction;
+use crate::registry::guaranteed_update::ObjectPart;
 use crate::registry::options::DeleteOptions;
 use crate::registry::services::{self, Reservation};
 use crate::registry::{

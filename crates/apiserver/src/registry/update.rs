@@ -6,7 +6,7 @@ use coracle_api::meta;
 use coracle_api::status::Status;
 use serde_json::Value;
 
-use crate::registry::change::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
+use crate::registry::guaranteed_update::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::read::{namespace_of, object_key};
 use crate::registry::{Registry, Reply, bodies, render, strategy};
 use crate::request::Call;

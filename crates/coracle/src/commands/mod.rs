@@ -9,11 +9,11 @@ mod envtest;
 mod image;
 mod install;
 mod nodes;
-mod parts;
 mod run;
 mod runtime;
 mod secrets;
 mod server;
+mod standalone;
 mod store;
 mod token;
 mod ui;
@@ -73,10 +73,10 @@ pub fn run(command: Command) -> Result<()> {
             run_upgradable(&arguments.dir.data_dir.clone(), |launch| nodes::agent(arguments, launch))
         }
         Command::Kubelet(arguments) => block_on(nodes::kubelet(arguments)),
-        Command::ControllerManager(arguments) => block_on(parts::controller_manager(arguments)),
-        Command::Scheduler(arguments) => block_on(parts::scheduler(arguments)),
-        Command::Proxy(arguments) => block_on(parts::proxy(arguments)),
-        Command::Gateway(arguments) => block_on(parts::gateway(arguments)),
+        Command::ControllerManager(arguments) => block_on(standalone::controller_manager(arguments)),
+        Command::Scheduler(arguments) => block_on(standalone::scheduler(arguments)),
+        Command::Proxy(arguments) => block_on(standalone::proxy(arguments)),
+        Command::Gateway(arguments) => block_on(standalone::gateway(arguments)),
         Command::Runtime(arguments) => block_on(runtime::run(arguments)),
         Command::Kubeconfig(arguments) => nodes::kubeconfig(&arguments),
         Command::Certs(arguments) => block_on(certs::run(arguments)),

@@ -16,7 +16,7 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::nodes::{membership_from_kubeconfig, proxy_client};
-use super::parts::until_stopped;
+use super::standalone::until_stopped;
 use crate::agent::{JoinedCluster, RuntimeConfig};
 use crate::api_servers;
 use crate::cli::StandaloneRuntime;

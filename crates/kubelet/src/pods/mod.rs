@@ -4,7 +4,7 @@
 //! queued if it has no running worker. Delayed work is scheduled in [`Timers`]. So an idle pod costs only
 //! memory.
 
-mod ledger;
+mod allocations;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use crate::events::EventRecorder;
 use crate::identity::PodId;
 use crate::node_state::NodeState;
 use crate::timers::Timers;
-use ledger::Allocations;
+use allocations::Allocations;
 
 /// All pods of the node by uid.
 pub(crate) struct PodManager {

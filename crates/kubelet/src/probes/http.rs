@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 
 use super::Outcome;
 use super::dial::{Connection, DialError, dial, request_first_line};
-use super::place::HttpTarget;
+use super::http_target::HttpTarget;
 use crate::cri::Runtime;
 
 /// The probes' `User-Agent`.

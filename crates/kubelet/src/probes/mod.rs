@@ -6,7 +6,7 @@
 mod dial;
 mod grpc;
 mod http;
-mod place;
+mod http_target;
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};

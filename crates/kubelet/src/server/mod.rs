@@ -7,7 +7,7 @@ mod connect;
 mod container_logs;
 mod log_files;
 mod modules;
-mod numbers;
+mod monitoring;
 mod streams;
 mod volumes;
 
@@ -163,12 +163,12 @@ fn router(host: Arc<Host>) -> Router {
         .route("/healthz", get(|| async { "ok" }))
         .route("/pods", get(pods))
         .route("/metrics", get(metrics))
-        .route("/metrics/resource", get(numbers::resource))
-        .route("/metrics/probes", get(numbers::probes))
-        .route("/stats/summary", get(numbers::summary))
+        .route("/metrics/resource", get(monitoring::resource))
+        .route("/metrics/probes", get(monitoring::probes))
+        .route("/stats/summary", get(monitoring::summary))
         .route("/modules/{namespace}/{pod}", get(modules::serve))
         .route("/volumes/{name}", get(volumes::save).put(volumes::restore))
-        .route("/configz", get(numbers::configz))
+        .route("/configz", get(monitoring::configz))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(container_logs::serve))
         .route("/logs", get(log_files::serve))
         .route("/logs/", get(log_files::serve))

@@ -6,8 +6,8 @@
 //! be changed elsewhere.
 
 mod costs;
+mod extensions;
 mod formats;
-mod inside;
 mod patterns;
 mod rules;
 mod values;
@@ -39,10 +39,10 @@ pub fn validate(
     // Several parts of a schema may produce the same error.
     let mut seen = HashSet::new();
     errors.retain(|error| seen.insert(error.to_string()));
-    inside::validate_embedded_resources(object, schema, &mut errors);
-    let duplicates = inside::duplicate_errors(object, schema);
+    extensions::validate_embedded_resources(object, schema, &mut errors);
+    let duplicates = extensions::duplicate_errors(object, schema);
     // Duplicates are allowed if the stored object already had some.
-    if !duplicates.is_empty() && old.is_none_or(|old| inside::duplicate_errors(old, schema).is_empty()) {
+    if !duplicates.is_empty() && old.is_none_or(|old| extensions::duplicate_errors(old, schema).is_empty()) {
         errors.extend(duplicates);
     }
     if rules.is_empty() {

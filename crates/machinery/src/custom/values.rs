@@ -7,7 +7,7 @@ use coracle_api::field::{FieldError, FieldErrors, FieldPath};
 use coracle_api::schema::{Format, ListType, Rules, Schema, Type};
 use serde_json::{Map, Number, Value};
 
-use super::inside::item_key;
+use super::extensions::item_key;
 use super::patterns::matches;
 use super::{ERRORS_MAX, NIL_PATH, formats};
 use crate::decode::exact_integer;

@@ -7,8 +7,8 @@
 
 mod kind;
 mod parse;
-mod restore;
 mod strict;
+mod unstructured;
 
 use coracle_api::schema::Schema;
 use coracle_api::{Status, meta};
@@ -151,7 +151,7 @@ pub fn patched(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String
 /// # Errors
 /// The type error, worded as by Go's unstructured converter.
 pub fn merged(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String> {
-    restore::coerce(value, schema)?;
+    unstructured::coerce(value, schema)?;
     patched(value, schema)
 }
 

@@ -12,13 +12,13 @@ use super::changes::Changes;
 use super::check::check;
 use super::conflict::{Conflict, conflict_status};
 use super::entries::{Entry, Managers, Operation};
-use super::form::FieldContext;
 use super::last_applied;
 use super::merge::merge;
 use super::owned::field_set;
 use super::prune::prune;
 use super::reset::strip_unowned;
 use super::set::FieldSet;
+use super::shape::FieldContext;
 use super::update::{Writer, release_changed_fields, track};
 use crate::convert;
 

@@ -8,9 +8,9 @@ use serde_json::Value;
 
 use super::compare::{Comparison, compare};
 use super::entries::{Entry, Managers};
-use super::form::FieldContext;
 use super::reset::strip_unowned;
 use super::set::FieldSet;
+use super::shape::FieldContext;
 use super::update::Writer;
 use crate::convert;
 

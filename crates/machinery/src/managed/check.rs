@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use coracle_api::schema::{Schema, Type};
 use serde_json::{Map, Value};
 
-use super::form::{FieldContext, MergeShape, item_element, value_element};
+use super::shape::{FieldContext, MergeShape, item_element, value_element};
 
 /// Maximum number of problems reported.
 const PROBLEMS_MAX: usize = 100;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::element::PathElement;
-use super::form::{FieldContext, MergeShape, elements, fields, is_null_or_empty, sorted};
 use super::set::{Branch, FieldSet, merge_join};
+use super::shape::{FieldContext, MergeShape, elements, fields, is_null_or_empty, sorted};
 
 /// The difference between two objects.
 #[derive(Debug)]

@@ -6,9 +6,9 @@ use coracle_api::schema::Schema;
 use serde_json::Value;
 
 use super::compare::compare;
-use super::form::FieldContext;
 use super::owned::field_set;
 use super::set::FieldSet;
+use super::shape::FieldContext;
 
 /// The annotation.
 const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";

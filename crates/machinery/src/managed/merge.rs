@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde_json::{Map, Value};
 
 use super::element::PathElement;
-use super::form::{FieldContext, MergeShape, elements, fields, is_null_or_empty};
+use super::shape::{FieldContext, MergeShape, elements, fields, is_null_or_empty};
 
 /// Returns `live` with `applied` merged into it.
 pub(super) fn merge(live: &Value, applied: &Value, context: FieldContext<'_>) -> Value {

@@ -18,7 +18,6 @@ mod compare;
 mod conflict;
 mod element;
 mod entries;
-mod form;
 mod last_applied;
 mod merge;
 mod owned;
@@ -26,6 +25,7 @@ mod prune;
 mod reset;
 mod scale;
 mod set;
+mod shape;
 mod text;
 mod update;
 

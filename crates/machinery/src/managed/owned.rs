@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::element::PathElement;
-use super::form::{FieldContext, MergeShape, elements, is_null_or_empty, sorted};
 use super::set::{Branch, FieldSet};
+use super::shape::{FieldContext, MergeShape, elements, is_null_or_empty, sorted};
 
 /// Returns the field set of a value of the type `context`.
 pub(super) fn field_set(value: &Value, context: FieldContext<'_>) -> FieldSet {

@@ -4,9 +4,9 @@
 use serde_json::Value;
 
 use super::element::PathElement;
-use super::form::{FieldContext, MergeShape, item_element, value_element};
 use super::owned::field_set;
 use super::set::{Branch, FieldSet};
+use super::shape::{FieldContext, MergeShape, item_element, value_element};
 
 /// Removes from `merged` the fields in `last` but not in `others`, which includes the current apply.
 pub(super) fn prune(merged: Value, last: &FieldSet, others: &FieldSet, context: FieldContext<'_>) -> Value {

@@ -5,8 +5,8 @@
 //! constants are kube-controller-manager's (autoscaling/v2, KEP-853, KEP-4951).
 
 mod behavior;
-mod figures;
 mod metrics;
+mod samples;
 #[cfg(test)]
 mod tests;
 

@@ -1,7 +1,7 @@
 //! Resource accounting for a container: memory against its limit, and CPU. Shared by all its instances.
 
 mod memory;
-mod pool;
+mod pod;
 mod requests;
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use coracle_network::Traffic;
 
 use crate::cpu::Cpu;
 use memory::MemoryBudget;
-pub(crate) use pool::PodAccount;
+pub(crate) use pod::PodAccount;
 pub(crate) use requests::RequestStats;
 
 /// A container's resource usage and limits.

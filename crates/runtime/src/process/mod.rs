@@ -2,7 +2,7 @@
 //!
 //! Each [`Process`] is listed in its container's [`ProcessTable`] while it runs.
 
-mod share;
+mod limiter;
 mod signals;
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::account::Account;
 use crate::cpu::CpuTime;
 
-pub(crate) use share::MemoryLimiter;
+pub(crate) use limiter::MemoryLimiter;
 pub(crate) use signals::Signals;
 
 /// Maximum concurrent processes per container, besides the main one.

@@ -18,7 +18,7 @@ use crate::{
     codec::{DecodeError, Reader, put_bytes, put_i64, put_varint},
     command::{Command, LEVEL_MIN, Proposal, Reply},
     kv::{Error, Lease},
-    peer::{answer, pool::CallError, wire::CALL},
+    peer::{pool::CallError, reply, wire::CALL},
 };
 
 /// How often a pending proposal checks the disk's health and its deadline.
@@ -131,7 +131,7 @@ impl CallResponse {
         match self {
             Self::Reply(reply) => {
                 out.push(0);
-                answer::put_reply(out, reply);
+                reply::put_reply(out, reply);
             }
             Self::Index(index) => {
                 out.push(1);
@@ -139,7 +139,7 @@ impl CallResponse {
             }
             Self::Lease(lease) => {
                 out.push(2);
-                answer::put_lease(out, lease);
+                reply::put_lease(out, lease);
             }
             Self::TimeToLive(granted_s, remaining_s) => {
                 out.push(3);
@@ -163,9 +163,9 @@ impl CallResponse {
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let text = |bytes: Bytes| String::from_utf8_lossy(&bytes).into_owned();
         Ok(match reader.u8()? {
-            0 => Self::Reply(answer::decode_reply(reader)?),
+            0 => Self::Reply(reply::decode_reply(reader)?),
             1 => Self::Index(reader.varint()?),
-            2 => Self::Lease(answer::decode_lease(reader)?),
+            2 => Self::Lease(reply::decode_lease(reader)?),
             3 => Self::TimeToLive(reader.i64()?, reader.i64()?),
             4 => {
                 let id = reader.varint()?;
@@ -330,7 +330,7 @@ fn decode_response(payload: Bytes) -> Result<CallResponse, LeaderError> {
     let mut reader = Reader::new("answer", payload);
     match reader.u8().map_err(damaged)? {
         DONE => CallResponse::decode(&mut reader).map_err(damaged),
-        FAILED => Err(LeaderError::Failed(answer::decode_error(&mut reader).map_err(damaged)?)),
+        FAILED => Err(LeaderError::Failed(reply::decode_error(&mut reader).map_err(damaged)?)),
         _ => Err(LeaderError::Elsewhere),
     }
 }

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     kv::Error,
     mvcc::store::Store,
-    peer::{MESSAGE_BYTES_MAX, answer::put_error, server::RaftNode, wire},
+    peer::{MESSAGE_BYTES_MAX, reply::put_error, server::RaftNode, wire},
     raft::TypeConfig,
     state_machine::RaftHandle,
 };

@@ -7,9 +7,9 @@
 
 mod auth;
 mod authority;
-mod calls;
 mod cluster;
 pub mod convert;
+mod dispatch;
 mod health;
 mod kv;
 mod lease;

@@ -20,8 +20,8 @@ use tonic::service::Routes;
 use super::{
     auth::AuthService,
     authority::RewriteAuthority,
-    calls::Dispatcher,
     cluster::ClusterService,
+    dispatch::Dispatcher,
     health,
     kv::KvService,
     lease::LeaseService,

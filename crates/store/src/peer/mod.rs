@@ -6,12 +6,12 @@
 //!
 //! This module only transports requests; [`crate::raft`] and [`crate::embedded`] interpret them.
 
-pub(crate) mod answer;
 mod frame;
 mod link;
 mod net;
 pub(crate) mod network;
 pub(crate) mod pool;
+pub(crate) mod reply;
 pub(crate) mod server;
 pub(crate) mod snapshot;
 mod tls;

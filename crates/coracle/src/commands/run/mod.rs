@@ -1,8 +1,8 @@
 //! `coracle run`: deploys a module or image and prints its URL. It creates ordinary objects with server-side
 //! apply, so a rerun changes only what differs and kubectl can take over.
 
-mod follow;
 mod objects;
+mod wait;
 
 use std::io::Write as _;
 use std::path::Path;
@@ -101,7 +101,7 @@ impl Deployer<'_> {
             }
         }
         let urls =
-            follow::until_serving(&self.client, &self.application, &image, self.arguments.timeout).await?;
+            wait::until_serving(&self.client, &self.application, &image, self.arguments.timeout).await?;
         let mut out = std::io::stdout().lock();
         writeln!(out, "{} answers at {}", self.application.name, urls.join(" "))?;
         Ok(out.flush()?)

@@ -20,7 +20,6 @@ mod image;
 mod label_keys;
 mod mounts;
 mod overlaps;
-mod parts;
 mod profiles;
 mod resize;
 mod resources;
@@ -29,6 +28,7 @@ mod security;
 mod sources;
 mod spec;
 mod status;
+mod subresources;
 mod update;
 mod volumes;
 mod warnings;
@@ -92,7 +92,7 @@ impl Kind for Pod {
     }
 
     fn prepare_subresource_update(&self, subresource: &str, new: &mut Value, old: &Value) {
-        parts::prepare(subresource, new, old);
+        subresources::prepare(subresource, new, old);
     }
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
@@ -123,11 +123,11 @@ impl Kind for Pod {
     ) {
         self.validate(new, errors);
         match subresource {
-            parts::EPHEMERAL => {
+            subresources::EPHEMERAL => {
                 update::annotations(new, old, errors);
-                parts::validate_ephemeral(new, old, errors);
+                subresources::validate_ephemeral(new, old, errors);
             }
-            parts::RESIZE => resize::validate(new, old, errors),
+            subresources::RESIZE => resize::validate(new, old, errors),
             _ => {}
         }
     }

@@ -15,7 +15,7 @@ use k8s_openapi::api::autoscaling::v2::{
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use serde_json::Value;
 
-use super::figures::{Sample, milli, pod_samples, resource_samples, to_quantity, total};
+use super::samples::{Sample, milli, pod_samples, resource_samples, to_quantity, total};
 use crate::object;
 
 /// The default tolerance of the usage ratio around 1.0.

@@ -16,7 +16,7 @@ use coracle_store::{DeleteRequest, KeyRange, Kv, Op, OpResponse, PutRequest, Ran
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::answer::RegistryError;
+use crate::response::RegistryError;
 use crate::route::{ManifestReference, Repository};
 
 const PREFIX: &str = "/coracle/images/";
