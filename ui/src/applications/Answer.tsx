@@ -14,7 +14,7 @@ import type { Pod, Service } from "../diagnosis/objects";
 import { isPodReady } from "../diagnosis/workloads";
 import { useStore } from "../store";
 import { justDeployed } from "../wasm/DropTarget";
-import { type Application, applicationKey, isRolledOut } from "./application";
+import { type Application, applicationKey, isRolledOut, updatedPod } from "./application";
 
 /** So much of a body is read and shown. */
 const BODY_CHARS_MAX = 4096;
@@ -22,14 +22,12 @@ const ANSWER_MS_MAX = 15_000;
 
 /** An application that was just deployed is asked as soon as it is ready. */
 export function Answer({ application, service }: { application: Application; service: Service }) {
-  const { object, workload, template, pods } = application;
+  const { object, workload, pods } = application;
   const isAllowed = useCan("get", PODS, { namespace: object.namespace, subresource: "proxy" });
   const [path, setPath] = useState("/");
   const [sent, setSent] = useState<{ url: string; at: number }>();
   const answer = useAsync(sent && JSON.stringify(sent), (signal) => ask(sent?.url ?? "", signal));
-  const newest = pods.find(
-    (pod) => isPodReady(pod) && pod.spec.containers[0]?.image === template.spec.containers[0]?.image,
-  );
+  const newest = updatedPod(application);
   const pod = newest ?? pods.find(isPodReady);
   const proxy = pod && proxyPath(pod, service);
   const deployed = useStore(justDeployed);

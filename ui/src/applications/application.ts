@@ -77,6 +77,18 @@ export function isRolledOut({ object, workload }: Application): boolean {
   return observedGeneration >= (workload.metadata.generation ?? 0) && updatedReplicas === replicas;
 }
 
+/**
+ * A ready pod that runs the current template. The watch of pods may lag that of the workload, so a finished rollout
+ * does not imply that the pods at hand are its own.
+ */
+export function updatedPod({ template, pods }: Application): Pod | undefined {
+  const settings = ({ spec }: Pod | PodTemplate) => {
+    const container = spec.containers[0];
+    return JSON.stringify([container?.image, container?.args, container?.env, container?.ports]);
+  };
+  return pods.find((pod) => isPodReady(pod) && settings(pod) === settings(template));
+}
+
 /** The state of an application. */
 export function stateOf(application: Application): State {
   const { object, workload, pods, findings } = application;

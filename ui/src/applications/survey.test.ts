@@ -3,7 +3,7 @@ import { expect, test } from "vitest";
 import type { Gateway, HttpRoute, Ingress, Node, Pod, Service, Workload } from "../diagnosis/objects";
 import { NOW, object, podSpec } from "../diagnosis/testing";
 import { waysOfHttpRoute, waysOfIngress } from "./addresses";
-import { type Application, IDLE_TIME, podNameMatcher, stateOf } from "./application";
+import { type Application, IDLE_TIME, podNameMatcher, stateOf, updatedPod } from "./application";
 import { capacityOf } from "./capacity";
 import { type Inventory, survey } from "./survey";
 
@@ -36,6 +36,14 @@ function surveyed(inventory: Inventory) {
   while (!step.done) step = steps.next();
   return step.value;
 }
+
+test("a pod of the same image and older settings is not an updated one", () => {
+  const current = replica(READY);
+  const old = replica(READY);
+  old.spec.containers = old.spec.containers.map((container) => ({ ...container, ports: [{ containerPort: 81 }] }));
+  expect(updatedPod(only({ deployments: [deployment(1)], pods: [old] }))).toBeUndefined();
+  expect(updatedPod(only({ deployments: [deployment(1)], pods: [old, current] }))).toBe(current);
+});
 
 test("pods belong to their topmost owner", () => {
   const pod = (name: string, metadata: object) => object<Pod>(name, { spec: podSpec() }, metadata);
