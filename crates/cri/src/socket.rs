@@ -91,8 +91,9 @@ where
 }
 
 /// A channel that connects at its first call, and again after the runtime was gone.
-pub fn connect_lazy(endpoint: impl AsRef<Path>) -> Channel {
-    let connector = Connector::new(socket_path(endpoint.as_ref()));
+pub fn connect_lazy(endpoint: &Path) -> Channel {
+    // Not generic, or each caller's crate would compile an HTTP/2 client of its own.
+    let connector = Connector::new(socket_path(endpoint));
     channel_options().connect_with_connector_lazy(tower::service_fn(move |_: Uri| connector.clone().open()))
 }
 

@@ -116,7 +116,7 @@ async fn master(pki: &Pki) -> SocketAddr {
                     .unwrap()
                     .user;
             let caller = Caller::Node(name.trim_start_matches("system:node:").to_owned());
-            tokio::spawn(hub.serve(socket, caller, drop));
+            tokio::spawn(hub.serve(Box::new(socket), caller, Box::new(drop)));
         }
     });
     address

@@ -65,7 +65,8 @@ impl Cluster {
                 let api = move |mut stream: BoxIo| {
                     tokio::spawn(async move { stream.write_all(address.to_string().as_bytes()).await });
                 };
-                tokio::spawn(stop.clone().run_until_cancelled_owned(hub.serve(socket, caller, api)));
+                let serving = hub.serve(Box::new(socket), caller, Box::new(api));
+                tokio::spawn(stop.clone().run_until_cancelled_owned(serving));
             }
         }));
         master

@@ -41,7 +41,7 @@ impl ImageService for Cri {
     async fn stream_images(
         &self,
         request: Request<cri::StreamImagesRequest>,
-    ) -> Result<Response<Self::StreamImagesStream>, Status> {
+    ) -> Result<Response<ResponseStream<cri::StreamImagesResponse>>, Status> {
         let images = self.images(request.into_inner().filter);
         Ok(Response::new(stream_chunks(images, |images| cri::StreamImagesResponse { images })))
     }

@@ -34,6 +34,7 @@ pub(crate) struct Cri {
     pub(crate) shutdown: CancellationToken,
 }
 
+// Signatures name this rather than `Self::…Stream`, each use of which takes the compiler a second.
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Streams a list in chunks that stay below gRPC's message size limit.

@@ -190,7 +190,7 @@ impl RuntimeService for Cri {
     async fn stream_pod_sandboxes(
         &self,
         request: Request<cri::StreamPodSandboxesRequest>,
-    ) -> Reply<Self::StreamPodSandboxesStream> {
+    ) -> Reply<ResponseStream<cri::StreamPodSandboxesResponse>> {
         let items = self.sandboxes(request.into_inner().filter.as_ref());
         let message = |pod_sandboxes| cri::StreamPodSandboxesResponse { pod_sandboxes };
         Ok(Response::new(stream_chunks(items, message)))
@@ -253,7 +253,7 @@ impl RuntimeService for Cri {
     async fn stream_containers(
         &self,
         request: Request<cri::StreamContainersRequest>,
-    ) -> Reply<Self::StreamContainersStream> {
+    ) -> Reply<ResponseStream<cri::StreamContainersResponse>> {
         let containers = self.containers(request.into_inner().filter.as_ref());
         let message = |containers| cri::StreamContainersResponse { containers };
         Ok(Response::new(stream_chunks(containers, message)))
@@ -338,7 +338,7 @@ impl RuntimeService for Cri {
     async fn stream_container_stats(
         &self,
         request: Request<cri::StreamContainerStatsRequest>,
-    ) -> Reply<Self::StreamContainerStatsStream> {
+    ) -> Reply<ResponseStream<cri::StreamContainerStatsResponse>> {
         let stats = Self::container_stats(self, request.into_inner().filter.as_ref());
         let message = |container_stats| cri::StreamContainerStatsResponse { container_stats };
         Ok(Response::new(stream_chunks(stats, message)))
@@ -364,7 +364,7 @@ impl RuntimeService for Cri {
     async fn stream_pod_sandbox_stats(
         &self,
         request: Request<cri::StreamPodSandboxStatsRequest>,
-    ) -> Reply<Self::StreamPodSandboxStatsStream> {
+    ) -> Reply<ResponseStream<cri::StreamPodSandboxStatsResponse>> {
         let stats = self.sandbox_stats(request.into_inner().filter.as_ref());
         let message = |pod_sandbox_stats| cri::StreamPodSandboxStatsResponse { pod_sandbox_stats };
         Ok(Response::new(stream_chunks(stats, message)))
@@ -373,7 +373,7 @@ impl RuntimeService for Cri {
     async fn get_container_events(
         &self,
         request: Request<cri::GetEventsRequest>,
-    ) -> Reply<Self::GetContainerEventsStream> {
+    ) -> Reply<ResponseStream<cri::ContainerEventResponse>> {
         let terminations_only = request.metadata().contains_key(TERMINATION_EVENTS_ONLY);
         let all_events = (!terminations_only).then(|| self.node.events.request_all());
         let events = BroadcastStream::new(self.node.events.subscribe()).map(move |event| {
@@ -406,7 +406,7 @@ impl RuntimeService for Cri {
     async fn stream_pod_sandbox_metrics(
         &self,
         _: Request<cri::StreamPodSandboxMetricsRequest>,
-    ) -> Reply<Self::StreamPodSandboxMetricsStream> {
+    ) -> Reply<ResponseStream<cri::StreamPodSandboxMetricsResponse>> {
         let message = |pod_sandbox_metrics| cri::StreamPodSandboxMetricsResponse { pod_sandbox_metrics };
         Ok(Response::new(stream_chunks(self.metrics(), message)))
     }

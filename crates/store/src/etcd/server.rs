@@ -9,12 +9,11 @@ use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::ServerConfig;
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::Semaphore,
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
 use tonic::service::Routes;
 
 use super::{
@@ -225,8 +224,7 @@ async fn accept(
             (tls.clone(), dispatcher.clone(), node.clone(), shutdown.clone());
         connections.spawn(abort.clone().run_until_cancelled_owned(async move {
             match shutdown.run_until_cancelled(handshake(stream, tls)).await.flatten() {
-                Some(Io::Plain(stream)) => serve_connection(stream, dispatcher, shutdown).await,
-                Some(Io::Tls(stream)) => serve_connection(stream, dispatcher, shutdown).await,
+                Some(Io::Http2(stream)) => serve_connection(stream, dispatcher, shutdown).await,
                 Some(Io::Http1(stream)) => {
                     _ = shutdown.run_until_cancelled(health::serve(stream, node)).await
                 }
@@ -239,11 +237,7 @@ async fn accept(
 
 /// Serves a connection until the client closes it. On shutdown, stops accepting calls and finishes those in
 /// flight.
-async fn serve_connection(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    dispatcher: Dispatcher,
-    shutdown: CancellationToken,
-) {
+async fn serve_connection(stream: MaybeTlsStream, dispatcher: Dispatcher, shutdown: CancellationToken) {
     let connection = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
@@ -270,14 +264,14 @@ async fn handshake(stream: TcpStream, tls: Option<TlsAcceptor>) -> Option<Io> {
         // HTTP/2 begins with `PRI`, a probe with `GET`.
         let mut first = [0];
         stream.peek(&mut first).await.ok()?;
-        return Some(if first == *b"G" { Io::Http1(stream) } else { Io::Plain(stream) });
+        return Some(if first == *b"G" { Io::Http1(stream) } else { Io::Http2(Either::Left(stream)) });
     };
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
         Ok(Ok(stream)) if stream.get_ref().1.peer_certificates().is_none() => {
             tracing::warn!("a client of the etcd API has no certificate");
             None
         }
-        Ok(Ok(stream)) => Some(Io::Tls(Box::new(stream))),
+        Ok(Ok(stream)) => Some(Io::Http2(Either::Right(Box::new(stream)))),
         Ok(Err(error)) => {
             tracing::debug!(%error, "a client of the etcd API failed its handshake");
             None
@@ -288,7 +282,9 @@ async fn handshake(stream: TcpStream, tls: Option<TlsAcceptor>) -> Option<Io> {
 
 /// An accepted connection after its handshake.
 enum Io {
-    Plain(TcpStream),
     Http1(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Http2(MaybeTlsStream),
 }
+
+/// One type for both, so that the HTTP/2 server is compiled once.
+type MaybeTlsStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;

@@ -22,7 +22,7 @@ use self::connection::Attachment;
 use crate::agent::{Config, Listeners, Uplink};
 use crate::directory::PublishedDirectory;
 use crate::error::Error;
-use crate::stream::{BoxIo, Io};
+use crate::stream::BoxIo;
 use crate::wire::Port;
 
 /// Maximum concurrent relays per master; further ones are refused. A pair of nodes needs one for all their
@@ -92,11 +92,11 @@ impl Hub {
     /// server.
     pub fn serve(
         &self,
-        socket: impl Io + 'static,
+        socket: BoxIo,
         caller: Caller,
-        api: impl Fn(BoxIo) + Send + Sync + 'static,
+        api: Box<dyn Fn(BoxIo) + Send + Sync>,
     ) -> BoxFuture<'static, ()> {
-        Box::pin(connection::serve(self.clone(), Box::new(socket), caller, Box::new(api)))
+        Box::pin(connection::serve(self.clone(), socket, caller, api))
     }
 
     /// Creates the uplink of an in-process node, for its network port only.

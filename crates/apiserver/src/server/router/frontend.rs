@@ -7,6 +7,7 @@ use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_plan::node_access::node_of;
+use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Method, Request, Response};
 use tokio_util::sync::CancellationToken;
@@ -37,7 +38,15 @@ impl Backend {
     ///
     /// # Errors
     /// 401 without credentials; 403 for a node or a cross-origin upgrade.
-    pub async fn identify(&self, parts: &Parts) -> Result<(UserInfo, AuthenticationMethod), Status> {
+    pub fn identify<'a>(
+        &'a self,
+        parts: &'a Parts,
+    ) -> BoxFuture<'a, Result<(UserInfo, AuthenticationMethod), Status>> {
+        // Boxed, or the caller's crate would compile the authenticators and the registry again.
+        Box::pin(self.authenticate(parts))
+    }
+
+    async fn authenticate(&self, parts: &Parts) -> Result<(UserInfo, AuthenticationMethod), Status> {
         check_origin(parts)?;
         let user = self.0.authenticator.identify(parts, &self.0.authorizer).await?;
         let peer = parts.extensions.get::<Peer>().filter(|peer| peer.certificate.is_some());

@@ -142,7 +142,7 @@ impl KmsProvider {
         let path = path.ok_or_else(|| invalid("endpoint must be unix:// and an absolute path"))?;
         let timeout = Duration::try_from(timeout.unwrap_or(TIMEOUT)).ok().filter(|time| !time.is_zero());
         let timeout = timeout.ok_or_else(|| invalid("timeout must be positive"))?;
-        let channel = coracle_cri::connect_lazy(path);
+        let channel = coracle_cri::connect_lazy(path.as_ref());
         Ok(Self {
             timeout,
             client: KeyManagementServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX),
