@@ -1,5 +1,5 @@
-//! [`Cluster`]: a cluster inside the test's process, whose parts and settings a test can reach. Users' tests start the
-//! program instead, with `coracle_testkit::Cluster`.
+//! [`Cluster`]: an in-process cluster whose components and settings a test can access. Users' tests start the
+//! binary instead, with `coracle_testkit::Cluster`.
 
 use std::future::{Future, IntoFuture};
 use std::net::Ipv4Addr;

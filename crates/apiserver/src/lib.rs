@@ -8,7 +8,7 @@
 //! | [`endpoints`] | negotiation, discovery, OpenAPI, reviews, tokens, logs; HTTP responses |
 //! | [`aggregator`] | API groups proxied to extension servers |
 //! | [`authentication`] | client certificates, bearer tokens, impersonation |
-//! | [`loopback`] | the server's own calls |
+//! | [`loopback`] | the server's requests to itself |
 //! | [`registry`] | create, get, list, watch, update, patch and delete |
 //! | [`admission`] | mutating and validating plugins |
 //! | [`audit`] | audit policy and log |

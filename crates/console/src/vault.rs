@@ -3,7 +3,7 @@
 //!
 //! | | |
 //! |---|---|
-//! | secret | 16 hex digits that name its owner, then 40 random ones: short enough for a label of a host name |
+//! | secret | 16 hex digits that name its owner, then 40 random ones: short enough for a DNS label |
 //! | key | `/coracle/console/<purpose>/<owner>/<SHA-256 of the secret>` |
 //! | value | [`Entry`] as JSON, sealed by AES-256-GCM with a key that is derived from the secret |
 //!

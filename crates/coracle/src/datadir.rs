@@ -9,14 +9,14 @@
 //! | `pki/` | `coracle-pki` |
 //! | `store/` | `coracle-store` |
 //! | `images/` | `coracle-images` |
-//! | `image-pulls.json` | kubelets: with which secrets images were pulled |
+//! | `image-pulls.json` | kubelets: the secrets that each image was pulled with |
 //! | `registry/` | `coracle-registry`; made when the first image is pushed |
 //! | `certs.d/`, `policy.json` | the user: see `docs/images.md` |
 //! | `<node>/` | a node's runtime, kubelet and container logs; `runtime.sock` |
-//! | `releases/` | `upgrade`: programs that `coracle upgrade` has brought, and which of them runs |
+//! | `releases/` | `upgrade`: binaries installed by `coracle upgrade`, and which one is active |
 //! | `release.pub` | the user: keys that releases may be signed with |
 //! | `kubeconfig` | the administrator's |
-//! | `identity` | `server`: who a master is in elections |
+//! | `identity` | `server`: the master's leader election identity |
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{Read as _, Seek as _, Write as _};

@@ -2,7 +2,7 @@
 //!
 //! | entry | content |
 //! |---|---|
-//! | `state.json` | `version` (1), the cluster's `keys`, how far its clock is ahead, and the store's keys and values |
+//! | `state.json` | `version` (1), the cluster's `keys`, its clock offset, and the store's keys and values |
 //! | `images/`, `registry/`, `image-pulls.json` | as in the cluster's directory |
 //! | `code/` | a code cache, with the compiled code of those images |
 //!

@@ -1,4 +1,4 @@
-//! [`Channel`]: how a client reaches a runtime.
+//! [`Channel`]: a client's connection to a runtime.
 
 use std::fmt;
 use std::future::poll_fn;

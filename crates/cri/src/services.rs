@@ -1,4 +1,4 @@
-//! [`Services`]: what a runtime offers, called alike wherever it is. One of this process is handed the
+//! [`Services`]: one interface to a runtime's services, local or remote. An in-process runtime is passed the
 //! messages directly; a remote one receives them over a socket.
 
 use std::sync::Arc;

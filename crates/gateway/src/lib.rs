@@ -9,13 +9,13 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | from the API to open ports | `sync` |
+//! | syncing API objects to listening ports | `sync` |
 //! | ports, threads, connections | `server` |
-//! | one request and its answer | `proxy` |
-//! | which rule a request has, and its filters | `routing` |
+//! | proxying one request | `proxy` |
+//! | rule matching and filters | `routing` |
 //! | endpoints and connections to them | `upstream` |
 //! | metrics, access log, spans | `telemetry` |
-//! | what all need | `body`, `certificates`, `challenges`, `io`, `network`, `refusal`, `settings` |
+//! | shared by all layers | `body`, `certificates`, `challenges`, `io`, `network`, `refusal`, `settings` |
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod body;

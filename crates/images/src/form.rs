@@ -1,13 +1,13 @@
 //! Classifies an image from its manifest and configuration, before any layer is fetched. Registries hold
 //! WebAssembly in these formats:
 //!
-//! | form | known by |
+//! | form | recognised by |
 //! |---|---|
 //! | CNCF artifact | configuration `application/vnd.wasm.config.v0+json`, one layer `application/wasm` |
 //! | runwasi | layers `application/vnd.bytecodealliance.wasm.component.layer.v0+wasm` |
 //! | wasm-to-oci, ORAS | layer `application/vnd.wasm.content.layer.v1+wasm` |
 //! | wasmCloud before 1.0 | layer `application/vnd.module.wasm.content.layer.v1+wasm` |
-//! | OCI and Docker images | layers that are tar files, in which `.wasm` files lie |
+//! | OCI and Docker images | tar layers that contain `.wasm` files |
 //!
 //! An ordinary image declares its platform: `wasi/wasm`, `wasip1/wasm`, `wasm32`. Many `FROM scratch` images
 //! declare `linux/…` anyway; they are accepted and searched if their configuration mentions wasm. This module

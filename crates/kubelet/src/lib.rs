@@ -2,32 +2,32 @@
 //!
 //! | module | part |
 //! |---|---|
-//! | [`config`](Config) | what a kubelet is told |
+//! | [`config`](Config) | the kubelet's configuration |
 //! | `node` | the Node object: registration, capacity, conditions, heartbeat Lease |
-//! | `node_state`, `events` | what the parts know of the node; events about it and its pods |
-//! | `informers` | what it follows of the rest of the cluster |
-//! | `kubelet` | makes the parts and gives each what it uses |
-//! | `pods` | what there is of each pod, for all parts to read; queues those that have updates |
-//! | `pod_workers` | one worker per pod: looks, plans (`coracle_plan::kubelet`), acts, reports |
-//! | `sync_loop` | hands changes at the API server, and what the PLEG tells, to the pods' workers |
-//! | `pleg` | what happens in the runtime: its event stream, and a relist to be sure |
-//! | `cri` | the runtime's calls, each with a time limit |
-//! | `api_call` | requests to the API server, each with a time limit |
-//! | `image_pulls` | with which secrets images were pulled |
+//! | `node_state`, `events` | shared node state; Events for the node and its pods |
+//! | `informers` | watches of other cluster objects |
+//! | `kubelet` | constructs and wires the components |
+//! | `pods` | shared per-pod state; queues pods that have updates |
+//! | `pod_workers` | one worker per pod: refreshes, plans (`coracle_plan::kubelet`), executes, reports status |
+//! | `sync_loop` | dispatches API changes and PLEG events to the pod workers |
+//! | `pleg` | pod lifecycle events: the runtime's event stream, with a relist as fallback |
+//! | `cri` | CRI calls, each with a timeout |
+//! | `api_call` | API requests, each with a timeout |
+//! | `image_pulls` | the secrets that each image was pulled with |
 //! | `images` | removes unused images when the disk fills up |
-//! | `eviction` | ends pods that take more than they may, or than the node has |
-//! | `shutdown` | ends all pods before the machine goes down |
+//! | `eviction` | evicts pods that exceed their limits, or under node pressure |
+//! | `shutdown` | graceful node shutdown |
 //! | `probes` | liveness, readiness and startup probes |
-//! | `hooks` | what a pod wants to happen after a container's start and before its stop |
-//! | `termination_message` | what a container leaves to say when it ends |
-//! | `resolver`, `hosts_file` | what names mean to a pod |
-//! | `volumes`, `objects` | directories and files for pods, and the objects they are made of |
+//! | `hooks` | `postStart` and `preStop` hooks |
+//! | `termination_message` | container termination messages |
+//! | `resolver`, `hosts_file` | a pod's DNS configuration and `/etc/hosts` |
+//! | `volumes`, `objects` | pod volumes, and the API objects that they project |
 //! | `identity` | uid, name and host name of a pod |
-//! | `disk` | how files are written and removed |
-//! | `checkpoint` | what is needed to run pods again without an API server |
-//! | `static_pods` | pods that files of the node describe |
-//! | `fake`, `fake_spec` | nodes whose runtime only pretends |
-//! | `stats` | what containers and the machine use |
+//! | `disk` | helpers for writing and removing files |
+//! | `checkpoint` | the state needed to restart pods without an API server |
+//! | `static_pods` | pods defined by manifest files on the node |
+//! | `fake`, `fake_spec` | nodes with a simulated runtime |
+//! | `stats` | container and node resource usage |
 //! | `logs`, `server` | container logs, and the node API that serves them |
 //!
 //! Invariants: this crate reaches the API server only through `kube::Client` and the runtime only through

@@ -24,13 +24,13 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | what callers hold | `grpc`, `pod_net` |
-//! | where connections and datagrams lead | `fabric` |
+//! | public interfaces | `grpc`, `pod_net` |
+//! | routing of connections and datagrams | `fabric` |
 //! | other nodes | `tunnel` |
-//! | names as messages | `dns` |
-//! | what a sync says | `routes`, `policies`, `service`, `names` |
+//! | DNS messages | `dns` |
+//! | state set by a sync | `routes`, `policies`, `service`, `names` |
 //! | pods | `pod`, `conntrack`, `resolver`, `address`, `egress` |
-//! | bytes | `stream`, `datagram`, `ports`, `pipe`, `traffic`, `load`, `error` |
+//! | data transport | `stream`, `datagram`, `ports`, `pipe`, `traffic`, `load`, `error` |
 //!
 //! UDP ([`DatagramSocket`]) reaches pods, Services and, if egress is allowed, external hosts. SCTP is
 //! unsupported: its node ports are reported as problems, and policies for it have no effect.

@@ -9,7 +9,7 @@
 //!   first use.
 //! - `garbage` decides what can be deleted.
 //!
-//! # Who may do what
+//! # Authorization
 //!
 //! For RBAC, a repository is the virtual resource `repositories` in the API group `registry.coracle.dev`; it
 //! has no API objects. The first segment of a name is its namespace: `team/app` is the repository `app` in

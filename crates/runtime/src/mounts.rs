@@ -9,10 +9,10 @@
 //!
 //! | annotation | value |
 //! |---|---|
-//! | `runtime.coracle.dev/memory-volumes` | by mount path, the volumes of the pod that are in memory: `{"/cache": {"volume": "cache", "bytes": 1048576, "path": "below/it"}}`; without `bytes` the runtime's default holds |
-//! | `runtime.coracle.dev/ephemeral-storage-bytes` | what the container may write outside of its volumes |
+//! | `runtime.coracle.dev/memory-volumes` | by mount path, the volumes of the pod that are in memory: `{"/cache": {"volume": "cache", "bytes": 1048576, "path": "below/it"}}`; without `bytes` the runtime's default applies |
+//! | `runtime.coracle.dev/ephemeral-storage-bytes` | how many bytes the container may write outside its volumes |
 //! | `runtime.coracle.dev/volume-groups` | by mount path, the group to which a volume belongs (`fsGroup`): `{"/cache": 2000}` |
-//! | `runtime.coracle.dev/lasting-files` | the mount paths of files that nobody replaces as long as the container lives, so that they need no second name: `["/etc/hosts"]` |
+//! | `runtime.coracle.dev/lasting-files` | the mount paths of files that are never replaced during the container's life, and so need no hard link: `["/etc/hosts"]` |
 
 use std::collections::HashMap;
 use std::fs;

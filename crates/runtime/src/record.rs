@@ -13,8 +13,8 @@
 //! |---|---|
 //! | 0–3 | bytes after the checksum, little endian |
 //! | 4–7 | CRC-32 of them, little endian |
-//! | 8 | 1: a sandbox, 2: a container, 3: a sandbox is gone, 4: a container is gone, 5: more of a container |
-//! | 9– | the record, a protobuf message whose fields are below, or more of its fields; the id of what is gone |
+//! | 8 | 1: sandbox, 2: container, 3: sandbox removed, 4: container removed, 5: container patch |
+//! | 9– | the record or patch as a protobuf message (fields below); for a removal, the id |
 //!
 //! The last record for an id wins, plus any later patches (type 5). Readers older than format 3 ignore
 //! patches and see a started container as only created, which kubelets recreate. Nothing is fsynced: no

@@ -52,36 +52,36 @@
 //! | files | `db`, `disk_health`, `datadir` |
 //! | requests | `command`, `check`, `kv`, `codec`, `fault`, `clock` |
 //!
-//! # What is promised
+//! # Guarantees
 //!
-//! | promise | tested by |
+//! | guarantee | tested by |
 //! |---|---|
-//! | An acknowledged write survives `kill -9`, at its revision; no revision is given twice. | `tests/crash.rs` |
-//! | One transaction is one revision; what is refused changes nothing; etcd's order of conditions, reads and writes. | `tests/suite`, `mvcc::model` |
+//! | An acknowledged write survives `kill -9`, at its revision; no revision is assigned twice. | `tests/crash.rs` |
+//! | One transaction is one revision; a rejected one changes nothing; comparisons, reads and writes run in etcd's order. | `tests/suite`, `mvcc::model` |
 //! | A read at a revision that is not compacted sees exactly that revision. | `mvcc::model` |
 //! | A watch reports every change once, in order, from any revision that is not compacted. | `tests/suite/watch.rs`, `mvcc::model` |
-//! | A slow watcher is told so and dropped; it delays nobody and holds a bounded queue. | `tests/embedded.rs` |
-//! | A lease never runs out early, not even over a restart; it ends with one revision for all its keys. | `lessor`, `tests/embedded.rs` |
+//! | A slow watcher is notified and dropped; it blocks nothing and its queue is bounded. | `tests/embedded.rs` |
+//! | A lease never expires early, even across a restart; all its keys are deleted in one revision. | `lessor`, `tests/embedded.rs` |
 //! | The log store and state machine are what openraft expects. | `state_machine` |
-//! | What is read anywhere was written by a majority and is not older than what was acknowledged before. | `tests/cluster` |
-//! | Writes resume within 1.5 s after the leader is killed; its clean stop fails none. | `tests/cluster` |
+//! | A read on any member returns data committed by a quorum, no older than any write acknowledged before it. | `tests/cluster` |
+//! | Writes resume within 1.5 s after the leader is killed; a graceful stop fails none. | `tests/cluster` |
 //! | A minority answers neither writes nor linearizable reads, and rejoins as it is. | `tests/cluster` |
-//! | A disk that is full, or fails for a while, loses nothing; writes are refused with the reason and go on by themselves. | `tests/disk.rs`, `db` |
+//! | A full or temporarily failing disk loses no data; writes are rejected with the reason and resume automatically. | `tests/disk.rs`, `db` |
 //! | With a seed, one thread and an injected clock, a run replays exactly. | `tests/cluster` |
-//! | A power loss in the middle of anything, with what was not synced gone or torn, costs nothing that was acknowledged. | `tests/power_loss.rs`, `raft::wal_tests` |
-//! | Under partitions, lost and late messages, clocks that run apart, crashes, broken disks and changing members, what clients see is linearizable, watches repeat and miss nothing, and all members end up the same. | `tests/simulation` |
-//! | A log that lacks what was committed is refused, never taken for a shorter one. | `raft::wal_tests`, `tests/embedded.rs` |
+//! | A power loss at any point, with unsynced data lost or torn, loses no acknowledged write. | `tests/power_loss.rs`, `raft::wal_tests` |
+//! | Under partitions, lost and delayed messages, clock drift, crashes, disk failures and membership changes, client histories are linearizable, watches have no duplicates or gaps, and all members converge. | `tests/simulation` |
+//! | A log that lacks committed entries is rejected, never mistaken for a shorter one. | `raft::wal_tests`, `tests/embedded.rs` |
 //! | Stores of older versions open. | `tests/fixture.rs` |
-//! | Members that hold the same give the same hash, however their files came to be. | `mvcc::upkeep` |
-//! | Space is used again after compaction, and given back by defragmenting while others read and write. | `mvcc::upkeep` |
-//! | A large store opens in seconds, in memory that goes with its cache. | `tests/growth.rs` |
-//! | When the leader dies, a lease has at least the time that it had left, and at most five minutes more or its full time, as with etcd. | `tests/cluster` |
+//! | Members with the same contents have the same hash, regardless of their files' history. | `mvcc::upkeep` |
+//! | Space is reused after compaction, and released by defragmentation, concurrently with reads and writes. | `mvcc::upkeep` |
+//! | A large store opens in seconds, with memory use proportional to its cache. | `tests/growth.rs` |
+//! | After a leader failure, a lease keeps its remaining TTL and gains at most five minutes, up to its full TTL, as in etcd. | `tests/cluster` |
 //! | Beyond the quota writes are refused; reads, deletions and compactions are not. | `tests/etcdctl.rs` |
-//! | A snapshot is whole or refused; a store restored from it holds the same. | `mvcc::snapshot`, `tests/etcdctl.rs` |
-//! | etcd's tool works, with etcd's messages. | `tests/etcdctl.rs`, `tests/api.rs` |
+//! | An incomplete snapshot is rejected; a restored store has the same contents. | `mvcc::snapshot`, `tests/etcdctl.rs` |
+//! | `etcdctl` works, with etcd's messages. | `tests/etcdctl.rs`, `tests/api.rs` |
 //! | Bad input is an error, never a panic, and takes bounded memory. | `tests/api.rs`, `fuzz::tests` |
-//! | A slow client of the API misses nothing, and what waits for it is bounded. | `tests/api.rs` |
-//! | Over an external etcd: a watch survives lost connections and members without gap or repetition, a gap by compaction is told, a write whose outcome is unknown is not sent again. | `tests/external.rs`, `external::pool` |
+//! | A slow client of the API misses nothing, and its buffer is bounded. | `tests/api.rs` |
+//! | With an external etcd: a watch survives lost connections and members without gaps or duplicates, a gap due to compaction is reported, and a write with an unknown outcome is not retried. | `tests/external.rs`, `external::pool` |
 //!
 //! An ephemeral store ([`Storage::Memory`]) gives the same guarantees, except for durability.
 //!
@@ -93,8 +93,8 @@
 //!
 //! | file | what it is |
 //! |---|---|
-//! | `LOCK` | `flock`ed while the store is open; says by which process. |
-//! | `VERSION` | `format N` and `oldest-reader N`, one per line. A version that knows less than `oldest-reader` refuses the directory. This version writes format 2, for readers of 2 on, and makes that of a directory of format 1 when it opens it. |
+//! | `LOCK` | `flock`ed while the store is open; names the owning process. |
+//! | `VERSION` | `format N` and `oldest-reader N`, one per line. A version whose format is older than `oldest-reader` refuses the directory. This version writes format 2, with `oldest-reader 2`, and migrates a format 1 directory on open. |
 //! | `log.wal` | the raft log; `log.redb` in format 1 |
 //! | `state.redb` | the keyspace |
 //!
@@ -111,9 +111,9 @@
 //! | part | bytes |
 //! |---|---|
 //! | header | `CORALOG1`, length of the body: 4, checksum of the body: 4, body |
-//! | body | number of the header: varint, begin of the ring in the file: varint, its size: varint, position of the first record: varint, checksum of the record before it: varint, position up to which everything was committed: varint, vote: bytes (empty for none), committed log id: bytes, purged log id: bytes |
+//! | body | number of the header: varint, offset of the ring in the file: varint, its size: varint, position of the first record: varint, checksum of the record before it: varint, position up to which everything was committed: varint, vote: bytes (empty for none), committed log id: bytes, purged log id: bytes |
 //! | record | length of the payload: 4, checksum: 4, payload, whose first byte has its highest bit set where a commit begins |
-//! | payload | `1` entry: index: varint, entry; `2` vote; `3` entries are gone from an index on: varint; `4` log id up to which entries are gone; `5` committed log id, which may be behind |
+//! | payload | `1` entry: index: varint, entry; `2` vote; `3` truncation from an index: varint; `4` log id up to which entries are purged; `5` committed log id, which may be behind |
 //!
 //! A position counts all bytes ever written to the log; its offset in the ring is the position modulo the
 //! ring's size. A record's checksum continues from the previous record's and covers the position (8 bytes)
@@ -159,7 +159,7 @@
 //! | `leases` | id: redb `i64` | seconds: i64, seconds left at the last checkpoint: i64 |
 //! | `lease_keys` | lease id and key | nothing |
 //! | `meta` | `"state"` | revision: i64, compact revision: i64, compacted up to: i64, applied: bytes of a log id record, membership: bytes of (format byte 2, log id without format byte, membership; or 1 and a membership of format 1) |
-//! | | `"bytes"` | bytes of keys and values of the rows of `revs` and `keys`: varint, without format byte; counted anew when it is not there |
+//! | | `"bytes"` | bytes of keys and values of the rows of `revs` and `keys`: varint, without format byte; recomputed if missing |
 //! | | `"alarms"` | count: varint, each a member: varint and a kind: byte; no row when there are none |
 //!
 //! `state.redb.new` is left over from an unfinished defragmentation; the next one removes it.
@@ -169,8 +169,8 @@
 //!
 //! | record | bytes after the format byte |
 //! |---|---|
-//! | head | revision: i64, position: varint, create revision: i64, version: i64 (0 says deleted), lease: i64 |
-//! | record | head without its format byte; place of the key's change before: revision: i64 (0 is none), position: varint; key: bytes; the rest is the value |
+//! | head | revision: i64, position: varint, create revision: i64, version: i64 (0 means deleted), lease: i64 |
+//! | record | head without its format byte; location of the key's previous change: revision: i64 (0 is none), position: varint; key: bytes; the rest is the value |
 //!
 //! # Snapshot files
 //!

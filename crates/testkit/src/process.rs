@@ -1,5 +1,5 @@
-//! [`Cluster`]: one process of `coracle up`, which lives as long as a pipe to it is open. The system closes that
-//! pipe for a test that is killed, so nothing is left behind then either.
+//! [`Cluster`]: a `coracle up` process that runs as long as a pipe to it is open. The OS closes that
+//! pipe if the test is killed, so the process is never leaked.
 
 use std::ffi::OsString;
 use std::future::{Future, IntoFuture};

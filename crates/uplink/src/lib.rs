@@ -16,10 +16,10 @@
 //! Mutual TLS at the API server's port, chosen by the ALPN name [`ALPN`]. Inside is HTTP/2 (RFC 9113), for its
 //! streams and flow control. Each stream is a `POST` whose two bodies are the two directions.
 //!
-//! | path | who may | leads to |
+//! | path | allowed callers | connects to |
 //! |---|---|---|
-//! | `/control/{ports}` | everybody, once | heartbeats, and offers of streams for the ports of the caller's node |
-//! | `/offers/{id}` | who got the offer | whoever asked for that stream |
+//! | `/control/{ports}` | any, once | heartbeats, and offers of streams for the ports of the caller's node |
+//! | `/offers/{id}` | the offer's recipient | the requester of that stream |
 //! | `/api` | a node | the API server of this master |
 //! | `/directory` | a node | the directory |
 //! | `/nodes/{name}/network` | a node, a master | the network of that node |

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | 1 | the field's name |
 //! | 2 | its type: `s` text, `y` base64, `t` time, `u` microtime, `i` int32, `l` int64, `n` number, `b` boolean, `q` quantity, `v` int-or-string, `x` anything, `[`T list, `{`T map, `@`N definition number N |
-//! | 3 | flags: `r` required, `z` a zero value is as good as absent |
+//! | 3 | flags: `r` required, `z` a zero value counts as absent |
 //! | 4 | list type: `atomic`, `set`, `map(keys)` |
 //! | 5 | map type: `atomic-map` |
 //! | 6 | patch strategies, joined by `+`, with the merge key in parentheses |

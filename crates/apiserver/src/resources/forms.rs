@@ -2,7 +2,7 @@
 //!
 //! | form | who sees it |
 //! |---|---|
-//! | [`ServedObject`] | clients, in the version that they name |
+//! | [`ServedObject`] | clients, in the requested version |
 //! | [`InternalObject`] | the server: defaults, admission and rules |
 //! | [`Stored`](crate::storage::Stored) | the store |
 //!

@@ -3,9 +3,9 @@
 //! | concern | module |
 //! |---|---|
 //! | every resource in every version | [`index`] |
-//! | one of them | [`row`] |
+//! | one resource in one version | [`row`] |
 //! | schemas | [`schema`] |
-//! | the forms of an object | [`forms`] |
+//! | the served and internal forms of an object | [`forms`] |
 //! | cached version conversion | [`version`] |
 //! | CRD-specific settings | [`custom`] |
 //! | internal lookups | [`lister`] |

@@ -5,11 +5,11 @@
 //! | settings | [`config`] |
 //! | startup and shutdown | [`service`] |
 //! | TCP accept, TLS, client certificate, connection limits | [`listener`] |
-//! | the filters of a request, in their order | [`router`] |
+//! | the request filter chain | [`router`] |
 //! | priority levels and fair queues | [`flow_control`] |
 //! | `/livez`, `/readyz`; `/flagz`, `/statusz` | [`health`], [`zpages`] |
 //! | default objects | [`bootstrap`] |
-//! | which masters serve | [`masters`] |
+//! | tracking of live API servers | [`masters`] |
 //! | roles for the authorizer | [`rbac_informer`] |
 //! | compaction of an external etcd | [`compaction`] |
 

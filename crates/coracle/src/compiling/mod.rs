@@ -2,9 +2,9 @@
 //!
 //! Below `/coracle/v1/code/{digest of the module}/{target}`, for nodes only:
 //!
-//! | request | answer |
+//! | request | response |
 //! |---|---|
-//! | `GET` | 200 with the code, and the signature in a header; 202 while it is compiled; 404 without the module |
+//! | `GET` | 200 with the code, and the signature in a header; 202 while compiling; 404 if the module is missing |
 //! | `PUT` of the module | 202 |
 //!
 //! 429 means that the master is busy; 422 explains why the module cannot be compiled. The first device

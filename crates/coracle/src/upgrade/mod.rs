@@ -6,13 +6,13 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `follower` | in a running master or agent: carries out orders, and reports |
-//! | `launcher` | before either starts: chooses the program, and supervises one that is on trial |
-//! | `staging` | makes a release, or the way back, the next trial |
-//! | `transfer` | releases into and out of the cluster's registry |
+//! | `follower` | in a running master or agent: executes upgrade orders and reports status |
+//! | `launcher` | before either starts: selects the binary, and supervises a trial run |
+//! | `staging` | stages a release or a rollback as the next trial |
+//! | `transfer` | pushes releases to the cluster's registry and pulls them from it |
 //! | `release` | signature, digests and versions |
-//! | `backup` | the copy of data that a release is going to convert |
-//! | `state`, `wire` | what is in the file, and in the API's annotations |
+//! | `backup` | backs up the data that a release will migrate |
+//! | `state`, `wire` | the formats of the state file and of the API annotations |
 
 mod backup;
 mod follower;

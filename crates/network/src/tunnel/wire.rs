@@ -2,12 +2,12 @@
 //!
 //! | bytes | meaning |
 //! |---|---|
-//! | 1 | version: 1, or 3 where a client follows |
+//! | 1 | version: 1, or 3 if a client address follows |
 //! | 1 | family of the source, 4 or 6 |
 //! | 4 or 16 | address of the source |
 //! | 2 | port of the source, big endian |
 //! | 1, 4 or 16, 2 | the destination, likewise |
-//! | 1, 4 or 16 | with version 3, the address of the client that came to a port of the source, a node |
+//! | 1, 4 or 16 | version 3 only: the address of the client that connected to a port of the source node |
 //!
 //! The other side answers with one byte, a [`Verdict`]. Then both send frames: a length of
 //! two bytes, big endian, and as many bytes; a length of 0 is a half-close. A stream that

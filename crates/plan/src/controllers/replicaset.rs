@@ -2,7 +2,7 @@
 //!
 //! It adopts orphans that match its selector, releases pods that no longer match, creates missing pods in
 //! slow-start batches, and deletes excess ones in the order of
-//! [`ranking`]: those whose loss costs least first. The status counts what the snapshot holds.
+//! [`ranking`]: the cheapest to lose first. The status is computed from the snapshot.
 //!
 //! It must never count pods that have ended or are being deleted, and never act on pods that
 //! another controller manages.

@@ -6,23 +6,23 @@
 //!
 //! | module | question |
 //! |---|---|
-//! | [`backoff`] | when may something that failed be tried again? |
+//! | [`backoff`] | when may a failed operation be retried? |
 //! | [`image`] | is this image name valid, and must it be pulled? |
-//! | [`credentials`] | which pull secrets are for it? |
-//! | [`image_pulls`] | who may use one that is there because of somebody's secret? |
+//! | [`credentials`] | which pull secrets match an image? |
+//! | [`image_pulls`] | which pods may use an image that was pulled with a secret? |
 //! | [`admission`] | does a new pod fit on the node? |
-//! | [`eviction`] | which pods end when the node runs out of something? |
-//! | [`limits`] | does a pod take more than it may? |
-//! | [`image_gc`] | which images can go when the disk fills up? |
+//! | [`eviction`] | which pods are evicted under node pressure? |
+//! | [`limits`] | does a pod exceed its limits? |
+//! | [`image_gc`] | which images are removed when the disk fills up? |
 //! | [`env`] | what is a container's environment? |
-//! | [`env_file`] | which variables does a file of a volume hold? |
+//! | [`env_file`] | which variables does an env file in a volume define? |
 //! | [`volume`] | which files does a projected volume hold? |
 //! | [`probe`] | when does a probe run, and what do its results mean? |
-//! | [`resize`] | which running containers get other resources? |
-//! | [`stage`] | what does a container of a fake node pretend to do? |
-//! | [`static_pod`] | what does a file of the node describe? |
-//! | [`unsupported`] | what does a pod ask for in vain? |
-//! | [`patch`] | which bytes bring the API server's status up to date? |
+//! | [`resize`] | which running containers are resized? |
+//! | [`stage`] | what does a container on a fake node simulate? |
+//! | [`static_pod`] | which pod does a static manifest define? |
+//! | [`unsupported`] | which unsupported features does a pod request? |
+//! | [`patch`] | which patch brings the stored status up to date? |
 //!
 //! Invariant: nothing here reads a clock, a file or a socket. Times are arguments, and a
 //! plan made twice from one view is the same plan.

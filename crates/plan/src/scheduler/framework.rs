@@ -5,14 +5,14 @@
 //!
 //! | point | question |
 //! |---|---|
-//! | `PreEnqueue` | may the pod be tried at all? |
+//! | `PreEnqueue` | may the pod enter the active queue? |
 //! | `QueueSort` | which pod is next? |
-//! | `PreFilter` | what must be known once per pod; can only some nodes do? |
+//! | `PreFilter` | what is computed once per pod, and are only some nodes candidates? |
 //! | `Filter` | can this node run the pod? |
-//! | `PostFilter` | no node can: what else could help? |
-//! | `PreScore` | what must be known once per pod about those that can? |
+//! | `PostFilter` | no node fits: what could make the pod schedulable? |
+//! | `PreScore` | what is computed once per pod for the feasible nodes? |
 //! | `Score`, normalisation | how good is the node? |
-//! | `PreBind`, `Bind` | what is to be written? |
+//! | `PreBind`, `Bind` | which API writes bind the pod? |
 
 use std::any::Any;
 use std::borrow::Cow;

@@ -1,13 +1,13 @@
 //! The scheduling queue: the pending pods, and when to retry each.
 //!
-//! | place | holds | leaves it |
+//! | queue | holds | a pod leaves it |
 //! |---|---|---|
-//! | active | pods to be tried now, by rank | tried |
-//! | back-off | pods that an event may have helped, soon after their last try | when the pause is over, or nobody else is to be tried |
-//! | paused | pods whose last try failed through no fault of theirs | when the pause is over |
-//! | unschedulable | pods that no node can run | when an event may help, or after a long time |
-//! | gated | pods that may not be tried | when they are changed |
-//! | in flight | pods that were tried and are being bound | bound, or back |
+//! | active | pods ready for scheduling, by rank | when it is attempted |
+//! | back-off | recently attempted pods that an event may have helped | when its back-off expires, or no pod is active |
+//! | paused | pods whose last attempt failed with an error, not a rejection | when its back-off expires |
+//! | unschedulable | pods that no node can run | when an event may help, or after a timeout |
+//! | gated | pods that may not be scheduled yet | when it is updated |
+//! | in flight | attempted pods that are being bound | when it is bound or requeued |
 //!
 //! The time is monotonic, from any origin, and always an argument.
 

@@ -1,10 +1,11 @@
-//! Claim and volume logic shared by the binding controller, the scheduler and the kubelet.
+//! Claim and volume logic shared by the binding controller, the scheduler (to find the nodes where a pod's
+//! volumes are available) and the kubelet (to mount them).
 //!
 //! | module | question |
 //! |---|---|
-//! | [`claim`] | what does a claim ask for, and has it got it? |
+//! | [`claim`] | what does a claim request, and is it bound? |
 //! | [`matching`] | which volume is the best for a claim? |
-//! | [`local_path`] | what is a volume made of that a node's own disk holds, and is there room? |
+//! | [`local_path`] | how is a volume on a node's own disk defined, and is there capacity for it? |
 
 pub mod claim;
 pub mod local_path;

@@ -1,10 +1,10 @@
 //! A container's file system: one private tree from `/` down, shared by all its instances.
 //!
-//! | below | is | written |
+//! | path | backed by | writes |
 //! |---|---|---|
-//! | the image's files | read where the image store has them, by all its containers | into a copy of the container's own |
-//! | everything else | the container's own, gone with it | up to a quota, unless the root is read-only |
-//! | a mount | a directory or file of the host, an image's files, or a volume in memory | as the pod says |
+//! | the image's files | the image store, shared by all containers of the image | go to a per-container copy |
+//! | everything else | per-container storage, removed with it | up to a quota, unless the root is read-only |
+//! | a mount | a directory or file of the host, an image's files, or a volume in memory | as the pod specifies |
 //!
 //! wasmtime-wasi only offers independent preopened host directories. With those, a writable root would need a
 //! copy of the image per container, writes would be unbounded, single files could not be mounted, and

@@ -3,8 +3,8 @@
 //!
 //! | imported from `coracle_sockets` | does |
 //! |---|---|
-//! | `connect(name, length, port, opened) -> errno` | begins to connect to a name or an address, given as text, and puts a descriptor at `opened` |
-//! | `connected(fd) -> errno` | tells how that went: `EAGAIN` while it is under way. Then the descriptor is a socket that does not block, as those from `sock_accept`; after a failure it is gone |
+//! | `connect(name, length, port, opened) -> errno` | starts connecting to a host name or address, given as text, and writes a descriptor to `opened` |
+//! | `connected(fd) -> errno` | returns the result, or `EAGAIN` while in progress. On success the descriptor is a non-blocking socket, like those from `sock_accept`; on failure it is closed |
 
 use std::net::SocketAddr;
 

@@ -2,8 +2,8 @@
 //!
 //! | imported from `coracle_permissions` | does |
 //! |---|---|
-//! | `identity(numbers, count, used) -> errno` | puts the user, the group and further groups at `numbers`, as far as there is room for `count` of them, and how many there are at `used` |
-//! | `path_permissions_get(path, length, lookupflags, permissions) -> errno` | puts the mode, the user and the group of the file at an absolute path at `permissions` |
+//! | `identity(numbers, count, used) -> errno` | writes the uid, gid and supplementary gids to `numbers`, at most `count` of them, and their total number to `used` |
+//! | `path_permissions_get(path, length, lookupflags, permissions) -> errno` | writes the mode, uid and gid of the file at an absolute path to `permissions` |
 //! | `path_mode_set(path, length, mode) -> errno` | changes the mode of the file at an absolute path |
 //!
 //! All numbers have 32 bits.

@@ -2,10 +2,10 @@
 //!
 //! | imported from `coracle_process` | does |
 //! |---|---|
-//! | `pipe(reader, writer) -> errno` | puts the descriptors of both ends of a new pipe there |
-//! | `spawn(arguments, length, environment, length, directory, length, stdin, stdout, stderr, process) -> errno` | starts the program that the first argument names, as `kubectl exec` does, and puts a descriptor at `process`. Arguments and variables (`NAME=value`) end with a zero byte each. The streams are descriptors of the caller: standard streams, ends of pipes, or files, of which the one that is read is read from its position on and the others are appended to |
-//! | `wait(process, code) -> errno` | waits until the process has ended, and puts its exit code there; `poll_oneoff` tells by `fd_read` whether it has |
-//! | `kill(process, signal) -> errno` | tells it to end: by 2 as Ctrl-C does, by 15 as a container is told to stop, by 9 at once |
+//! | `pipe(reader, writer) -> errno` | creates a pipe and writes its descriptors to `reader` and `writer` |
+//! | `spawn(arguments, length, environment, length, directory, length, stdin, stdout, stderr, process) -> errno` | starts the program that the first argument names, as `kubectl exec` does, and writes a descriptor to `process`. Arguments and variables (`NAME=value`) are NUL-terminated. The streams are the caller's descriptors: standard streams, pipe ends or files. An input file is read from its current offset; output files are appended to |
+//! | `wait(process, code) -> errno` | waits for the process to exit and writes its exit code to `code`; `poll_oneoff` reports the exit as `fd_read` |
+//! | `kill(process, signal) -> errno` | sends a signal: 2 acts like Ctrl-C, 15 like a container stop, and 9 kills immediately |
 //!
 //! A process keeps running when its descriptor is closed. A pipe closes once all descriptors of its other end
 //! are closed, in every process.

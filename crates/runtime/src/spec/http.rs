@@ -2,10 +2,10 @@
 //!
 //! | annotation | value |
 //! |---|---|
-//! | `http.coracle.dev/requests-per-instance` | how many requests an instance answers, one after the other; 1 unless said: requests share nothing then |
-//! | `http.coracle.dev/concurrency` | how many requests are answered at a time, each by an instance; 128 unless said |
-//! | `http.coracle.dev/backlog` | how many more may wait for their turn; 1,024 unless said. The next one gets a 503 |
-//! | `http.coracle.dev/timeout-seconds` | how long a request may take from its turn to the end of its answer; as long as it likes unless said. One that takes longer gets a 504, or its answer breaks off |
+//! | `http.coracle.dev/requests-per-instance` | how many requests an instance serves in sequence; default 1, so that requests share no state |
+//! | `http.coracle.dev/concurrency` | maximum concurrent requests, one instance each; default 128 |
+//! | `http.coracle.dev/backlog` | maximum queued requests; default 1,024. Further ones get 503 |
+//! | `http.coracle.dev/timeout-seconds` | timeout from leaving the queue to the end of the response; default none. On expiry the request gets 504, or its response is aborted |
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;

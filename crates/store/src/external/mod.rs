@@ -6,12 +6,12 @@
 //! | concern | module |
 //! |---|---|
 //! | endpoints, TLS | `config`, `dial` |
-//! | what is known of the cluster | `shared` |
-//! | which member is asked, and asked again | `pool` |
-//! | what an error says | `failure` |
-//! | messages beyond plain translation | `wire` |
-//! | which version can do what | `version` |
-//! | a watch over broken connections | `watch`, `assemble`, `outbox` |
+//! | shared cluster state | `shared` |
+//! | member selection and retries | `pool` |
+//! | error classification | `failure` |
+//! | messages that need more than plain conversion | `wire` |
+//! | features by etcd version | `version` |
+//! | watches that survive reconnects | `watch`, `assemble`, `outbox` |
 //!
 //! It must never retry a write whose outcome is unknown.
 

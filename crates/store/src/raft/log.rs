@@ -37,7 +37,7 @@ const CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// up without a snapshot.
 pub(crate) const LOG_ENTRIES_KEPT: u64 = 10_000;
 
-/// Size limit for the retained entries.
+/// Size limit for the retained entries; beyond it, fewer are kept.
 const LOG_BYTES_KEPT: u64 = 64 * 1024 * 1024;
 
 /// The cumulative log size is sampled once per this many bytes.

@@ -5,11 +5,11 @@
 //!
 //! | object | what is reset |
 //! |---|---|
-//! | Namespaces of the system | nothing |
+//! | system Namespaces | nothing |
 //! | Service `default/kubernetes`, ServiceCIDR `kubernetes` | nothing |
 //! | endpoints of that Service | addresses, ports, default labels and annotations |
 //! | ConfigMap `extension-apiserver-authentication` | its data |
-//! | FlowSchemas and PriorityLevelConfigurations | their spec, unless an annotation says that it is a user's |
+//! | FlowSchemas and PriorityLevelConfigurations | their spec, unless an annotation marks it as user-managed |
 //!
 //! Default roles, bindings and PriorityClasses are excluded: kube-apiserver ensures those only at startup, so
 //! users can delete them.

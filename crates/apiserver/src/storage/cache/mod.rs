@@ -4,11 +4,11 @@
 //! | concern | module |
 //! |---|---|
 //! | one object as bytes and selection attributes | [`object`] |
-//! | one change | [`event`] |
-//! | past changes, bounded in bytes | [`ring`] |
+//! | one watch event | [`event`] |
+//! | event history, bounded in bytes | [`ring`] |
 //! | the index of watchers | [`watchers`] |
-//! | one kind | [`kind`] |
-//! | all kinds, and the one watch of the store that feeds them | [`feed`] |
+//! | the cache of one kind | [`kind`] |
+//! | all caches, and the single store watch that feeds them | [`feed`] |
 //!
 //! Invariants: an object is turned into bytes once, by the feed; readers share those bytes.
 //! The feed never waits for a reader. No reader sees a state older than one it has seen

@@ -1,4 +1,5 @@
-//! [`Translation`]: parents, then listeners, then routes and their policies; and from these the table's listeners.
+//! [`Translation`]: processes parents, listeners, then routes and their policies, and builds the routing
+//! table's listeners from them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,7 +3,7 @@
 //! | bytes | data | control |
 //! |---|---|---|
 //! | 0–3 | bit 0 clear, stream | bit 0 set, version 3, type |
-//! | 4 | flags: 1 is the stream's last | flags |
+//! | 4 | flags: 1 is FIN | flags |
 //! | 5–7 | length of what follows | the same |
 
 use bytes::{Buf, Bytes};
