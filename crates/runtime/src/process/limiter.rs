@@ -80,6 +80,7 @@ impl ResourceLimiter for MemoryLimiter {
 
     fn memory_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
         tracing::debug!(%error, "a memory could not grow");
+        // This always follows a granted `memory_growing`, as long as custom page sizes are disabled.
         self.refund_last_growth();
         Ok(())
     }
@@ -97,7 +98,8 @@ impl ResourceLimiter for MemoryLimiter {
     }
 
     fn table_grow_failed(&mut self, _: wasmtime::Error) -> wasmtime::Result<()> {
-        self.refund_last_growth();
+        // Nothing was charged: the new size overflowed, so `table_growing` was not called. The only other
+        // cause is the table's maximum, which `table_growing` enforces itself.
         Ok(())
     }
 
@@ -152,5 +154,15 @@ mod tests {
         account.set_memory_limit(10);
         assert!(!share.memory_growing(1 << 32, (1 << 32) + 1, None).unwrap());
         assert!(!share.memory_growing(0, 2, Some(1)).unwrap());
+    }
+
+    #[test]
+    fn a_table_overflow_refunds_nothing() {
+        let account = Arc::new(Account::new(100, Arc::default()));
+        let mut share = share(&account);
+        assert!(share.memory_growing(0, 60, None).unwrap());
+        // Wasmtime reports an overflowing size without calling `table_growing` first.
+        share.table_grow_failed(wasmtime::Error::msg("overflow")).unwrap();
+        assert_eq!(account.memory_bytes(), 60);
     }
 }
