@@ -126,7 +126,9 @@ pub(crate) fn read(path: &Path) -> Result<Images, OpenError> {
         return Ok(Images::new());
     };
     let corrupt = || OpenError::Corrupt { path: path.to_path_buf() };
-    let file: IndexFile = serde_json::from_slice(&bytes).map_err(|_| corrupt())?;
+    let mut file: IndexFile = serde_json::from_slice(&bytes).map_err(|_| corrupt())?;
+    // Older versions stored `docker.io/x` apart from `docker.io/library/x`. The full name goes last and wins.
+    file.images.sort_by_key(|row| row.reference.starts_with("docker.io/library/"));
     file.images
         .into_iter()
         .map(|row| {

@@ -124,13 +124,16 @@ impl FromStr for Reference {
 
 /// The first component is a domain when it looks like one: a dot, a port, or localhost.
 fn split_domain(name: &str) -> (String, String) {
-    match name.split_once('/') {
+    let (domain, path) = match name.split_once('/') {
         Some((first, rest)) if first.contains(['.', ':']) || first == "localhost" || has_upper(first) => {
-            (first.to_owned(), rest.to_owned())
+            (first, rest)
         }
-        Some(_) => (DEFAULT_DOMAIN.to_owned(), name.to_owned()),
-        None => (DEFAULT_DOMAIN.to_owned(), format!("{DEFAULT_NAMESPACE}/{name}")),
+        _ => (DEFAULT_DOMAIN, name),
+    };
+    if domain == DEFAULT_DOMAIN && !path.contains('/') {
+        return (domain.to_owned(), format!("{DEFAULT_NAMESPACE}/{path}"));
     }
+    (domain.to_owned(), path.to_owned())
 }
 
 fn has_upper(text: &str) -> bool {
@@ -229,5 +232,11 @@ mod tests {
         let digest = Digest::of(b"x");
         let reference: Reference = "r.io/app:v1".parse().unwrap();
         assert_eq!(reference.with_digest(digest).to_string(), format!("r.io/app@{digest}"));
+    }
+
+    #[test]
+    fn an_explicit_default_domain_gets_the_default_namespace() {
+        let reference: Reference = "docker.io/busybox".parse().unwrap();
+        assert_eq!(reference.to_string(), "docker.io/library/busybox:latest");
     }
 }
