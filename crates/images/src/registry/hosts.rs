@@ -108,7 +108,7 @@ impl Endpoint {
     }
 }
 
-/// Per-host settings. At the top level of the file they apply to `server`.
+/// Per-host settings. At the top level of the file they apply to `server`, or else to the registry itself.
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields)]
 struct Settings {
@@ -190,7 +190,11 @@ fn parse(text: &str, path: &Path, registry: &str) -> Result<Vec<Endpoint>, Strin
     }
     found.push(match server {
         Some(url) => endpoint(&url, server_settings, folder, None)?,
-        None => Endpoint::default_for(registry),
+        None => {
+            // As in containerd, the registry itself keeps all capabilities.
+            let settings = Settings { capabilities: None, ..server_settings };
+            endpoint(&Endpoint::default_for(registry).base, settings, folder, None)?
+        }
     });
     Ok(found)
 }
@@ -340,5 +344,12 @@ mod tests {
             let problem = parse(text, Path::new("/nonexistent/hosts.toml"), "a.io").unwrap_err();
             assert!(problem.contains(word), "{problem}");
         }
+    }
+
+    #[test]
+    fn top_level_settings_apply_without_a_server() {
+        let found = parse("skip_verify = true", Path::new("hosts.toml"), "docker.io").unwrap();
+        assert_eq!(bases(&found), ["https://registry-1.docker.io/v2"]);
+        assert!(found[0].tls.skip_verify);
     }
 }
