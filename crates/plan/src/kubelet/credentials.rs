@@ -94,6 +94,7 @@ impl Login {
 fn key(server: &str) -> String {
     let rest = server.split_once("://").map_or(server, |(_, rest)| rest);
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let host = if host == "docker.io" { DOCKER_HUB } else { host };
     let path = path.strip_prefix("v1/").or(path.strip_prefix("v2/")).unwrap_or(path);
     let path = if matches!(path, "v1" | "v2") { "" } else { path };
     if path.is_empty() { host.to_owned() } else { format!("{host}/{path}") }
@@ -195,5 +196,18 @@ mod tests {
         assert!(std::ptr::eq(found[2].1, &secrets[1]));
         assert_ne!(found[0].0.fingerprint(), found[1].0.fingerprint());
         assert!(logins(&[secret(".dockerconfigjson", "{")], "a.io/x").is_empty());
+    }
+
+    #[test]
+    fn a_secret_for_docker_io_matches_docker_hub() {
+        for (server, image, fits) in [
+            ("docker.io", "docker.io/team/app", true),
+            ("https://docker.io/v1/", "busybox", true),
+            ("docker.io/team", "team/app", true),
+            ("docker.io/team", "other/app", false),
+            ("docker.io", "quay.io/team/app", false),
+        ] {
+            assert_eq!(matches(&key(server), &qualified_name(image)), fits, "{server} {image}");
+        }
     }
 }
