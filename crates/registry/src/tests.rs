@@ -176,3 +176,14 @@ async fn what_is_deleted_makes_room_when_the_disk_is_full() {
     assert_eq!(registry.blobs(), 2);
     assert_eq!(registry.push("a", "v3", &[3; 60]).await, 201);
 }
+
+#[tokio::test]
+async fn a_refused_chunk_does_not_declare_an_empty_body() {
+    let registry = Registry::new(100).await;
+    let (_, begun, _) = registry.ask("POST", "/v2/a/blobs/uploads/", "").await;
+    let upload = begun.headers()["location"].to_str().unwrap();
+    let (code, refused, body) =
+        registry.ask_with("PATCH", upload, Some(("content-range", "5-9")), "hello").await;
+    assert!(code == 416 && !body.is_empty());
+    assert!(!refused.headers().contains_key("content-length"));
+}

@@ -111,6 +111,8 @@ impl Service {
             let mut error =
                 RegistryError::new(StatusCode::RANGE_NOT_SATISFIABLE, "BLOB_UPLOAD_INVALID", message);
             error.headers = upload_status(StatusCode::OK, repository, id, length).headers().clone();
+            // Unlike a status response, the error has a body.
+            error.headers.remove(CONTENT_LENGTH);
             return Err(error);
         }
         self.ensure_quota(parts).await?;
