@@ -133,17 +133,17 @@ impl Blobs {
         RegistryError::new(StatusCode::INSUFFICIENT_STORAGE, "DENIED", message)
     }
 
-    /// Verifies an upload's digest and commits it as a blob. Returns its size.
+    /// Verifies an upload's digest and commits it as a blob. Returns its size. A failure cancels the upload.
     pub(crate) async fn commit_upload(
         &self,
         upload: PathBuf,
         expected: Digest,
     ) -> Result<u64, RegistryError> {
         let (target, durable) = (self.path(&expected), self.durable);
+        let path = upload.clone();
         let commit = move || -> Result<(u64, u64), RegistryError> {
             let (actual, size) = hash(&upload).map_err(disk_error)?;
             if actual != expected {
-                let _ = fs::remove_file(&upload);
                 return Err(RegistryError::bad_request(
                     "DIGEST_INVALID",
                     format!("the blob is {actual}, not {expected}"),
@@ -161,8 +161,11 @@ impl Blobs {
             Ok((size, duplicate_bytes))
         };
         let done = tokio::task::spawn_blocking(commit).await;
-        let (size, duplicate_bytes) =
-            done.map_err(|error| RegistryError::internal("check a blob")(error.into()))??;
+        let committed = done.map_err(|error| RegistryError::internal("check a blob")(error.into()))?;
+        if committed.is_err() {
+            let _ = self.cancel_upload(&path);
+        }
+        let (size, duplicate_bytes) = committed?;
         self.used().fetch_sub(duplicate_bytes, Ordering::Relaxed);
         Ok(size)
     }

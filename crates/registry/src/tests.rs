@@ -187,3 +187,11 @@ async fn a_refused_chunk_does_not_declare_an_empty_body() {
     assert!(code == 416 && !body.is_empty());
     assert!(!refused.headers().contains_key("content-length"));
 }
+
+#[tokio::test]
+async fn an_upload_with_a_wrong_digest_frees_its_quota() {
+    let registry = Registry::new(100).await;
+    let path = format!("/v2/a/blobs/uploads/?digest={}", Digest::of(b"other"));
+    assert_eq!(registry.ask("POST", &path, vec![1_u8; 60]).await.0, 400);
+    assert!(registry.service.0.blobs.fits_quota(100));
+}
