@@ -56,6 +56,9 @@ impl Service {
             ManifestReference::Tag(tag) => Some(tag.as_str()),
             ManifestReference::Digest(_) => None,
         };
+        if let Some(tag) = tag {
+            self.0.metadata.touch_tagged(repository, tag, stored.at).await?;
+        }
         self.0.metadata.put_manifest(repository, &digest, &stored, tag).await?;
         self.trigger_gc();
         Ok(created(format!("/v2/{}/manifests/{digest}", repository.as_str()), digest))
@@ -98,6 +101,9 @@ impl Service {
         repository: &Repository,
         reference: &ManifestReference,
     ) -> HandlerResult {
+        if let ManifestReference::Tag(tag) = reference {
+            self.0.metadata.touch_tagged(repository, tag, now_s()).await?;
+        }
         if !self.0.metadata.delete(repository, reference).await? {
             return Err(RegistryError::not_found("MANIFEST_UNKNOWN", repository.as_str()));
         }

@@ -12,7 +12,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coracle_images::Digest;
-use coracle_store::{DeleteRequest, KeyRange, Kv, Op, OpResponse, PutRequest, RangeRequest, TxnRequest};
+use coracle_store::{
+    Compare, CompareResult, CompareTarget, DeleteRequest, KeyRange, Kv, Op, OpResponse, PutRequest,
+    RangeRequest, TxnRequest,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +34,7 @@ pub(crate) struct Stored {
     pub(crate) media_type: String,
     /// The exact bytes that were pushed, which the digest covers.
     pub(crate) text: String,
-    /// The push time, in Unix seconds.
+    /// When it was last pushed or lost a tag, in Unix seconds.
     pub(crate) at: i64,
 }
 
@@ -117,6 +120,29 @@ impl MetadataStore {
         let mut writes = vec![put(manifest_key(name, digest), json(stored))];
         writes.extend(tag.map(|tag| put(tag_key(name, tag), json(digest))));
         self.write(writes).await.map(drop)
+    }
+
+    /// Restarts the grace period of the manifest that `tag` points at, if any. Call this before the tag is
+    /// moved or deleted. It is a separate transaction because two manifests may not fit in one request.
+    pub(crate) async fn touch_tagged(
+        &self,
+        repository: &Repository,
+        tag: &str,
+        now: i64,
+    ) -> Result<(), RegistryError> {
+        let name = repository.as_str();
+        let Some(digest) = self.get::<Digest>(tag_key(name, tag)).await? else { return Ok(()) };
+        let key = manifest_key(name, &digest);
+        let Some(stored) = self.get::<Stored>(key.clone()).await? else { return Ok(()) };
+        // Do not restore a manifest that was deleted in the meantime.
+        let exists = Compare {
+            range: KeyRange::Key(key.clone().into()),
+            result: CompareResult::Greater,
+            target: CompareTarget::Version(0),
+        };
+        let success = vec![put(key, json(&Stored { at: now, ..stored }))];
+        self.0.txn(TxnRequest { compare: vec![exists], success, failure: Vec::new() }).await?;
+        Ok(())
     }
 
     /// Deletes a tag, or a manifest with all its tags. Returns `false` if it did not exist.

@@ -11,6 +11,9 @@ use http::{Request, Response};
 use http_body_util::BodyExt;
 use serde_json::json;
 
+use crate::garbage::UNTAGGED_S;
+use crate::metadata::Stored;
+use crate::route::Repository;
 use crate::{Access, Config, Peers, Service};
 
 struct Alone;
@@ -194,4 +197,23 @@ async fn an_upload_with_a_wrong_digest_frees_its_quota() {
     let path = format!("/v2/a/blobs/uploads/?digest={}", Digest::of(b"other"));
     assert_eq!(registry.ask("POST", &path, vec![1_u8; 60]).await.0, 400);
     assert!(registry.service.0.blobs.fits_quota(100));
+}
+
+#[tokio::test]
+async fn the_grace_period_starts_when_a_manifest_loses_its_tag() {
+    let registry = Registry::new(100).await;
+    let (metadata, repository) = (&registry.service.0.metadata, Repository::parse("a").unwrap());
+    let old = Stored { media_type: "x".into(), text: "{}".into(), at: 0 };
+    for tag in ["moved", "deleted"] {
+        metadata.put_manifest(&repository, &Digest::of(tag.as_bytes()), &old, Some(tag)).await.unwrap();
+    }
+    assert_eq!(registry.push("a", "moved", b"new").await, 201);
+    assert_eq!(registry.ask("DELETE", "/v2/a/manifests/deleted", "").await.0, 202);
+    for (untagged_s, code) in [(UNTAGGED_S, 200), (0, 404)] {
+        registry.service.remove_unreferenced(untagged_s).await.unwrap();
+        for tag in ["moved", "deleted"] {
+            let path = format!("/v2/a/manifests/{}", Digest::of(tag.as_bytes()));
+            assert_eq!(registry.ask("GET", &path, "").await.0, code, "{tag}");
+        }
+    }
 }
