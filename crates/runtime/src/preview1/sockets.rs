@@ -13,7 +13,7 @@ use wasmtime_wasi::p2::{InputStream as _, OutputStream as _, StreamError};
 use super::abi::{Errno, fdflags};
 use super::descriptors::Descriptor;
 use super::io::{read_stream, write_stream};
-use super::{Call, Result};
+use super::{Call, Failure, Result};
 use crate::sockets::{Reader, Writer, split};
 
 /// Connections that wait to be accepted; more are refused (Linux's `SOMAXCONN`).
@@ -136,6 +136,22 @@ impl Connection {
         }
     }
 
+    /// Reads once, or with `RECV_WAITALL` until `out` is full or a non-blocking socket has no more data.
+    async fn receive(&mut self, out: &mut [u8], flags: u32) -> Result<usize> {
+        let mut filled = 0;
+        while filled < out.len() {
+            let count = match self.read(&mut out[filled..]).await {
+                Err(Failure::Errno(Errno::Again)) if filled > 0 => break,
+                result => result?,
+            };
+            filled += count;
+            if count == 0 || flags & RECV_WAITALL == 0 {
+                break;
+            }
+        }
+        Ok(filled)
+    }
+
     pub(super) async fn write(&mut self, mut bytes: Vec<u8>) -> Result<usize> {
         if self.is_blocking {
             return write_stream(&mut self.writer, bytes).await;
@@ -193,14 +209,7 @@ pub(super) async fn sock_recv(
         return Err(Errno::Notsup.into());
     }
     let out = call.memory.get_mut(buffer.ptr, buffer.length)?;
-    let mut filled = 0;
-    while filled < out.len() {
-        let count = connection.read(&mut out[filled..]).await?;
-        filled += count;
-        if count == 0 || flags & RECV_WAITALL == 0 {
-            break;
-        }
-    }
+    let filled = connection.receive(out, flags).await?;
     call.memory.write_u32(read, filled as u32)?;
     // No `roflags`: stream data is never truncated.
     call.memory.write(out_flags, &[0; 2])
@@ -234,4 +243,27 @@ pub(super) fn sock_shutdown(call: &mut Call<'_>, fd: u32, how: u32) -> Result<()
         connection.writer.shut_down();
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_network::{AttachSpec, Config, Fabric};
+    use tokio::io::AsyncWriteExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_non_blocking_waitall_returns_what_has_arrived() {
+        let localhost = std::net::IpAddr::from([127, 0, 0, 1]);
+        let fabric = Fabric::new(Config::new("node", localhost)).unwrap();
+        fabric.set_pod_cidr("10.128.0.0/18".parse().unwrap());
+        let pod = fabric.attach(AttachSpec { sandbox_id: "a".into(), ..AttachSpec::default() }).unwrap();
+        let mut listener = pod.listen(None, 8080).unwrap();
+        let mut client = fabric.dial_sandbox("a", 8080).await.unwrap();
+        let mut server = Connection::new(listener.accept().await.unwrap(), false);
+        client.write_all(b"abc").await.unwrap();
+        let mut out = [0; 8];
+        assert_eq!(server.receive(&mut out, RECV_WAITALL).await.unwrap(), 3);
+        assert!(server.receive(&mut out, RECV_WAITALL).await.is_err());
+    }
 }
