@@ -114,7 +114,7 @@ impl Webhook {
             "request": { "uid": uid, "desiredAPIVersion": desired, "objects": objects },
         });
         let mut reply = self.outbound.post_json(server, path, &review, WEBHOOK_TIMEOUT).await?;
-        let mut response = reply["response"].take();
+        let mut response = reply.get_mut("response").map(Value::take).unwrap_or_default();
         let value = meta::text(&response, "uid");
         if value != uid {
             return Err(ConversionError::Uid { expected: uid, received: value.to_owned() });

@@ -505,3 +505,23 @@ async fn an_update_is_refused_by_the_first_step_that_objects() {
         send(&registry, Method::DELETE, &format!("{uri}/w"), Value::Null).await.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_conversion_response_that_is_not_an_object_is_an_error() {
+    let (registry, _shutdown) = registry().await;
+    let (url, ca_pem) = crate::testing::serve(|_, _, _| json!([])).await;
+    let version = |name: &str| {
+        json!({"name": name, "served": true, "storage": name == "v1",
+            "schema": {"openAPIV3Schema": {"type": "object"}}})
+    };
+    let client = json!({"url": url, "caBundle": STANDARD.encode(ca_pem)});
+    let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": client});
+    let definition = json!({"metadata": {"name": "lamps.gold.test"}, "spec": {"group": "gold.test",
+        "scope": "Namespaced", "names": {"plural": "lamps", "kind": "Lamp"},
+        "versions": [version("v1"), version("v2")], "conversion": {"strategy": "Webhook", "webhook": webhook}}});
+    let uri = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    send(&registry, Method::POST, uri, definition).await.unwrap();
+    let lamp = json!({"apiVersion": "gold.test/v2", "kind": "Lamp", "metadata": {"name": "desk"}});
+    let result = send(&registry, Method::POST, "/apis/gold.test/v2/namespaces/ns/lamps", lamp).await;
+    assert!(result.unwrap_err().message.contains("expected response.uid"));
+}
