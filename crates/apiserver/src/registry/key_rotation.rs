@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::registry::{Registry, StartError};
 use crate::resources::StoredKind;
 use crate::storage::encryption::kms::REFRESH_INTERVAL;
-use crate::storage::{self, Codec as _, StorageError, Stored};
+use crate::storage::{Codec as _, StorageError, Stored, Transaction, TxnOutcome};
 
 /// Keys per range request.
 const PAGE_KEYS: usize = 500;
@@ -95,8 +95,11 @@ impl Registry {
                 }
                 let (stored, _) = kind.decode(&kv)?;
                 let value = kind.seal(&kv.key, &stored)?;
-                storage::put(&*self.0.storage.kv, kv.key, kv.mod_revision, value).await?;
-                count += 1;
+                // Keep the lease. If it has expired, the key is deleted too, so the write is a conflict.
+                let outcome = Transaction::default()
+                    .put(&*self.0.storage.kv, kv.key, kv.mod_revision, value, kv.lease)
+                    .await?;
+                count += usize::from(matches!(outcome, TxnOutcome::Committed(_)));
             }
         }
     }

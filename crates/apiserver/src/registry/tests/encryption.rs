@@ -161,3 +161,27 @@ async fn a_key_service_guards_the_keys() {
     assert_eq!(send(&first, Method::PATCH, &format!("{uri}/s"), patch).await.unwrap()["data"]["k"], "dw==");
     shutdown.cancel();
 }
+
+#[tokio::test]
+async fn reencrypted_events_keep_their_lease() {
+    let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+    let stored_event = async || {
+        let request = RangeRequest::new(KeyRange::prefix("/coracle/registry/core/events/"));
+        kv.range(request).await.unwrap().kvs.pop().unwrap()
+    };
+    let (plain, shutdown) = registry_over(kv.clone()).await;
+    let body = json!({"metadata": {"name": "e"}, "involvedObject": {"namespace": "ns"}});
+    send(&plain, Method::POST, "/api/v1/namespaces/ns/events", body).await.unwrap();
+    shutdown.cancel();
+    let before = stored_event().await;
+    assert_ne!(before.lease, 0);
+
+    let key = json!({"name": "k", "secret": STANDARD.encode([1_u8; 32])});
+    let config = json!({"kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1",
+        "resources": [{"resources": ["events"], "providers": [{"aesgcm": {"keys": [key]}}]}]});
+    let (registry, _shutdown) = start(&kv, Encryption::parse(&config.to_string()).unwrap()).await;
+    registry.reencrypt_all().await;
+    let after = stored_event().await;
+    assert_ne!(Stored::key_id(&after.value), 0);
+    assert_eq!(after.lease, before.lease);
+}
