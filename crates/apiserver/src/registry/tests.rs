@@ -409,3 +409,15 @@ async fn components_are_looked_at_when_somebody_asks() {
         "componentstatuses"
     );
 }
+
+#[tokio::test]
+async fn create_on_update_warns_of_unknown_fields() {
+    let (registry, _shutdown) = registry().await;
+    let body = json!({"metadata": {"name": "a"}, "bogus": 1});
+    let put = call(Method::PUT, "/api/v1/namespaces/ns/endpoints/a", &body);
+    let Reply::Object { code, warnings, .. } = registry.handle(&put).await.unwrap() else {
+        panic!("a watch")
+    };
+    assert_eq!(code, 201);
+    assert!(warnings.iter().any(|warning| warning.contains("bogus")), "{warnings:?}");
+}

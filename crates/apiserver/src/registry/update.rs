@@ -59,7 +59,8 @@ impl Registry {
                 meta::set(&mut object, "resourceVersion", Value::Null);
                 let (body, warnings) =
                     self.create_object(row, call, namespace, ServedObject(object), target.tracking).await?;
-                Ok(render::object(row, 201, body, call.format.shape)?.with_warnings(warnings))
+                let reply = render::object(row, 201, body, call.format.shape)?;
+                Ok(reply.with_warnings(decoded.warnings).with_warnings(warnings))
             }
             Err(status) => Err(status),
         }
