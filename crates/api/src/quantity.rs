@@ -19,7 +19,7 @@ const BINARY_DIGITS_MAX: usize = 20;
 /// Maximum number of digits for a decimal quantity to be stored verbatim.
 const VERBATIM_DIGITS_MAX: usize = 18;
 /// Maximum decimal exponent. Larger ones are rejected.
-const EXPONENT_MAX: i32 = 999;
+const EXPONENT_MAX: u32 = 999;
 const NANO: i128 = 1_000_000_000;
 /// The largest quantity, in nano-units: far above any real value, with headroom for arithmetic.
 const CAP: i128 = 10_i128.pow(33);
@@ -213,7 +213,9 @@ fn scale(suffix: &str) -> Result<Scale, ParseError> {
                 return Err(ParseError::Suffix);
             }
             match power.parse::<i32>() {
-                Ok(power) if power.abs() <= EXPONENT_MAX => Ok(Scale::Decimal(power, Format::Exponent)),
+                Ok(power) if power.unsigned_abs() <= EXPONENT_MAX => {
+                    Ok(Scale::Decimal(power, Format::Exponent))
+                }
                 _ => Err(ParseError::Bounds),
             }
         }
@@ -464,5 +466,10 @@ mod tests {
         assert_eq!(Quantity::ZERO.plus(b).to_string(), "1Gi");
         assert_eq!(b.minus("512Mi".parse().unwrap()).to_string(), "512Mi");
         assert_eq!(Quantity::from_milli(250).to_string(), "250m");
+    }
+
+    #[test]
+    fn the_most_negative_exponent_is_out_of_bounds() {
+        assert_eq!("1e-2147483648".parse::<Quantity>(), Err(ParseError::Bounds));
     }
 }
