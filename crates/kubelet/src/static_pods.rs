@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -154,10 +154,16 @@ pub(crate) async fn watch(config: &Config, pods: &PodManager, mirrors: &MirrorPo
     };
     let mut running: BTreeMap<String, Arc<Pod>> = BTreeMap::new();
     let mut logged: BTreeMap<String, String> = BTreeMap::new();
+    let mut previous = PodsByPath::new();
     loop {
         let (from, node) = (dir.clone(), config.node_name.clone());
-        let read = tokio::task::spawn_blocking(move || read(&from, &node)).await;
-        let Ok(Manifests { pods: desired, problems }) = read else { return };
+        let read = tokio::task::spawn_blocking(move || read(&from, &node, &previous)).await;
+        let Ok(Manifests { pods: by_path, problems }) = read else { return };
+        let desired: BTreeMap<String, Arc<Pod>> = by_path
+            .values()
+            .map(|pod| (pod.metadata.uid.clone().unwrap_or_default(), Arc::clone(pod)))
+            .collect();
+        previous = by_path;
         for (file, problem) in problems.iter().filter(|(file, problem)| logged.get(*file) != Some(*problem)) {
             tracing::warn!(%file, %problem, "a file is no static pod");
         }
@@ -180,27 +186,33 @@ pub(crate) async fn watch(config: &Config, pods: &PodManager, mirrors: &MirrorPo
     }
 }
 
+/// Pods by the path of their manifest.
+type PodsByPath = BTreeMap<PathBuf, Arc<Pod>>;
+
 /// The result of scanning the directory.
 struct Manifests {
-    /// Pods by uid.
-    pods: BTreeMap<String, Arc<Pod>>,
+    pods: PodsByPath,
     /// Errors by file path.
     problems: BTreeMap<String, String>,
 }
 
-fn read(dir: &Path, node: &str) -> Manifests {
+/// Scans the directory. A manifest that is unreadable keeps its pod from the `previous` scan.
+fn read(dir: &Path, node: &str, previous: &PodsByPath) -> Manifests {
     let mut found = Manifests { pods: BTreeMap::new(), problems: BTreeMap::new() };
-    let entries = match fs::read_dir(dir) {
+    let entries = match fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
         Ok(entries) => entries,
         Err(error) => {
             found.problems.insert(dir.display().to_string(), error.to_string());
+            if is_unreadable(&error) {
+                found.pods.clone_from(previous);
+            }
             return found;
         }
     };
-    let names = entries.flatten().map(|entry| entry.path());
+    let names = entries.into_iter().map(|entry| entry.path());
     // Editors leave hidden files behind.
     let mut files: Vec<_> = names
-        .filter(|path| path.is_file())
+        .filter(|path| fs::metadata(path).map_or_else(|error| is_unreadable(&error), |meta| meta.is_file()))
         .filter(|path| path.file_name().is_some_and(|name| !name.to_string_lossy().starts_with('.')))
         .collect();
     files.sort_unstable();
@@ -211,14 +223,24 @@ fn read(dir: &Path, node: &str) -> Manifests {
     for path in files.into_iter().take(FILES_MAX) {
         match read_pod(&path, node) {
             Ok(pod) => {
-                found.pods.insert(pod.metadata.uid.clone().unwrap_or_default(), Arc::new(pod));
+                found.pods.insert(path, Arc::new(pod));
             }
             Err(error) => {
                 found.problems.insert(path.display().to_string(), error.to_string());
+                if matches!(&error, FileError::Io(error) if is_unreadable(error))
+                    && let Some(pod) = previous.get(&path)
+                {
+                    found.pods.insert(path, Arc::clone(pod));
+                }
             }
         }
     }
     found
+}
+
+/// Whether the error may be transient, as opposed to a missing path or invalid content.
+fn is_unreadable(error: &io::Error) -> bool {
+    !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData)
 }
 
 /// A failure to load a static pod manifest.
@@ -258,10 +280,27 @@ mod tests {
         );
         write("broken.yaml", "a: [");
         write(".swp", "x");
-        let Manifests { pods, problems } = read(dir.path(), "n");
+        let Manifests { pods, problems } = read(dir.path(), "n", &PodsByPath::new());
         let names: Vec<_> = pods.values().map(|pod| pod.metadata.name.clone().unwrap()).collect();
         assert_eq!(names, ["web-n"]);
         assert_eq!(problems.len(), 1, "{problems:?}");
-        assert_eq!(read(Path::new("/nonexistent"), "n").problems.len(), 1);
+        assert_eq!(read(Path::new("/nonexistent"), "n", &pods).problems.len(), 1);
+    }
+
+    #[test]
+    fn a_read_error_keeps_a_pod_and_removal_does_not() {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, file) = (root.path().join("pods"), root.path().join("pods/web.yaml"));
+        let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: [{name: c}]}\n";
+        fs::create_dir(&dir).unwrap();
+        fs::write(&file, text).unwrap();
+        let previous = read(&dir, "n", &PodsByPath::new()).pods;
+        for path in [&file, &dir] {
+            fs::remove_file(path).or_else(|_| fs::remove_dir_all(path)).unwrap();
+            assert!(read(&dir, "n", &previous).pods.is_empty(), "{path:?}");
+            // A symlink loop is unreadable even for root.
+            std::os::unix::fs::symlink(path, path).unwrap();
+            assert_eq!(read(&dir, "n", &previous).pods.len(), 1, "{path:?}");
+        }
     }
 }
