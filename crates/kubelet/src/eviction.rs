@@ -11,6 +11,7 @@ use coracle_plan::kubelet::eviction::{
     Candidate, Level, Pressures, Shortage, Signal, ThresholdTracker, message, select_victim,
 };
 use coracle_plan::kubelet::limits::{self, Usage};
+use coracle_plan::kubelet::volume::{VolumeKind, kind};
 use coracle_plan::kubelet::{ContainerPhase, Eviction, reason};
 use coracle_plan::scheduler::pod_info::is_terminal;
 use coracle_plan::scheduler::resources::pod_requests;
@@ -143,7 +144,7 @@ impl EvictionManager {
                 usage.iter().flat_map(|usage| &usage.containers).filter(|one| one.uid == entry.id.uid);
             let usage: u64 = match signal {
                 Signal::Memory => memory.map(|one| one.memory_bytes).sum(),
-                _ if signal.is_disk() => self.empty_dir_usage(entry).await.values().sum(),
+                _ if signal.is_disk() => disk_bytes(&observed.pod, &self.empty_dir_usage(entry).await),
                 _ => 0,
             };
             candidates.push(candidate(entry, &observed.pod, signal, usage));
@@ -175,6 +176,13 @@ impl EvictionManager {
     }
 }
 
+/// Sums the usage of a pod's disk-backed emptyDirs.
+fn disk_bytes(pod: &Pod, empty_dirs: &BTreeMap<String, u64>) -> u64 {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let on_disk = volumes.filter(|volume| matches!(kind(volume), VolumeKind::EmptyDir));
+    on_disk.filter_map(|volume| empty_dirs.get(&volume.name)).sum()
+}
+
 fn candidate(entry: &PodEntry, pod: &Pod, signal: Signal, usage: u64) -> Candidate {
     let spec = pod.spec.as_ref();
     let requests = spec.map(pod_requests).unwrap_or_default();
@@ -188,5 +196,21 @@ fn candidate(entry: &PodEntry, pod: &Pod, signal: Signal, usage: u64) -> Candida
         priority: spec.and_then(|spec| spec.priority).unwrap_or(0),
         request: u64::try_from(request).unwrap_or(0),
         usage,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn memory_backed_empty_dirs_use_no_disk() {
+        let volumes = json!([{"name": "d", "emptyDir": {}}, {"name": "m", "emptyDir": {"medium": "Memory"}}]);
+        let pod = json!({"metadata": {}, "spec": {"containers": [], "volumes": volumes}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let usage = BTreeMap::from([("d".to_owned(), 1), ("m".to_owned(), 2)]);
+        assert_eq!(disk_bytes(&pod, &usage), 1);
     }
 }
