@@ -74,7 +74,7 @@ impl AcmeIssuer {
             ledger.map_err(|error| Delay::failed(format!("{LEDGER} is unreadable: {error}")))?;
         if let Some(hold) = ledger.delay(&request.hosts, is_renewal, Timestamp::now()) {
             let message = format!("too many {}; the next order is at {}", hold.cause, hold.until);
-            return Err(Delay { reason: "OrderDelayed", message, until: hold.until });
+            return Err(Delay { reason: "OrderDelayed", message, until: Some(hold.until) });
         }
         let failures = ledger.begin(&request.hosts, is_renewal, Timestamp::now());
         self.save(&mut account, &ledger).await.map_err(Delay::failed)?;

@@ -40,7 +40,8 @@ enum Backend {
 struct Delay {
     reason: &'static str,
     message: String,
-    until: Timestamp,
+    /// `None` for [`RETRY_DELAY`] on the issuer's clock.
+    until: Option<Timestamp>,
 }
 
 /// Runs both issuers; never returns.
@@ -167,7 +168,7 @@ impl IssuerLoop {
                         Err(Delay { reason, message, until }) => (
                             reason,
                             format!("No certificate for Secret {}: {message}", request.secret),
-                            Some(until),
+                            until.or_else(|| Some(self.clock.now() + RETRY_DELAY)),
                         ),
                     }
                 }
@@ -222,7 +223,7 @@ impl Backend {
 impl Delay {
     /// A failure that is retried after the standard delay.
     fn failed(message: String) -> Self {
-        Self { reason: "IssuingFailed", message, until: Timestamp::now() + RETRY_DELAY }
+        Self { reason: "IssuingFailed", message, until: None }
     }
 }
 
@@ -240,4 +241,42 @@ fn affects_requests(change: &Change<Ingress>) -> bool {
 /// Any deletion counts, since a conflicting Secret may be of any type.
 fn is_relevant(change: &Change<Secret>) -> bool {
     matches!(change, Change::Deleted(_)) || change.object().type_.as_deref() == Some("kubernetes.io/tls")
+}
+
+#[cfg(test)]
+mod tests {
+    use coracle_fake_api::FakeApi;
+    use k8s_openapi::api::core::v1::ObjectReference;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_retry_delay_follows_the_cluster_clock() {
+        let clock = Clock::movable();
+        clock.advance(Duration::from_secs(3600)).unwrap();
+        let earliest = clock.now() + RETRY_DELAY;
+        let client = FakeApi::default().client("controller");
+        let recorder = Recorder::new(client.clone(), "gateway-issuer", "");
+        let signer: Signer = Arc::new(|_, _| Err("no key".to_owned()));
+        let mut issuer = IssuerLoop {
+            backend: Backend::Cluster(Some(cluster::ClusterIssuer { signer, ca_pem: String::new() })),
+            clock,
+            has_acme: false,
+            informers: Informers::new(client.clone(), CancellationToken::new()),
+            executor: Executor::new(client, recorder.clone()),
+            recorder,
+            unsaved: HashMap::new(),
+            warned: HashMap::new(),
+        };
+        let request = Request {
+            namespace: "ns".to_owned(),
+            secret: "tls".to_owned(),
+            hosts: ["a.example.com".to_owned()].into(),
+            issuer: Ok(Issuer::Cluster),
+            regarding: ObjectReference::default(),
+        };
+        let secrets = issuer.informers.get::<Secret>();
+        assert!(issuer.reconcile(request, &secrets).await.unwrap() >= earliest);
+    }
 }
