@@ -211,7 +211,7 @@ fn finish(
     let (interim, terminal) =
         if verdict.success { ("SuccessCriteriaMet", "Complete") } else { ("FailureTarget", "Failed") };
     set_condition(status, interim, "True", verdict.reason, &verdict.message, now);
-    let done = tally.active.is_empty() && tally.terminating == 0 && tally.is_counted();
+    let done = tally.active.is_empty() && tally.terminating.is_empty() && tally.is_counted();
     if !done {
         plan.note(Reason::EndsPodsFirst { condition: interim.to_string(), pods: tally.active.len() });
         *pod_writes = pods::deletions(job, &tally.active);

@@ -61,7 +61,7 @@ pub(super) fn manage(
         return deletions(job, &surplus);
     }
     let only_failed = spec.pod_replacement_policy.as_deref() == Some("Failed");
-    let held = if only_failed { active + tally.terminating } else { active };
+    let held = if only_failed { active + tally.terminating.len() } else { active };
     let missing = desired.saturating_sub(held).min(BURST_PODS_MAX);
     if missing == 0 {
         return Vec::new();
@@ -133,7 +133,10 @@ fn invalid_index_pods<'a>(spec: &JobSpec, tally: &Tally<'a>) -> Vec<&'a Pod> {
 }
 
 fn free_indexes(spec: &JobSpec, tally: &Tally<'_>) -> impl Iterator<Item = u32> {
-    let taken: BTreeSet<u32> = tally.active.iter().filter_map(|pod| index_of(pod)).collect();
+    let mut taken: BTreeSet<u32> = tally.active.iter().filter_map(|pod| index_of(pod)).collect();
+    if spec.pod_replacement_policy.as_deref() == Some("Failed") {
+        taken.extend(tally.terminating.iter().filter_map(|pod| index_of(pod)));
+    }
     let all = 0..u32::try_from(spec.completions.unwrap_or(0)).unwrap_or(0);
     all.filter(move |index| {
         let ended = tally.completed_indexes.contains(index) || tally.failed_indexes.contains(index);

@@ -15,8 +15,8 @@ const UNCOUNTED_MAX: usize = 500;
 pub(super) struct Tally<'a> {
     /// Pods that are neither finished nor terminating.
     pub(super) active: Vec<&'a Pod>,
-    /// The number of deleted pods that have not finished yet.
-    pub(super) terminating: usize,
+    /// Deleted pods that have not finished yet.
+    pub(super) terminating: Vec<&'a Pod>,
     /// Succeeded pods, including uncounted ones; for an Indexed Job, succeeded indexes.
     pub(super) succeeded: i32,
     /// Failed so far, counted or not, without those that the failure policy ignores.
@@ -65,7 +65,7 @@ impl<'a> Tally<'a> {
         let counts_indexes = limit.is_some() && outcome::recorded(status).is_none();
         let mut tally = Tally {
             active: Vec::new(),
-            terminating: 0,
+            terminating: Vec::new(),
             succeeded: 0,
             failed: 0,
             completed_indexes: BTreeSet::new(),
@@ -85,7 +85,7 @@ impl<'a> Tally<'a> {
             }
             let phase = object::phase(pod);
             if !object::is_finished(pod) {
-                tally.terminating += 1;
+                tally.terminating.push(pod);
                 if by_failure_only {
                     continue;
                 }
@@ -128,7 +128,7 @@ impl<'a> Tally<'a> {
         let some = |count: i32| (count > 0).then_some(count);
         status.active = some(i32::try_from(tally.active.len()).unwrap_or(i32::MAX));
         status.ready = Some(ready);
-        status.terminating = Some(i32::try_from(tally.terminating).unwrap_or(i32::MAX));
+        status.terminating = Some(i32::try_from(tally.terminating.len()).unwrap_or(i32::MAX));
         status.succeeded = some(counted_succeeded);
         status.failed = some(counted_failed);
         status.uncounted_terminated_pods = Some(UncountedTerminatedPods {

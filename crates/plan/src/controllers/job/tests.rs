@@ -295,3 +295,14 @@ fn too_many_failed_indexes_end_the_job() {
     assert_eq!(conditions(&many), ["FailureTarget MaxFailedIndexesExceeded"]);
     assert_eq!(many.status.unwrap().failed_indexes.as_deref(), Some("0,4"));
 }
+
+#[test]
+fn a_terminating_pod_holds_its_index_under_the_failed_policy() {
+    let mut three = change(job(2, Some(3)), |spec| {
+        spec.completion_mode = Some("Indexed".into());
+        spec.pod_replacement_policy = Some("Failed".into());
+    });
+    let terminating = indexed(pod(&three, "a", "Running"), 0).deleting();
+    let (_, writes) = step(&mut three, vec![terminating], 10);
+    assert_eq!(writes, ["update-status job", "create job-1-"]);
+}
