@@ -63,8 +63,9 @@ fn subsets(service: &Service, backends: &[Backend<'_>]) -> (Vec<EndpointSubset>,
     let mut groups: BTreeMap<Vec<Port>, SubsetAddresses> = BTreeMap::new();
     let mut count = 0;
     let mut truncated = false;
-    let staying = backends.iter().filter(|backend| !backend.terminating);
-    for backend in staying.filter(|backend| !has_ports || !backend.ports.is_empty()) {
+    // A terminating pod is ready only with `publishNotReadyAddresses`.
+    let published = backends.iter().filter(|backend| backend.ready || !backend.terminating);
+    for backend in published.filter(|backend| !has_ports || !backend.ports.is_empty()) {
         let of_family = backend.addresses.iter().find(|address| address.is_ipv6() == wants_v6);
         let Some(address) = of_family else { continue };
         if count == ADDRESSES_MAX {

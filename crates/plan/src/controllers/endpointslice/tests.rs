@@ -170,3 +170,12 @@ fn headless_services_publish_hostnames() {
     assert_eq!(slice["endpoints"][0]["hostname"], "db-0");
     assert_eq!(slice["metadata"]["labels"][HEADLESS], "");
 }
+
+#[test]
+fn publish_not_ready_addresses_keeps_terminating_pods() {
+    let mut publishing = service(IntOrString::Int(80));
+    publishing.spec.as_mut().unwrap().publish_not_ready_addresses = Some(true);
+    let pod = MakePod::new("a").ip("10.128.0.2").deleting().build();
+    let plan = plan(&snapshot(publishing, vec![pod]), at(0));
+    assert_eq!(made(&plan, "Endpoints")[0]["subsets"][0]["addresses"][0]["ip"], "10.128.0.2");
+}
