@@ -33,7 +33,7 @@ use crate::{
 
 /// Chunk size of a streamed snapshot.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Capacity of the chunk channel. The producer waits when it is full.
+/// Maximum chunks queued for the consumer. Beyond that, the producer waits.
 const CHUNKS_MAX: usize = 8;
 /// Page cache size for the file being restored.
 const RESTORE_CACHE_BYTES: usize = 64 * 1024 * 1024;
@@ -45,7 +45,7 @@ pub struct Snapshot {
     pub bytes: u64,
     /// The snapshot's revision.
     pub revision: i64,
-    /// The chunks, in order. A read failure is sent as the last item.
+    /// The chunks, in order. A read failure or a timeout is sent as the last item.
     pub chunks: mpsc::Receiver<Result<Bytes, Error>>,
 }
 
@@ -110,7 +110,9 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a view as a snapshot, on a thread of its own.
 pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result<Snapshot, Error> {
-    let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
+    let (sender, chunks) = mpsc::channel::<Result<Bytes, Error>>(CHUNKS_MAX + 1);
+    // Reserved so that an error can be sent without waiting for the consumer.
+    let error_slot = sender.clone().try_reserve_owned().map_err(|_| Error::Closed)?;
     let (size, size_receiver) = oneshot::channel();
     let revision = view.meta.revision;
     let runtime = Handle::current();
@@ -131,14 +133,13 @@ pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result
             sent.map_err(|_| Stopped)
         });
         let done = view.rows::<Aborted>(|section, key, value| Ok(writer.row(section, key, value)?));
-        match done {
-            Ok(()) => drop(writer.finish()),
-            Err(Aborted::Stopped) => {}
-            Err(Aborted::Fault(fault)) => {
-                // The receiver may be gone.
-                let _ = sender.blocking_send(Err(io_error(fault)));
-            }
-        }
+        let error = match done.and_then(|()| writer.finish().map_err(Aborted::from)) {
+            Ok(_) => return,
+            // The receiver is too slow, or it is gone and never sees this.
+            Err(Aborted::Stopped) => Error::Timeout,
+            Err(Aborted::Fault(fault)) => io_error(fault),
+        };
+        error_slot.send(Err(error));
     });
     let bytes = size_receiver.await.map_err(|_| Error::Closed)??;
     Ok(Snapshot { bytes, revision, chunks })
@@ -272,4 +273,25 @@ fn snapshot_error(path: &Path, e: ReadError) -> SnapshotError {
 fn short_hash(checksum: [u8; 32]) -> u32 {
     let [a, b, c, d, ..] = checksum;
     u32::from_be_bytes([a, b, c, d])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Embedded, EmbeddedConfig, Kv as _, Op, PutRequest, TxnRequest};
+
+    #[tokio::test]
+    async fn a_stalled_snapshot_ends_with_an_error() {
+        let store = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+        let put = Op::Put(PutRequest::new("k", vec![1_u8; (CHUNKS_MAX + 2) * CHUNK_BYTES]));
+        store.txn(TxnRequest { compare: Vec::new(), success: vec![put], failure: Vec::new() }).await.unwrap();
+        let mut chunks = store.snapshot().await.unwrap().chunks;
+        tokio::time::pause();
+        while !chunks.is_closed() {
+            let step = if chunks.capacity() == 0 { CHUNK_TIMEOUT } else { Duration::ZERO };
+            tokio::time::advance(step).await;
+        }
+        let last = std::iter::from_fn(|| chunks.try_recv().ok()).last().unwrap();
+        assert_eq!(last.err(), Some(Error::Timeout));
+    }
 }
