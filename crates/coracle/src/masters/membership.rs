@@ -98,7 +98,7 @@ impl Membership {
         };
         let address = peers.address()?;
         let (pki, record) = match (peering, saved) {
-            (_, Some(record)) => (load()?, record),
+            (_, Some(record)) => (load()?, MemberRecord { peer_address: address, ..record }),
             (Peering::Join(_, join_target), None) => {
                 let request = JoinRequest { name: name.to_owned(), peer_address: address };
                 let response = join(join_target, &request).await?;
@@ -144,4 +144,25 @@ fn bind(address: PeerAddress, saved: Option<&MemberRecord>) -> Result<PeerListen
 fn rebind(record: &MemberRecord) -> Result<PeerListener> {
     let address: SocketAddr = record.peer_address.parse().context("the record of this master is damaged")?;
     PeerListener::bind(address, address.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_new_peer_address_is_recorded() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let old = MemberRecord { peer_address: "192.0.2.1:0".to_owned(), ..MemberRecord::new("m") };
+        old.save(dir).unwrap();
+        let listen = SocketAddr::from(([127, 0, 0, 1], 0));
+        let peering = Peering::Peers(PeerAddress { listen, advertise: listen.ip() });
+        let membership =
+            Membership::load_or_create(dir, false, "m", &peering, false, None, Progress::quiet())
+                .await
+                .unwrap();
+        let peer_address = membership.peers.unwrap().address;
+        assert_eq!(MemberRecord::load(dir).unwrap(), Some(MemberRecord { peer_address, ..old }));
+    }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::datadir::write_private;
 
 const FILE: &str = "master.json";
-/// This master's identity. Created before the store is first opened and never changed.
+/// This master's identity. Created before the store is first opened; only the peer address changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct MemberRecord {
