@@ -341,3 +341,13 @@ fn an_image_is_loaded_beside_a_running_cluster() {
     image(&["rm", "before:v1"]);
     assert!(!image(&["ls"]).contains("before:v1"));
 }
+
+#[test]
+fn apiserver_rejects_acme_flags() {
+    let dir = tempfile::tempdir().unwrap();
+    // The invalid endpoint ends the process even if the flag is accepted.
+    let mut command = coracle(&["apiserver", "--port", "0", "--datastore-endpoints", "127.0.0.1:1"]);
+    command.args(["--acme-directory", "https://acme.test/directory"]);
+    let printed = failure(command.env("CORACLE_DATA_DIR", dir.path()));
+    assert!(printed.contains("--acme-directory is for the controllers"), "{printed}");
+}

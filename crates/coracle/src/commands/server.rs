@@ -20,6 +20,11 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
         controllers || arguments.controllers.load_balancer_range.is_none(),
         "--load-balancer-range is for the controllers: give it to `coracle controller-manager`"
     );
+    // The other ACME flags require this one.
+    anyhow::ensure!(
+        controllers || arguments.acme.acme_directory.is_none(),
+        "--acme-directory is for the controllers: give it to `coracle controller-manager`"
+    );
     let peering = peering_mode(&arguments)?;
     let progress = Progress::on_terminal();
     let dir = DataDir::open(&arguments.dir.data_dir)?;
