@@ -127,7 +127,7 @@ impl History {
 /// The template that a revision holds.
 pub(super) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let template = revision.data.as_ref()?.0.pointer("/spec/template")?;
-    serde_json::from_value(template.clone()).ok()
+    object::from_value(template).ok()
 }
 
 /// The short hash in a revision's name.
