@@ -74,7 +74,7 @@ async fn pods_of_a_node_that_is_away_stay_and_rollouts_pass_them() -> Result<()>
 
     let controls = cluster.controls();
     controls.inject(Fault::NodeDown(offline.to_owned())).await?;
-    controls.advance(Duration::from_secs(60)).await?;
+    controls.advance_clock(Duration::from_secs(60)).await?;
     let slices = Api::<EndpointSlice>::default_namespaced(cluster.client());
     eventually("db-1 to serve its own node only", || async {
         let slices = slices.list(&ListParams::default().labels("kubernetes.io/service-name=db")).await?;
@@ -88,7 +88,7 @@ async fn pods_of_a_node_that_is_away_stay_and_rollouts_pass_them() -> Result<()>
         Ok(())
     })
     .await?;
-    controls.advance(Duration::from_secs(3600)).await?;
+    controls.advance_clock(Duration::from_secs(3600)).await?;
 
     cluster.apply(&workloads("new")).await?;
     wait_for_pods(&cluster, other, "new", 6).await?;

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_pki::{CertRequest, Pki, Usage, tls};
-use coracle_plan::gateway::issuance::account_name;
+use coracle_plan::gateway::issuance::account_secret_name;
 use coracle_testkit::{eventually, tool};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::client::legacy::Client;
@@ -227,7 +227,7 @@ async fn acme_backs_off_after_a_failure_and_then_tries_tls_alpn() -> Result<()> 
     cluster.event("shop", "OrderDelayed").await?;
 
     let (accounts, name) =
-        (Api::<Secret>::namespaced(cluster.client(), "kube-system"), account_name(&fixture.directory));
+        (Api::<Secret>::namespaced(cluster.client(), "kube-system"), account_secret_name(&fixture.directory));
     let mut account = accounts.get(&name).await?;
     let mut orders: Vec<Value> = serde_json::from_str(&text(&account, "orders.json")?)?;
     ensure!(orders.len() == 1, "{orders:?}");

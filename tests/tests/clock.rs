@@ -25,7 +25,7 @@ async fn a_cron_job_runs_when_its_day_has_come_and_its_job_expires() -> Result<(
     let controls = cluster.controls();
     // Objects get their timestamps from the test clock; by the real one, this CronJob would have missed a
     // run.
-    let started_at = controls.advance(DAY * 400).await?;
+    let started_at = controls.advance_clock(DAY * 400).await?;
     ensure!(other.controls().now().await? < Timestamp::now() + DAY);
     let schedule = (started_at + DAY * 10).strftime("0 0 %-d %-m *");
     let cron_job = format!(
@@ -42,7 +42,7 @@ spec:
 "
     );
     cluster.apply(&cron_job).await?;
-    controls.advance(DAY * 11).await?;
+    controls.advance_clock(DAY * 11).await?;
     let jobs: Api<Job> = Api::default_namespaced(cluster.client());
     let completed = eventually("the Job to complete", || async {
         let all = jobs.list(&ListParams::default()).await?.items;
@@ -51,7 +51,7 @@ spec:
     })
     .await?;
     ensure!(completed > started_at + DAY * 10, "{completed}");
-    controls.advance(DAY).await?;
+    controls.advance_clock(DAY).await?;
     eventually("the Job to expire", || async {
         ensure!(jobs.list(&ListParams::default()).await?.items.is_empty());
         Ok(())
@@ -82,7 +82,7 @@ spec:
     cluster.apply(manifest).await?;
     cluster.ready_pod("default", "limited").await?;
     let first = wait_for_fields(&cluster, "/api/v1/namespaces/default/secrets/shop", &[]).await?;
-    cluster.controls().advance(DAY * 1000).await?;
+    cluster.controls().advance_clock(DAY * 1000).await?;
     let secrets: Api<Secret> = Api::default_namespaced(cluster.client());
     let renewed = eventually("another certificate", || async {
         let data = secrets.get("shop").await?.data;

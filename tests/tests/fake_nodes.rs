@@ -153,7 +153,7 @@ async fn containers_live_as_their_stages_say() -> Result<()> {
     wait_for_pod_fields(&cluster, "leaky", &[(&at("ready"), json!(true)), (&at("restartCount"), json!(0))])
         .await?;
 
-    cluster.controls().advance(Duration::from_secs(3600)).await?;
+    cluster.controls().advance_clock(Duration::from_secs(3600)).await?;
     cluster.ready_pod("default", "slow").await?;
     let again = [
         (&*at("ready"), json!(true)),

@@ -44,7 +44,7 @@ spec:
     .await?;
     // The node did not report its shutdown.
     wait_for_pod_fields(&cluster, "door", &[("/status/containerStatuses/0/ready", json!(true))]).await?;
-    controls.advance(Duration::from_secs(60)).await?;
+    controls.advance_clock(Duration::from_secs(60)).await?;
     wait_for_fields(
         &cluster,
         "/api/v1/nodes/node-1",
@@ -150,7 +150,7 @@ async fn a_cluster_that_keeps_its_state_has_no_controls() -> Result<()> {
     let controls = cluster.controls();
     for refused in [
         controls.inject(Fault::Webhook("any".to_owned())).await.err(),
-        controls.advance(Duration::from_secs(1)).await.err(),
+        controls.advance_clock(Duration::from_secs(1)).await.err(),
         controls.reset_namespace("default").await.err(),
         controls.snapshot(&dir.path().join("snapshot")).await.err(),
     ] {

@@ -96,7 +96,7 @@ spec:
         .await?;
     eventually("the node to be unknown", || async {
         // Advance in steps, since the grace period starts when the controller first sees the node.
-        cluster.controls().advance(Duration::from_secs(10)).await?;
+        cluster.controls().advance_clock(Duration::from_secs(10)).await?;
         let (status, reason) = ready(&nodes.get("ghost").await?).context("no condition")?;
         ensure!(status == "Unknown" && reason == "NodeStatusUnknown", "{status} {reason}");
         Ok(())
@@ -104,7 +104,7 @@ spec:
     .await?;
     let pods: Api<Pod> = Api::default_namespaced(cluster.client());
     eventually("the pod to be told to leave", || async {
-        cluster.controls().advance(Duration::from_secs(1)).await?;
+        cluster.controls().advance_clock(Duration::from_secs(1)).await?;
         let pod = pods.get_opt("haunted").await?;
         ensure!(pod.is_none_or(|pod| pod.metadata.deletion_timestamp.is_some()));
         Ok(())

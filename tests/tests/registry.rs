@@ -365,7 +365,7 @@ async fn pulls_share_work_go_on_where_they_broke_off_and_believe_nothing() -> Re
         "five pulls fetched it more than once"
     );
     ensure!(registry.requests("GET", "206")? >= 1, "it was fetched from the beginning");
-    let (done, total) = progress.bytes();
+    let (done, total) = progress.done_and_total_bytes();
     ensure!(done == total && total > 3_000_000, "{done} of {total}");
 
     let wrong = Credentials::basic(USER.0, "wrong");

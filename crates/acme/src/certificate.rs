@@ -38,7 +38,7 @@ impl SigningRequest {
 
 /// Returns the DNS names, `notBefore` and `notAfter` of the first certificate in a chain.
 #[must_use]
-pub fn inspect(chain_pem: &[u8]) -> Option<(Vec<String>, Timestamp, Timestamp)> {
+pub fn names_and_validity(chain_pem: &[u8]) -> Option<(Vec<String>, Timestamp, Timestamp)> {
     let (_, pem) = parse_x509_pem(chain_pem).ok()?;
     let certificate = pem.parse_x509().ok()?;
     let names = &certificate.subject_alternative_name().ok()??.value.general_names;

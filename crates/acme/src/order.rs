@@ -32,7 +32,7 @@ impl Account {
     ///
     /// # Errors
     /// If the key is invalid, or the CA is unreachable or returns an error.
-    pub async fn open(
+    pub async fn find_or_register(
         transport: Transport,
         directory: &str,
         key_pem: &str,

@@ -41,7 +41,7 @@ impl Field {
 
 /// Whether `name` is an exact IANA time zone name. As in Go, `Local` and the empty name are valid too.
 #[must_use]
-pub fn is_zone(name: &str) -> bool {
+pub fn is_time_zone(name: &str) -> bool {
     matches!(name, "" | "Local")
         || TimeZoneDatabase::bundled().get(name).is_ok_and(|zone| zone.iana_name() == Some(name))
 }
@@ -55,7 +55,7 @@ impl Schedule {
         let text = match text.strip_prefix("TZ=").or_else(|| text.strip_prefix("CRON_TZ=")) {
             Some(rest) => {
                 let (name, rest) = rest.split_once(' ').unwrap_or((rest, ""));
-                if !is_zone(name) {
+                if !is_time_zone(name) {
                     return Err(format!("provided bad location {name}: unknown time zone {name}"));
                 }
                 rest

@@ -153,7 +153,7 @@ impl FieldError {
     }
 
     /// The error without its path: the message of a status cause.
-    pub fn body(&self) -> String {
+    pub fn message_without_path(&self) -> String {
         let mut text = self.kind.text().to_owned();
         let shows_value = !matches!(
             self.kind,
@@ -185,7 +185,12 @@ fn go_json(value: &Value) -> String {
 
 impl fmt::Display for FieldError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", if self.path.is_empty() { "<nil>" } else { &self.path }, self.body())
+        write!(
+            f,
+            "{}: {}",
+            if self.path.is_empty() { "<nil>" } else { &self.path },
+            self.message_without_path()
+        )
     }
 }
 
@@ -229,8 +234,8 @@ impl<'a> FieldPath<'a> {
     }
 
     /// The path as in Go's JSON decoding errors: field names only, without list indexes or map keys.
-    pub fn names(&self) -> String {
-        let mut out = self.parent.map(FieldPath::names).unwrap_or_default();
+    pub fn without_subscripts(&self) -> String {
+        let mut out = self.parent.map(FieldPath::without_subscripts).unwrap_or_default();
         if let Segment::Field(name) = self.segment {
             if !out.is_empty() {
                 out.push('.');
@@ -241,8 +246,8 @@ impl<'a> FieldPath<'a> {
     }
 
     /// The path as in strict decoding errors, where map keys are written like fields.
-    pub fn dotted(&self) -> String {
-        let mut out = self.parent.map(FieldPath::dotted).unwrap_or_default();
+    pub fn with_dotted_keys(&self) -> String {
+        let mut out = self.parent.map(FieldPath::with_dotted_keys).unwrap_or_default();
         match self.segment {
             Segment::Root => {}
             Segment::Field(name) | Segment::Key(name) => {
@@ -286,7 +291,7 @@ mod tests {
         let list = spec.child("containers");
         let item = list.index(2);
         assert_eq!(item.child("name").to_string(), "spec.containers[2].name");
-        assert_eq!(item.child("name").names(), "spec.containers.name");
+        assert_eq!(item.child("name").without_subscripts(), "spec.containers.name");
         let labels = FieldPath::ROOT;
         let meta = labels.child("metadata");
         assert_eq!(meta.key("a/b").to_string(), "metadata[a/b]");

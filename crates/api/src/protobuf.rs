@@ -120,7 +120,7 @@ pub fn message(definition: &str) -> Option<&'static Message> {
 /// Looks up the message of a kind, including lists, `Status` and discovery documents.
 pub fn for_kind(api_version: &str, kind: &str) -> Option<&'static Message> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    let found = || message(&resource::Resource::definition(group, version, kind));
+    let found = || message(&resource::Resource::definition_name(group, version, kind));
     match group {
         // Shared types appear under `v1` or meta.k8s.io, whose versions have types in common.
         "" | "meta.k8s.io" => found().or_else(|| by_short_name(&format!("meta.v1.{kind}"))),

@@ -468,7 +468,7 @@ impl FieldSelector {
     }
 
     /// Rejects terms on fields that are not `supported`. The error is the message for a 400 response.
-    pub fn check(&self, supported: &[&str]) -> Result<(), String> {
+    pub fn check_supported(&self, supported: &[&str]) -> Result<(), String> {
         match self.terms.iter().find(|t| !supported.contains(&t.field.as_str())) {
             None => Ok(()),
             Some(term) => Err(format!("field label not supported: {}", term.field)),
@@ -486,7 +486,7 @@ impl FieldSelector {
     }
 
     /// The exact value that a term requires for `field`, if any.
-    pub fn exact(&self, field: &str) -> Option<&str> {
+    pub fn required_value(&self, field: &str) -> Option<&str> {
         self.terms.iter().find(|t| !t.negated && t.field == field).map(|t| t.value.as_str())
     }
 }

@@ -195,7 +195,7 @@ impl Status {
         let message = format!("{} {name:?} is invalid: {all}", qualified(group, kind));
         let mut status = Self::failure(422, "Invalid", message).with_object(group, kind, name);
         for error in errors {
-            status = status.with_cause(error.kind.reason(), error.body(), error.path);
+            status = status.with_cause(error.kind.reason(), error.message_without_path(), error.path);
         }
         status
     }

@@ -8,14 +8,14 @@ use jiff::civil::DateTime;
 use jiff::tz::Offset;
 
 /// `metav1.Time`: `2006-01-02T15:04:05Z`.
-pub fn seconds(time: Timestamp) -> String {
+pub fn format_seconds(time: Timestamp) -> String {
     let mut text = up_to_seconds(Offset::UTC.to_datetime(time));
     text.push('Z');
     text
 }
 
 /// `metav1.MicroTime`: `2006-01-02T15:04:05.000000Z`.
-pub fn micros(time: Timestamp) -> String {
+pub fn format_micros(time: Timestamp) -> String {
     let t = Offset::UTC.to_datetime(time);
     format!("{}.{:06}Z", up_to_seconds(t), t.subsec_nanosecond() / 1000)
 }
@@ -51,7 +51,7 @@ pub fn parse(text: &str) -> Option<Timestamp> {
 ///
 /// # Errors
 /// Go's error message, if the duration is malformed.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("time: invalid duration {text:?}");
     let is_number = |c: char| c == '.' || c.is_ascii_digit();
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -91,10 +91,10 @@ mod tests {
     #[test]
     fn times_round_trip() {
         let t = parse("2024-02-29T01:02:03.456789Z").unwrap();
-        assert_eq!(seconds(t), "2024-02-29T01:02:03Z");
-        assert_eq!(micros(t), "2024-02-29T01:02:03.456789Z");
-        assert_eq!(seconds(parse("2024-02-29T03:02:03+02:00").unwrap()), "2024-02-29T01:02:03Z");
-        assert_eq!(seconds(parse("0000-01-01T00:00:00+01:00").unwrap()), "-001-12-31T23:00:00Z");
+        assert_eq!(format_seconds(t), "2024-02-29T01:02:03Z");
+        assert_eq!(format_micros(t), "2024-02-29T01:02:03.456789Z");
+        assert_eq!(format_seconds(parse("2024-02-29T03:02:03+02:00").unwrap()), "2024-02-29T01:02:03Z");
+        assert_eq!(format_seconds(parse("0000-01-01T00:00:00+01:00").unwrap()), "-001-12-31T23:00:00Z");
     }
 
     #[test]
@@ -119,7 +119,7 @@ mod tests {
             ("5d", Err("time: unknown unit \"d\" in duration \"5d\"")),
         ];
         for (text, want) in rows {
-            let got = duration(text).map(|duration| duration.as_millis());
+            let got = parse_duration(text).map(|duration| duration.as_millis());
             assert_eq!(got, want.map_err(str::to_owned), "{text}");
         }
     }

@@ -5,7 +5,7 @@
 //! ([`local`]), but are never proxied.
 
 mod local;
-pub(crate) mod usage;
+pub(crate) mod resource_metrics;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -145,7 +145,8 @@ async fn remote_services(registry: &Registry) -> Result<(Vec<Value>, bool), Stat
     let stored = registry.lister().list(GROUP, PLURAL).await?;
     let mut services: Vec<Value> = stored.iter().filter_map(|object| object.value()).collect();
     let is_remote = |service: &Value| service.pointer("/spec/service").is_some_and(Value::is_object);
-    let has_metrics = services.iter().any(|one| meta::name(one) == usage::API_SERVICE && !is_remote(one));
+    let has_metrics =
+        services.iter().any(|one| meta::name(one) == resource_metrics::API_SERVICE && !is_remote(one));
     services.retain(is_remote);
     services.sort_by_key(|service| {
         let of = |key: &str| service.pointer(key).and_then(Value::as_i64).unwrap_or_default();
@@ -192,10 +193,10 @@ async fn check_availability(registry: &Registry, service: &Value, previous: &Ext
 /// The resource metrics group, which this server serves from kubelet data.
 fn metrics_extension() -> Extension {
     Extension {
-        group: usage::GROUP.to_owned(),
-        version: usage::VERSION.to_owned(),
+        group: resource_metrics::GROUP.to_owned(),
+        version: resource_metrics::VERSION.to_owned(),
         server: None,
-        resources: usage::resources(),
+        resources: resource_metrics::resources(),
         is_available: true,
     }
 }
@@ -222,7 +223,10 @@ async fn discover(
     let Extension { group, version, .. } = extension;
     let named = |key: &str| spec.pointer(key).and_then(Value::as_str).unwrap_or_default();
     let (namespace, name) = (named("/service/namespace"), named("/service/name"));
-    if loopback::get(registry, ResourcePath::core("services").within(namespace).named(name)).await.is_err() {
+    if loopback::get(registry, ResourcePath::core("services").in_namespace(namespace).named(name))
+        .await
+        .is_err()
+    {
         return Err(("ServiceNotFound", format!("service/{name} in {namespace:?} is not present")));
     }
     if let Err(error) = registry.outbound().connect(&server.location).await {
@@ -306,7 +310,7 @@ async fn update_condition(
         "status": status,
         "reason": reason,
         "message": message,
-        "lastTransitionTime": since.unwrap_or_else(|| time::seconds(Timestamp::now()).into()),
+        "lastTransitionTime": since.unwrap_or_else(|| time::format_seconds(Timestamp::now()).into()),
     }));
     let mut updated = service.clone();
     updated["status"] = json!({ "conditions": conditions });

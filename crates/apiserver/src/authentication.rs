@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
-use coracle_pki::tokens::claimed_issuer;
+use coracle_pki::tokens::unverified_issuer;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use parking_lot::Mutex;
@@ -130,7 +130,7 @@ impl Authenticator {
             }
             return Ok(UserInfo::clone(user));
         }
-        let Some(token) = bearer(parts) else {
+        let Some(token) = bearer_token(parts) else {
             // No anonymous access over plain HTTP: any web site can make a browser send that to loopback.
             let allows_anonymous = !parts.extensions.get::<Peer>().is_some_and(|peer| peer.is_plain)
                 && self.anonymous.as_ref().is_none_or(|rule| rule.allows(parts.uri.path()));
@@ -178,7 +178,7 @@ impl Authenticator {
 
     /// Verifies a token, uncached: with its OIDC issuer, else as a ServiceAccount token, else by webhook.
     async fn verify_token(&self, token: &str) -> Result<UserInfo, TokenError> {
-        let claimed = if self.issuers.is_empty() { None } else { claimed_issuer(token) };
+        let claimed = if self.issuers.is_empty() { None } else { unverified_issuer(token) };
         let issuer = self.issuers.iter().find(|issuer| claimed.as_deref() == Some(issuer.url()));
         let outbound = self.registry.outbound();
         if let Some(issuer) = issuer {
@@ -192,7 +192,7 @@ impl Authenticator {
 }
 
 /// The token of `Authorization: Bearer …`. Other schemes are ignored.
-pub(crate) fn bearer(parts: &Parts) -> Option<&str> {
+pub(crate) fn bearer_token(parts: &Parts) -> Option<&str> {
     let value = parts.headers.get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.trim().split_once(' ')?;
     let token = token.trim();
@@ -217,7 +217,7 @@ mod tests {
         for (header, want) in table {
             let (parts, ()) =
                 Request::builder().header(AUTHORIZATION, *header).body(()).unwrap().into_parts();
-            assert_eq!(bearer(&parts), *want, "{header:?}");
+            assert_eq!(bearer_token(&parts), *want, "{header:?}");
         }
     }
 }

@@ -65,7 +65,7 @@ impl Authorizer {
 
     /// Creates an authorizer over a fixed index.
     #[cfg(test)]
-    pub(crate) fn with(index: Index) -> Self {
+    pub(crate) fn from_index(index: Index) -> Self {
         Self { index: Arc::new(RwLock::new(index)), ..Self::default() }
     }
 
@@ -182,7 +182,7 @@ impl Authorizer {
         if decision.is_allowed {
             return decision;
         }
-        let missing = index.missing_roles(attrs.user, attrs.groups, attrs.target.namespace());
+        let missing = index.missing_roles_message(attrs.user, attrs.groups, attrs.target.namespace());
         decision.reason = match (decision.reason.as_str(), missing.as_str()) {
             (reason, "") => reason.to_owned(),
             ("", missing) => format!("RBAC: {missing}"),
@@ -235,12 +235,12 @@ impl Authorizer {
     }
 
     /// Describes roles that are bound to the user but do not exist; empty if there are none.
-    pub(crate) fn missing_roles(&self, user: &UserInfo, namespace: Option<&str>) -> String {
-        self.index.read().missing_roles(&user.name, &user.groups, namespace)
+    pub(crate) fn missing_roles_message(&self, user: &UserInfo, namespace: Option<&str>) -> String {
+        self.index.read().missing_roles_message(&user.name, &user.groups, namespace)
     }
 
     /// The rules of a role; `None` when there is no such role.
-    pub(crate) fn role(&self, namespace: Option<&str>, name: &str) -> Option<Vec<Rule>> {
+    pub(crate) fn role_rules(&self, namespace: Option<&str>, name: &str) -> Option<Vec<Rule>> {
         self.index.read().role(namespace, name).map(<[Rule]>::to_vec)
     }
 }
@@ -269,7 +269,7 @@ impl<'a> RawSelectors<'a> {
         match part {
             SelectorKey::Field(field) => {
                 let selector = FieldSelector::parse(self.fields).ok()?;
-                selector.exact(field).map(str::to_owned)
+                selector.required_value(field).map(str::to_owned)
             }
             // Only a single equality, which is what kubelets send.
             SelectorKey::Label(label) => {

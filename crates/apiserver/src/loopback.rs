@@ -45,7 +45,7 @@ impl<'a> ResourcePath<'a> {
     }
 
     /// Sets the namespace.
-    pub(crate) const fn within(mut self, namespace: &'a str) -> Self {
+    pub(crate) const fn in_namespace(mut self, namespace: &'a str) -> Self {
         self.namespace = Some(namespace);
         self
     }

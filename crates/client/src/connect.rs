@@ -126,7 +126,7 @@ pub async fn remote(kubeconfig: &Path, user_agent: &str) -> Result<kube::Client,
 ///
 /// # Errors
 /// If the token is not a valid header value. No server is contacted.
-pub fn remote_over(
+pub fn remote_with_tls(
     servers: &ApiServers,
     tls: rustls::ClientConfig,
     token: Option<String>,
@@ -136,11 +136,11 @@ pub fn remote_over(
     authenticated(servers, tls, auth, user_agent)
 }
 
-/// Like [`remote_over`], but impersonates `user`, which the certificate's subject must be authorized to do.
+/// Like [`remote_with_tls`], but impersonates `user`, which the certificate's subject must be authorized to do.
 ///
 /// # Errors
-/// As [`remote_over`].
-pub fn remote_as(
+/// As [`remote_with_tls`].
+pub fn remote_impersonating(
     servers: &ApiServers,
     tls: rustls::ClientConfig,
     user: &str,

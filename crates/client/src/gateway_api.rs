@@ -67,7 +67,7 @@ pub async fn wait_until_used(client: &kube::Client, informers: &Informers) {
 
 /// After [`wait_until_used`], yields the informers once, and again on each of [`GatewayApi::changes`].
 #[must_use]
-pub fn follow(client: kube::Client, informers: Informers) -> BoxStream<'static, GatewayApi> {
+pub fn watch_when_used(client: kube::Client, informers: Informers) -> BoxStream<'static, GatewayApi> {
     let started = async move {
         wait_until_used(&client, &informers).await;
         GatewayApi::start(&client, &informers).await
@@ -151,7 +151,7 @@ impl GatewayApi {
     #[must_use]
     pub fn track_writes<C: Controller>(&self, driver: Driver<C>) -> Driver<C> {
         fn reads<C: Controller, K: Object>(driver: Driver<C>, informer: &Informer<K>) -> Driver<C> {
-            if informer.has_synced() { driver.reads(informer) } else { driver }
+            if informer.has_synced() { driver.depends_on(informer) } else { driver }
         }
         let driver = reads(reads(reads(driver, &self.gateways), &self.listener_sets), &self.policies);
         reads(reads(reads(driver, &self.http_routes), &self.grpc_routes), &self.tls_routes)

@@ -144,7 +144,11 @@ impl Elector {
     ///
     /// # Errors
     /// The error of `work`, or [`Error::Durations`].
-    pub async fn run_always<F, Fut, E>(&mut self, shutdown: CancellationToken, mut work: F) -> Result<(), E>
+    pub async fn run_every_term<F, Fut, E>(
+        &mut self,
+        shutdown: CancellationToken,
+        mut work: F,
+    ) -> Result<(), E>
     where
         F: FnMut(CancellationToken) -> Fut,
         Fut: Future<Output = Result<(), E>>,

@@ -26,12 +26,12 @@ pub mod load;
 use std::error::Error;
 
 pub use api_servers::ApiServers;
-pub use connect::{in_process, read_kubeconfig, remote, remote_as, remote_over};
+pub use connect::{in_process, read_kubeconfig, remote, remote_impersonating, remote_with_tls};
 pub use informer::{Change, Informer, Informers, Object, ObjectKey, Subscription};
 
 /// An error and its sources as one line.
 #[must_use]
-pub fn chain(error: &dyn Error) -> String {
+pub fn error_chain(error: &dyn Error) -> String {
     with_sources(error).map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 

@@ -119,13 +119,13 @@ impl Reporter {
 
 impl Gauge {
     /// Counts a request.
-    pub fn begin(&self) -> InFlight {
+    pub fn begin_request(&self) -> InFlight {
         self.observe(self.0.current.fetch_add(1, SeqCst).saturating_add(1));
         InFlight(self.clone())
     }
 
     /// Sets a concurrency that was counted elsewhere. It holds until the next call, so the last one must set zero.
-    /// Not for a gauge on which [`Self::begin`] is called.
+    /// Not for a gauge on which [`Self::begin_request`] is called.
     pub fn set(&self, concurrency: u32) {
         self.0.current.store(concurrency, SeqCst);
         if concurrency > 0 {
@@ -317,11 +317,11 @@ mod tests {
         let (reporter, mut written) = reporter();
         let gauge = reporter.gauge(ObjectKey::new("ns", "web"));
         assert_eq!(next(&mut written).await, None);
-        let mut requests = vec![gauge.begin()];
+        let mut requests = vec![gauge.begin_request()];
         assert_eq!(next(&mut written).await, Some(("ns/web=1".into(), 0)));
-        requests.extend((0..9).map(|_| gauge.begin()));
+        requests.extend((0..9).map(|_| gauge.begin_request()));
         assert_eq!(next(&mut written).await, Some(("ns/web=10".into(), 0)));
-        requests.push(gauge.begin());
+        requests.push(gauge.begin_request());
         assert_eq!(next(&mut written).await, Some(("ns/web=11".into(), 1)));
         assert_eq!(next(&mut written).await, Some(("ns/web=11".into(), RENEW_PERIOD.as_secs())));
         drop(requests);
@@ -332,7 +332,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn short_requests_count_and_gauges_of_a_service_add_up() {
         let (reporter, mut written) = reporter();
-        drop(reporter.gauge(ObjectKey::new("ns", "web")).begin());
+        drop(reporter.gauge(ObjectKey::new("ns", "web")).begin_request());
         reporter.gauge(ObjectKey::new("ns", "web")).set(4);
         assert_eq!(next(&mut written).await, Some(("ns/web=5".into(), 0)));
         assert_eq!(next(&mut written).await, Some(("ns/web=4".into(), 2)));

@@ -67,7 +67,7 @@ impl Clock {
 
     /// Converts a system time to this clock's time at that moment.
     #[must_use]
-    pub fn at(&self, time: Timestamp) -> Timestamp {
+    pub fn convert_system_time(&self, time: Timestamp) -> Timestamp {
         let Some(jumps) = self.0.as_ref().map(|jumps| jumps.borrow()) else { return time };
         let before = &jumps[..jumps.partition_point(|jump| jump.at <= time)];
         before.last().and_then(|jump| time.checked_add(jump.offset).ok()).unwrap_or(time)
@@ -151,7 +151,10 @@ mod tests {
         let before = Timestamp::now() - Duration::from_millis(1);
         tokio::join!(clock.sleep_until(before + DAY), async { clock.advance(DAY).unwrap() });
         let after = Timestamp::now();
-        assert_eq!((clock.at(before), clock.at(after)), (before, after + DAY));
+        assert_eq!(
+            (clock.convert_system_time(before), clock.convert_system_time(after)),
+            (before, after + DAY)
+        );
         assert_eq!(other.offset(), Duration::ZERO);
     }
 

@@ -75,8 +75,8 @@ impl Service {
 
     /// Creates the one-time code for the URL printed at startup. Only this master accepts it.
     #[must_use]
-    pub fn startup_code(&self, user: UserInfo) -> String {
-        self.sessions.startup_code(user)
+    pub fn issue_startup_code(&self, user: UserInfo) -> String {
+        self.sessions.issue_startup_code(user)
     }
 
     /// Authenticates a console session token; `None` for other kinds of token.
@@ -161,7 +161,7 @@ impl Service {
                     .await?
             }
             ("PUT", ["namespaces", namespace, "modules", module]) => {
-                let is_dry_run = wire::parameter(parts, "dryRun").is_some();
+                let is_dry_run = wire::query_parameter(parts, "dryRun").is_some();
                 self.uploads
                     .put(&*api, caller.user, (valid_name(namespace)?, valid_name(module)?), body, is_dry_run)
                     .await?

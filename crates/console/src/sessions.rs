@@ -74,7 +74,7 @@ impl Sessions {
     }
 
     /// Issues the startup code, which only this master knows.
-    pub(crate) fn startup_code(&self, user: UserInfo) -> String {
+    pub(crate) fn issue_startup_code(&self, user: UserInfo) -> String {
         let code = vault::new_secret(&user.name);
         let (digest, expires) = (Sha256::digest(&code).into(), now_s() + STARTUP_CODE_TTL_S);
         *self.startup.lock() = Some(StartupCode { digest, user, expires });
@@ -138,7 +138,7 @@ mod tests {
             let token = sessions.redeem(&code).await.unwrap();
             assert_eq!(sessions.authenticate(&token).unwrap().await.ok(), user);
         }
-        let code = sessions.startup_code(ann.clone());
+        let code = sessions.issue_startup_code(ann.clone());
         assert!(sessions.redeem(&vault::new_secret("ann")).await.is_err());
         let token = sessions.redeem(&code).await.unwrap();
         assert_eq!(sessions.authenticate(&token).unwrap().await.unwrap(), ann);

@@ -75,7 +75,7 @@ pub(crate) fn authority(parts: &Parts) -> &str {
 }
 
 /// Returns a query parameter; `None` if it is missing or empty.
-pub(crate) fn parameter<'a>(parts: &'a Parts, name: &str) -> Option<Cow<'a, str>> {
+pub(crate) fn query_parameter<'a>(parts: &'a Parts, name: &str) -> Option<Cow<'a, str>> {
     let mut pairs = form_urlencoded::parse(parts.uri.query()?.as_bytes());
     pairs.find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value)
 }

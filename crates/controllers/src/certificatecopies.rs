@@ -7,7 +7,7 @@ use coracle_client::{Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::gateway::NAMESPACE;
 use coracle_plan::gateway::copies::{self, Snapshot};
-use coracle_plan::gateway::ingress::{is_served, secrets};
+use coracle_plan::gateway::ingress::{is_served, tls_secrets};
 use coracle_plan::gateway::table::{Reference, ReferenceKind};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret};
@@ -45,9 +45,9 @@ pub(crate) fn driver(
     };
     let for_classes = ingresses.clone();
     let queue_secrets =
-        |ingress: &Ingress, queue: &Queue<Reference>| secrets(ingress).for_each(|it| queue.add(it));
+        |ingress: &Ingress, queue: &Queue<Reference>| tls_secrets(ingress).for_each(|it| queue.add(it));
     Driver::new(client.clone(), controller)
-        .reads(&namespaces)
+        .depends_on(&namespaces)
         .watch(&ingresses, move |change, queue| {
             change
                 .old()
@@ -114,16 +114,18 @@ impl Controller for Copies {
     }
 
     async fn snapshot(&self, reference: &Reference) -> Result<Option<Snapshot>, SnapshotError> {
-        let copy = self.secrets.get(Some(NAMESPACE), &copies::name(reference));
+        let copy = self.secrets.get(Some(NAMESPACE), &copies::copy_name(reference));
         let is_referenced = self.is_desired(reference, copy.is_some());
         if !is_referenced && copy.is_none() {
             return Ok(None);
         }
         let (namespace, name) = (Some(reference.namespace.as_str()), &reference.name);
         let material = match reference.kind {
-            ReferenceKind::Secret => self.secrets.get(namespace, name).map(|it| copies::secret_material(&it)),
+            ReferenceKind::Secret => {
+                self.secrets.get(namespace, name).map(|it| copies::tls_data_from_secret(&it))
+            }
             ReferenceKind::ConfigMap => {
-                self.config_maps.get(namespace, name).map(|it| copies::config_map_material(&it))
+                self.config_maps.get(namespace, name).map(|it| copies::ca_from_config_map(&it))
             }
         };
         let namespace = self.namespaces.get(None, NAMESPACE);

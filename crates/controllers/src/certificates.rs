@@ -99,7 +99,7 @@ impl Controller for Certificates {
             None => false,
         };
         let node = certificates::node_of(&request).and_then(|name| self.nodes.get(None, &name));
-        let certificate = match (&self.signer, certificates::signing(&request, node.as_deref())) {
+        let certificate = match (&self.signer, certificates::signing_params(&request, node.as_deref())) {
             (None, _) | (_, Ok(None)) => None,
             (Some(signer), Ok(Some(signing))) => Some(signer(&request.spec.request.0, &signing)),
             (Some(_), Err(message)) => Some(Err(message)),

@@ -65,7 +65,7 @@ impl Controller for DaemonSets {
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(set) = self.sets.get_key(key) else { return Ok(None) };
-        let pods = owners::candidates(&self.pods, object::uid(&set.metadata), &key.namespace);
+        let pods = owners::controlled_or_orphaned(&self.pods, object::uid(&set.metadata), &key.namespace);
         let revisions = self.revisions.list_in(&key.namespace);
         Ok(Some(Snapshot { set, nodes: self.nodes.list(), pods, revisions }))
     }

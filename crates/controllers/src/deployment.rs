@@ -76,7 +76,7 @@ impl Controller for Deployments {
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(deployment) = self.deployments.get_key(key) else { return Ok(None) };
         let uid = object::uid(&deployment.metadata);
-        let replica_sets = owners::candidates(&self.sets, uid, &key.namespace);
+        let replica_sets = owners::controlled_or_orphaned(&self.sets, uid, &key.namespace);
         let similar = self.sets.list_prefixed(&key.namespace, &format!("{}-", key.name));
         let taken_names = similar.iter().map(|set| object::name(&set.metadata).to_owned()).collect();
         let strategy = deployment.spec.as_ref().and_then(|spec| spec.strategy.as_ref());

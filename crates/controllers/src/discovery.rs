@@ -137,7 +137,7 @@ fn aggregated(group: &str, version: &str, found: APIResourceDiscovery) -> ApiRes
 /// # Errors
 /// The API error, if the groups cannot be listed. Without aggregated discovery, each group is queried in
 /// turn.
-pub(crate) async fn deletable(client: &kube::Client) -> Result<Discovered, kube::Error> {
+pub(crate) async fn deletable_resources(client: &kube::Client) -> Result<Discovered, kube::Error> {
     let core = client.list_core_api_versions_aggregated().await;
     let Some(core) = core.ok().filter(|core| !core.items.is_empty()) else {
         return by_group(client).await;

@@ -48,7 +48,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<End
     };
     let known = services.clone();
     Driver::new(client.clone(), controller)
-        .reads(&nodes)
+        .depends_on(&nodes)
         .watch(&services, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&pods, move |change, queue| enqueue_services(&known, change, queue))
         .watch(&slices, |change, queue| {

@@ -25,7 +25,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Flo
                 return;
             }
             let level = object::name(&change.object().metadata);
-            let concerned = known.list().into_iter().filter(|schema| flowschema::level(schema) == level);
+            let concerned =
+                known.list().into_iter().filter(|schema| flowschema::priority_level_name(schema) == level);
             concerned.for_each(|schema| queue.add(ObjectKey::of(&*schema)));
         })
 }
@@ -40,7 +41,7 @@ impl Controller for FlowSchemas {
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(schema) = self.schemas.get_key(key) else { return Ok(None) };
-        let has_level = self.levels.get(None, flowschema::level(&schema)).is_some();
+        let has_level = self.levels.get(None, flowschema::priority_level_name(&schema)).is_some();
         Ok(Some(Snapshot { schema, has_level }))
     }
 

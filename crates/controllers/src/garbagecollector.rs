@@ -99,7 +99,7 @@ async fn sync_watches(shared: Arc<Shared>, first: oneshot::Sender<()>) {
     let mut watches: HashMap<(String, String), tokio::task::JoinHandle<()>> = HashMap::new();
     let mut tasks = Watches(Vec::new());
     loop {
-        let mut discovered = match discovery::deletable(&shared.client).await {
+        let mut discovered = match discovery::deletable_resources(&shared.client).await {
             Ok(discovered) => discovered,
             Err(error) => {
                 tracing::warn!(%error, "kinds could not be discovered, trying again");
@@ -258,7 +258,7 @@ impl Shared {
     fn observe(&self, kind: &Arc<Kind>, meta: &ObjectMeta) {
         let Observed { enqueue: affected, cross_namespace } = self.state.lock().graph.observe(kind, meta);
         for (dependent, owner) in cross_namespace {
-            let message = garbagecollector::invalid_namespace(&dependent, &owner);
+            let message = garbagecollector::invalid_namespace_message(&dependent, &owner);
             self.recorder.event(&dependent, Type::Warning, "OwnerRefInvalidNamespace", &message);
         }
         self.enqueue(affected);

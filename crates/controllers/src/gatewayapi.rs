@@ -89,7 +89,7 @@ impl Stages {
             Executor::new(self.client.clone(), Recorder::new(self.client.clone(), "gateway-controller", ""));
         let apply =
             async |actions| executor.apply(actions).await.failure.map_or(Ok(()), |it| Err(it.message()));
-        for write in definitions::writes(&existing) {
+        for write in definitions::install_or_upgrade(&existing) {
             apply(vec![Action::Write(write)]).await?;
         }
         match Api::<GatewayClass>::all(self.client.clone()).get(CLASS).await {
@@ -174,7 +174,7 @@ impl Statuses {
     fn translate<'a>(&self, objects: &'a Objects) -> Translation<'a> {
         let earlier = std::mem::take(&mut *self.validity.lock());
         Translation::new(objects, &self.api, &|reference, purpose| {
-            let copy = self.copies.get(Some(NAMESPACE), &copies::name(reference))?;
+            let copy = self.copies.get(Some(NAMESPACE), &copies::copy_name(reference))?;
             let key = (copy.metadata.resource_version.clone(), purpose);
             let cached = earlier.get(&key).copied();
             Some(
@@ -190,12 +190,13 @@ impl Statuses {
 
 /// Whether a copy parses the way gateways parse it.
 fn is_valid(copy: &Secret, purpose: Purpose) -> bool {
-    let material = copies::secret_material(copy);
+    let material = copies::tls_data_from_secret(copy);
     let pem =
         |key| material.get(key).map(|pem| String::from_utf8_lossy(&pem.0).into_owned()).unwrap_or_default();
     match purpose {
         Purpose::Identity => {
-            tls::certified(&Credential { cert_pem: pem(CERTIFICATE), key_pem: pem(PRIVATE_KEY) }).is_ok()
+            tls::to_certified_key(&Credential { cert_pem: pem(CERTIFICATE), key_pem: pem(PRIVATE_KEY) })
+                .is_ok()
         }
         Purpose::Authority => tls::validity(&pem(AUTHORITIES)).is_ok(),
     }

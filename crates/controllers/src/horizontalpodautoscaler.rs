@@ -47,7 +47,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Aut
             Change::Updated { old, new } if old.spec == new.spec => {}
             _ => queue.add(ObjectKey::of(&**change.object())),
         })
-        .reads(&pods)
+        .depends_on(&pods)
 }
 
 impl Autoscaling {

@@ -11,7 +11,7 @@ use coracle_plan::action::Plan;
 use coracle_plan::controllers::ingress::{self, Snapshot};
 use coracle_plan::gateway::CLASS;
 use coracle_plan::gateway::copies::{CERTIFICATE, PRIVATE_KEY};
-use coracle_plan::gateway::ingress::{secrets, service_names};
+use coracle_plan::gateway::ingress::{service_names, tls_secrets};
 use coracle_plan::gateway::nodes::{GatewayNode, PORTS};
 use coracle_plan::gateway::table::Reference;
 use coracle_plan::object;
@@ -46,7 +46,7 @@ pub(crate) fn informer(informers: &Informers) -> Informer<Ingress> {
         service_names(ingress).map(|name| format!("{namespace}/{name}")).collect()
     });
     ingresses.add_index(BY_SECRET, |ingress| {
-        secrets(ingress).map(|it| format!("{}/{}", it.namespace, it.name)).collect()
+        tls_secrets(ingress).map(|it| format!("{}/{}", it.namespace, it.name)).collect()
     });
     ingresses.add_index(BY_CLAIM, ingress::route_keys);
     ingresses
@@ -75,7 +75,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Ing
         .watch(&ingresses, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&classes, move |_, queue| enqueue_all(for_classes.list(), queue))
         .watch(&nodes, move |change, queue| {
-            if changes_gateways(change) {
+            if affects_gateway_addresses(change) {
                 enqueue_all(for_nodes.list(), queue);
             }
         })
@@ -96,7 +96,7 @@ pub(crate) fn class_driver(client: &kube::Client, informers: &Informers) -> Driv
 }
 
 /// Whether a Node change affects the gateways' addresses. Most changes, such as heartbeats, do not.
-pub(crate) fn changes_gateways(change: &Change<Node>) -> bool {
+pub(crate) fn affects_gateway_addresses(change: &Change<Node>) -> bool {
     match change {
         Change::Updated { old, new } => GatewayNode::of(old) != GatewayNode::of(new),
         Change::Added(node) | Change::Deleted(node) => has_gateway(node),
@@ -104,14 +104,14 @@ pub(crate) fn changes_gateways(change: &Change<Node>) -> bool {
 }
 
 /// Why a Secret cannot be used as a TLS certificate; `None` if it can.
-pub(crate) fn unusable_reason(secret: Option<&Secret>) -> Option<String> {
+pub(crate) fn tls_secret_error(secret: Option<&Secret>) -> Option<String> {
     let Some(secret) = secret else { return Some("does not exist".to_owned()) };
     let text = |key| String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok();
     let (Some(cert_pem), Some(key_pem)) = (text(CERTIFICATE), text(PRIVATE_KEY)) else {
         return Some(format!("lacks {CERTIFICATE} or {PRIVATE_KEY}"));
     };
-    let error = coracle_pki::tls::certified(&Credential { cert_pem, key_pem }).err()?;
-    Some(format!("cannot be used: {}", coracle_client::chain(&error)))
+    let error = coracle_pki::tls::to_certified_key(&Credential { cert_pem, key_pem }).err()?;
+    Some(format!("cannot be used: {}", coracle_client::error_chain(&error)))
 }
 
 /// Whether a node runs a gateway, Ready or not.
@@ -134,7 +134,7 @@ impl Controller for Ingresses {
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(ingress) = self.ingresses.get_key(key) else { return Ok(None) };
         let unusable = |Reference { name, .. }| {
-            let reason = unusable_reason(self.secrets.get(key.namespace(), &name).as_deref())?;
+            let reason = tls_secret_error(self.secrets.get(key.namespace(), &name).as_deref())?;
             Some((name, reason))
         };
         Ok(Some(Snapshot {
@@ -143,7 +143,7 @@ impl Controller for Ingresses {
             services: service_names(&ingress)
                 .filter_map(|name| self.services.get(key.namespace(), name))
                 .collect(),
-            unusable_secrets: secrets(&ingress).filter_map(unusable).collect(),
+            unusable_secrets: tls_secrets(&ingress).filter_map(unusable).collect(),
             conflicting: ingress::route_keys(&ingress)
                 .iter()
                 .flat_map(|claim| self.ingresses.by_index(BY_CLAIM, claim))

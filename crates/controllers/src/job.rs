@@ -43,7 +43,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Job
 
 /// The key of the Job that has yet to count this pod, if any.
 fn tracking_job(pod: &Pod) -> Option<ObjectKey> {
-    let name = job::counted_by(pod)?;
+    let name = job::tracking_job_name(pod)?;
     Some(ObjectKey::new(pod.metadata.namespace.clone().unwrap_or_default(), name))
 }
 
@@ -63,7 +63,9 @@ impl Controller for Jobs {
         let job = self.jobs.get_key(key);
         let uncounted = self.pods.by_index(BY_TRACKING_JOB, &key.to_string());
         let pods = match &job {
-            Some(job) => owners::candidates(&self.pods, object::uid(&job.metadata), &key.namespace),
+            Some(job) => {
+                owners::controlled_or_orphaned(&self.pods, object::uid(&job.metadata), &key.namespace)
+            }
             None if uncounted.is_empty() => return Ok(None),
             None => Vec::new(),
         };

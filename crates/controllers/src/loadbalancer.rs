@@ -5,7 +5,7 @@ use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::loadbalancer::{self, Snapshot, is_relevant, node_address};
-use coracle_plan::services::{SERVICE_NAME, service_of_slice, slice_bucket};
+use coracle_plan::services::{SERVICE_NAME, service_of_slice, slice_index_keys};
 use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -74,7 +74,7 @@ impl Controller for LoadBalancers {
             let mut slices = Vec::new();
             if is_local(&service) {
                 // Only clusters with such a Service pay for the index.
-                self.slices.add_index(SERVICE_NAME, slice_bucket);
+                self.slices.add_index(SERVICE_NAME, slice_index_keys);
                 slices = self.slices.by_index(SERVICE_NAME, &ObjectKey::of(&*service).to_string());
             }
             services.push((service, slices));

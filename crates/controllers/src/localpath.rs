@@ -17,7 +17,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Loc
     let classes = informers.get::<StorageClass>();
     let nodes = informers.get::<Node>();
     let controller = LocalPath { classes: classes.clone() };
-    Driver::new(client.clone(), controller).workers(1).reads(&classes).watch(&nodes, |change, queue| {
+    Driver::new(client.clone(), controller).workers(1).depends_on(&classes).watch(&nodes, |change, queue| {
         let offers = |node: &Node| local_path::directory(node).is_some();
         let is_relevant = match change {
             Change::Added(node) => offers(node),

@@ -92,7 +92,7 @@ impl Controller for Namespaces {
             self.delete_failures.lock().remove(key);
             return Ok(None);
         };
-        let discovered = discovery::deletable(&self.client)
+        let discovered = discovery::deletable_resources(&self.client)
             .await
             .map_err(|error| SnapshotError::read("the kinds that are served", error))?;
         let namespaced: Vec<ServedResource> =

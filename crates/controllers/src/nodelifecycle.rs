@@ -188,7 +188,7 @@ impl NodeLifecycle {
     fn review_zones(&self) {
         let now = self.clock.now();
         let mut zones = self.zones.lock();
-        match zones.review(&self.nodes.list(), now) {
+        match zones.update_eviction_rates(&self.nodes.list(), now) {
             Outcome::Steady => {}
             Outcome::Stopped => tracing::warn!("no node is ready: evictions are stopped"),
             Outcome::Resumed => {
@@ -197,7 +197,7 @@ impl NodeLifecycle {
             }
         }
         let Some(queue) = self.queue.get() else { return };
-        zones.waiting().for_each(|name| queue.add(ObjectKey::new("", name)));
+        zones.nodes_awaiting_permit().for_each(|name| queue.add(ObjectKey::new("", name)));
     }
 }
 

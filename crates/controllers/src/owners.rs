@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 /// Index of objects by their controller's UID.
 const BY_CONTROLLER: &str = "controller";
 
-/// Adds the index that [`controlled_by`] and [`candidates`] need.
+/// Adds the index that [`controlled_by`] and [`controlled_or_orphaned`] need.
 pub(crate) fn index_by_controller<K: Object>(informer: &Informer<K>) {
     informer.add_index(BY_CONTROLLER, |object: &K| {
         let meta = object.meta();
@@ -33,7 +33,11 @@ pub(crate) fn controlled_by<K: Object>(informer: &Informer<K>, uid: &str) -> Vec
 }
 
 /// The objects whose controller has this UID, plus the namespace's orphans.
-pub(crate) fn candidates<K: Object>(informer: &Informer<K>, uid: &str, namespace: &str) -> Vec<Arc<K>> {
+pub(crate) fn controlled_or_orphaned<K: Object>(
+    informer: &Informer<K>,
+    uid: &str,
+    namespace: &str,
+) -> Vec<Arc<K>> {
     let mut all = controlled_by(informer, uid);
     all.extend(informer.by_index(BY_CONTROLLER, &orphan_key(namespace)));
     all

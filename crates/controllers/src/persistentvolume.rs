@@ -45,8 +45,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Per
     let (of_volumes, of_classes) = (claims.clone(), claims.clone());
     Driver::new(client.clone(), controller)
         .workers(1)
-        .reads(&nodes)
-        .reads(&pods)
+        .depends_on(&nodes)
+        .depends_on(&pods)
         .watch(&claims, |change, queue| {
             let claim = change.object();
             queue.add(ObjectKey::of(&**claim));

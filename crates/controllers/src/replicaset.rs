@@ -54,7 +54,7 @@ impl Controller for ReplicaSets {
             return Ok(None);
         };
         let uid = object::uid(&replica_set.metadata);
-        let pods = owners::candidates(&self.pods, uid, &key.namespace);
+        let pods = owners::controlled_or_orphaned(&self.pods, uid, &key.namespace);
         let desired = replica_set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1);
         let shrinks = pods.len() > usize::try_from(desired).unwrap_or(0);
         let related_per_node = if shrinks { self.related_per_node(&replica_set) } else { HashMap::new() };

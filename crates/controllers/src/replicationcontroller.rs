@@ -51,7 +51,8 @@ impl Controller for ReplicationControllers {
             self.failures.forget(key);
             return Ok(None);
         };
-        let pods = owners::candidates(&self.pods, object::uid(&controller.metadata), &key.namespace);
+        let pods =
+            owners::controlled_or_orphaned(&self.pods, object::uid(&controller.metadata), &key.namespace);
         Ok(Some(Snapshot { controller, pods, failure: self.failures.get(key) }))
     }
 

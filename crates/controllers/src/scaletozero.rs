@@ -14,7 +14,7 @@ use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Change, Informer, Informers, Object, ObjectKey};
 use coracle_plan::action::{Kind, Plan, Target};
 use coracle_plan::controllers::scaletozero::{
-    self, Decision, History, ServiceSnapshot, Workload, WorkloadSnapshot, blocker, can_activate,
+    self, Decision, History, ServiceSnapshot, Workload, WorkloadSnapshot, blocked_reason, can_activate,
 };
 use coracle_plan::object;
 use coracle_plan::scale_to_zero::{ACTIVATION, REPORT_NAMESPACE, REPORTER, decode_load};
@@ -128,7 +128,7 @@ fn on_service(workloads: &Workloads, change: &Change<Service>, queue: &Queue<Key
 
 /// A pod's state affects the reason in its Services' activation annotations.
 fn on_pod(workloads: &Workloads, change: &Change<Pod>, queue: &Queue<Key>) {
-    let state = |pod: &Pod| (object::is_active(pod), object::is_ready(pod), blocker(pod));
+    let state = |pod: &Pod| (object::is_active(pod), object::is_ready(pod), blocked_reason(pod));
     if matches!(change, Change::Updated { old, new } if state(old) == state(new)) {
         return;
     }
@@ -204,7 +204,7 @@ impl ScaleToZero {
         };
         let workloads: Vec<_> = self.workloads.selected_by(&service).into_iter().map(with_pods).collect();
         // Its workload may be of a kind that has not been listed yet.
-        if workloads.is_empty() && self.custom.defer(key) {
+        if workloads.is_empty() && self.custom.defer_until_synced(key) {
             return None;
         }
         Some(ServiceSnapshot { service, workloads })
@@ -267,7 +267,9 @@ impl Controller for ScaleToZero {
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {
         match snapshot {
             Snapshot::Service(snapshot) => scaletozero::plan_service(snapshot),
-            Snapshot::Report(report) => scaletozero::plan_report(report, self.renewed_at(report, now), now),
+            Snapshot::Report(report) => {
+                scaletozero::plan_report_expiry(report, self.renewed_at(report, now), now)
+            }
             Snapshot::Workload(snapshot) => {
                 let Decision { plan, history } = scaletozero::plan_workload(snapshot, now);
                 let target = &snapshot.workload.target;

@@ -11,7 +11,7 @@ const BY_SELECTOR: &str = "selector";
 
 /// Adds the index that [`services_selecting`] needs.
 pub(crate) fn index_by_selector(services: &Informer<Service>) {
-    services.add_index(BY_SELECTOR, |service| selector_bucket(service).into_iter().collect());
+    services.add_index(BY_SELECTOR, |service| selector_index_key(service).into_iter().collect());
 }
 
 /// The Services of a namespace that select these labels.
@@ -21,7 +21,7 @@ pub(crate) fn services_selecting(
     labels: &Labels,
 ) -> Vec<Arc<Service>> {
     let candidates =
-        label_buckets(namespace, labels).flat_map(|bucket| services.by_index(BY_SELECTOR, &bucket));
+        label_index_keys(namespace, labels).flat_map(|bucket| services.by_index(BY_SELECTOR, &bucket));
     candidates.filter(|service| selects(service, labels)).collect()
 }
 
@@ -31,13 +31,13 @@ pub(crate) fn selects(service: &Service, labels: &Labels) -> bool {
 }
 
 /// One bucket for each label.
-pub(crate) fn label_buckets(namespace: &str, labels: &Labels) -> impl Iterator<Item = String> {
+pub(crate) fn label_index_keys(namespace: &str, labels: &Labels) -> impl Iterator<Item = String> {
     labels.iter().map(move |label| bucket(namespace, label))
 }
 
-/// The Service's index key, one of the [`label_buckets`] of every pod it selects. Any selector label would
+/// The Service's index key, one of the [`label_index_keys`] of every pod it selects. Any selector label would
 /// work; the one whose value best matches the Service's name is least likely to be shared.
-pub(crate) fn selector_bucket(service: &Service) -> Option<String> {
+pub(crate) fn selector_index_key(service: &Service) -> Option<String> {
     let name = object::name(&service.metadata);
     let label =
         selector(service)?.iter().max_by_key(|(_, value)| (name.contains(value.as_str()), value.len()))?;

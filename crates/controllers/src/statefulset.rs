@@ -63,7 +63,7 @@ impl Controller for StatefulSets {
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
         let Some(set) = self.sets.get_key(key) else { return Ok(None) };
-        let pods = owners::candidates(&self.pods, object::uid(&set.metadata), &key.namespace);
+        let pods = owners::controlled_or_orphaned(&self.pods, object::uid(&set.metadata), &key.namespace);
         let revisions = self.revisions.list_in(&key.namespace);
         let templates = set.spec.as_ref().and_then(|spec| spec.volume_claim_templates.as_ref());
         let claims = match templates.is_some_and(|templates| !templates.is_empty()) {

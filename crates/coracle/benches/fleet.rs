@@ -132,8 +132,8 @@ async fn agent(pki: &Pki, name: String, masters: Vec<String>) -> (Uplink, kube::
     let uplink = Uplink::start(config, never.clone());
     let (servers, follower) = (ApiServers::via_uplink(uplink.clone()), uplink.clone());
     tokio::spawn(async move { follower.watch_directory(|_| {}).await });
-    let node = coracle_client::remote_over(&servers, tls.clone(), None, "bench").unwrap();
-    let proxy = coracle_client::remote_as(&servers, tls, "system:kube-proxy", "bench").unwrap();
+    let node = coracle_client::remote_with_tls(&servers, tls.clone(), None, "bench").unwrap();
+    let proxy = coracle_client::remote_impersonating(&servers, tls, "system:kube-proxy", "bench").unwrap();
     let (own, routing) = (Informers::new(node.clone(), never.clone()), Informers::new(proxy, never));
     let object = own.get_filtered::<Node>(None, Some(&format!("metadata.name={name}")));
     let pods = own.get_filtered::<Pod>(None, Some(&format!("spec.nodeName={name}")));

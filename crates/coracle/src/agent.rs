@@ -184,7 +184,7 @@ impl Agent {
     }
 
     /// Waits until a component exits unexpectedly.
-    pub async fn failed(&mut self) -> anyhow::Error {
+    pub async fn wait_for_failure(&mut self) -> anyhow::Error {
         let error = tokio::select! {
             error = self.tasks.first_exit() => error,
             error = self.runtime_tasks.first_exit() => error,
@@ -197,15 +197,15 @@ impl Agent {
         self.tasks.abort().await;
         self.stop.cancel();
         self.runtime_stop.cancel();
-        self.runtime_tasks.finish(crate::tasks::stop_deadline()).await;
+        self.runtime_tasks.join_or_abort(crate::tasks::stop_deadline()).await;
     }
 
     /// Stops kubelet, proxy and gateway, then the guests. Tasks still running at `deadline` are aborted.
     pub async fn stop(self, deadline: Instant) {
         self.stop.cancel();
-        self.tasks.finish(deadline).await;
+        self.tasks.join_or_abort(deadline).await;
         self.runtime_stop.cancel();
-        self.runtime_tasks.finish(deadline).await;
+        self.runtime_tasks.join_or_abort(deadline).await;
     }
 }
 
@@ -267,12 +267,12 @@ impl RuntimeConfig<'_> {
         tasks: &mut Tasks,
         stop: &CancellationToken,
     ) -> Result<(Fabric, coracle_cri::Services)> {
-        let client = |to: JoinedCluster<'_>| tls::client_as(Some(&to.identity.client), to.ca_pem);
+        let client = |to: JoinedCluster<'_>| tls::rotating_client(Some(&to.identity.client), to.ca_pem);
         let tunnel = |to: JoinedCluster<'_>| -> Result<TunnelConfig> {
             Ok(TunnelConfig {
                 listen: to.listens.then(|| SocketAddr::new(self.node_ip, 0)),
                 uplink: to.uplink.cloned(),
-                server: Arc::new(tls::mutual_server_as(&to.identity.serving, to.ca_pem)?),
+                server: Arc::new(tls::rotating_mutual_server(&to.identity.serving, to.ca_pem)?),
                 client: Arc::new(client(to)?),
             })
         };
@@ -336,7 +336,11 @@ fn kubelet_config(
         // Dial-out nodes get a small pod CIDR, so that a cluster can hold thousands of them.
         pods_max: if config.listens { defaults.pods_max } else { SMALL_NODE_PODS },
         uplink: config.uplink.clone().filter(|uplink| !uplink.is_local()),
-        tls: Arc::new(tls::server_as(&config.identity.serving, Some(&config.ca_pem), &TlsPolicy::default())?),
+        tls: Arc::new(tls::rotating_server(
+            &config.identity.serving,
+            Some(&config.ca_pem),
+            &TlsPolicy::default(),
+        )?),
         cluster_domain: CLUSTER_DOMAIN.into(),
         cluster_dns: vec![coracle_apiserver::name_server_ip(SERVICE_CIDR).into()],
         image_pulls: config.image_pulls.clone(),

@@ -261,8 +261,8 @@ impl Cluster {
     }
 
     /// Waits until a component exits unexpectedly.
-    pub async fn failed(&mut self) -> anyhow::Error {
-        let masters = self.servers.iter_mut().map(|s| Box::pin(s.failed()) as BoxFuture<'_, _>);
+    pub async fn wait_for_failure(&mut self) -> anyhow::Error {
+        let masters = self.servers.iter_mut().map(|s| Box::pin(s.wait_for_failure()) as BoxFuture<'_, _>);
         let nodes = [Box::pin(self.nodes.first_exit()) as BoxFuture<'_, _>];
         let (error, ..) = select_all(masters.chain(nodes)).await;
         error
@@ -272,7 +272,7 @@ impl Cluster {
     pub async fn stop(self) {
         let deadline = stop_deadline() + self.settings.shutdown_grace;
         self.nodes_stop.cancel();
-        self.nodes.finish(deadline).await;
+        self.nodes.join_or_abort(deadline).await;
         self.renewals_stop.cancel();
         for server in self.servers.into_iter().rev() {
             server.stop(deadline).await;
@@ -289,7 +289,7 @@ impl Cluster {
             switches.push(self.start_agent(index, proxy.clone(), &mut renewals).await?);
         }
         tokio::spawn(renewals.run(self.renewals_stop.clone()));
-        progress.done("nodes are started");
+        progress.report_phase("nodes are started");
         // Wait on the nodes themselves: their status in the API server may be from an earlier run.
         let ready = join_all(switches.iter().map(Switch::started));
         self.unless_failed(async { Ok(ready.await) }).await?;
@@ -306,7 +306,7 @@ impl Cluster {
             })
             .await?;
         }
-        progress.done("nodes are Ready");
+        progress.report_phase("nodes are Ready");
         Ok(())
     }
 
@@ -343,7 +343,7 @@ impl Cluster {
         let config = AgentConfig {
             node_ip,
             listens: true,
-            uplink: Some(self.server().api().hub().attach(&node_name)),
+            uplink: Some(self.server().api().uplink_hub().attach_local_node(&node_name)),
             dir: self.dir.path().join(&node_name),
             runtime_endpoint: None,
             identity: NodeIdentity { client: identity.clone(), serving: identity },
@@ -386,7 +386,7 @@ impl Cluster {
     async fn unless_failed<T>(&mut self, condition: impl Future<Output = Result<T>>) -> Result<()> {
         tokio::select! {
             done = condition => done.map(drop),
-            error = self.failed() => Err(error),
+            error = self.wait_for_failure() => Err(error),
         }
     }
 }

@@ -59,8 +59,8 @@ impl Console {
     }
 
     /// Creates a one-time sign-in code for the administrator.
-    pub(crate) fn startup_code(&self, admin: UserInfo) -> String {
-        self.0.startup_code(admin)
+    pub(crate) fn issue_startup_code(&self, admin: UserInfo) -> String {
+        self.0.issue_startup_code(admin)
     }
 }
 
@@ -153,6 +153,6 @@ impl ApiServer for Api {
     }
 
     fn stopping(&self) -> CancellationToken {
-        self.0.stopping()
+        self.0.shutdown_token()
     }
 }

@@ -21,9 +21,10 @@ pub(crate) async fn publish(hub: Hub, informers: Informers, stop: CancellationTo
         nodes.synced().await;
         let mut changes = nodes.subscribe();
         let apply = |change: Change<core::Node>| {
-            let node = services::node(change.object()).filter(|_| !matches!(change, Change::Deleted(_)));
+            let node =
+                services::node_routing(change.object()).filter(|_| !matches!(change, Change::Deleted(_)));
             let name = change.object().metadata.name.as_deref().unwrap_or_default();
-            hub.publish(name, node.as_ref().map(format_line));
+            hub.publish_node_entry(name, node.as_ref().map(format_line));
             if is_gone(&change) {
                 hub.disconnect(name);
             }
@@ -31,7 +32,7 @@ pub(crate) async fn publish(hub: Hub, informers: Informers, stop: CancellationTo
         while let Some(change) = changes.try_next() {
             apply(change);
         }
-        hub.complete_directory();
+        hub.mark_directory_loaded();
         while let Some(change) = changes.next().await {
             apply(change);
         }
@@ -59,7 +60,9 @@ pub(crate) fn subscribe(uplink: Uplink, client: kube::Client, stop: Cancellation
     tokio::spawn(stop.run_until_cancelled_owned(async move {
         loop {
             uplink
-                .watch_directory(|directory| update(directory.lines().filter_map(parse_line).collect()))
+                .watch_directory(|directory| {
+                    update(directory.node_entries().filter_map(parse_line).collect())
+                })
                 .await;
             let watching = CancellationToken::new();
             let nodes = Informers::new(client.clone(), watching.clone()).get::<core::Node>();
@@ -69,13 +72,13 @@ pub(crate) fn subscribe(uplink: Uplink, client: kube::Client, stop: Cancellation
                 let mut changes = nodes.subscribe();
                 loop {
                     while changes.try_next().is_some() {}
-                    update(nodes.list().iter().filter_map(|node| services::node(node)).collect());
+                    update(nodes.list().iter().filter_map(|node| services::node_routing(node)).collect());
                     while changes.next().await.is_some_and(|change| !affects_directory(&change)) {}
                 }
             };
             tokio::select! {
                 () = watched => {}
-                () = uplink.until_connected(true) => {}
+                () = uplink.wait_for_connection_state(true) => {}
             }
         }
     }));

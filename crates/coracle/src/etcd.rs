@@ -56,7 +56,7 @@ impl EtcdListen {
 ///
 /// # Errors
 /// If the address is in use or the certificate cannot be issued.
-pub(crate) async fn server(
+pub(crate) async fn bind_server(
     store: &Arc<Embedded>,
     pki: &Arc<Pki>,
     listen: EtcdListen,
@@ -70,7 +70,7 @@ pub(crate) async fn server(
         }
         let request = CertRequest { cn: "etcd".into(), org: None, sans, usage: Usage::Server };
         let identity = renewals.issue_with(pki, move |pki| Ok(pki.issue_peer(&request)?))?;
-        Some(Arc::new(tls::mutual_server_as(&identity, pki.peer_ca_pem())?))
+        Some(Arc::new(tls::rotating_mutual_server(&identity, pki.peer_ca_pem())?))
     } else {
         None
     };
@@ -82,7 +82,7 @@ pub(crate) async fn server(
 ///
 /// # Errors
 /// If the certificate cannot be issued.
-pub(crate) fn credential(pki: &Pki) -> Result<Credential> {
+pub(crate) fn issue_client_credential(pki: &Pki) -> Result<Credential> {
     Ok(pki.issue_peer(&CertRequest::client("system:coracle:etcd-client", None))?)
 }
 

@@ -44,10 +44,10 @@ impl Heartbeats {
             let mut alive = HashSet::new();
             for slot in (0..PERIOD_S).cycle() {
                 if alive.is_empty() {
-                    self.api.hub().wait_for_remote_node().await;
+                    self.api.uplink_hub().wait_for_remote_node().await;
                 }
                 seconds.tick().await;
-                let now = self.api.hub().connected_kubelets(HEARTBEAT_TIMEOUT).into_iter().collect();
+                let now = self.api.uplink_hub().connected_kubelets(HEARTBEAT_TIMEOUT).into_iter().collect();
                 let before: HashSet<String> = std::mem::replace(&mut alive, now);
                 let in_slot = alive.iter().filter(|node| hasher.hash_one(node) % PERIOD_S == slot);
                 // Final renewals go first, since those nodes get no further slot.

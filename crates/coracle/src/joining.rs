@@ -5,7 +5,7 @@
 //! works. Without auto-approval, use `kubectl certificate approve`.
 //!
 //! Coracle binds the certificates to the Node. While it exists, a worker can renew an expired certificate
-//! with its key ([`crate::returning`]); once it is deleted, the worker needs a new token.
+//! with its key ([`crate::expired_certs`]); once it is deleted, the worker needs a new token.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use coracle_client::{ApiServers, api_message, remote_over};
+use coracle_client::{ApiServers, api_message, remote_with_tls};
 use coracle_pki::tls::{self, Identity};
 use coracle_pki::{CertRequest, Credential, Usage};
 use http::uri::Uri;
@@ -26,9 +26,9 @@ use kube::runtime::wait::await_condition;
 
 use crate::api_servers;
 use crate::datadir::{create_private_dir, write_private};
+use crate::expired_certs;
 use crate::masters::{self, JoinToken};
 use crate::renewals::Renewals;
-use crate::returning;
 use crate::server::user_agent;
 
 /// Timeout for a single request to a master.
@@ -107,7 +107,10 @@ impl Membership {
                 return anyhow::Ok(self.renew_expired(&self.client).await?.err());
             }
             let tls = tls::client(Some(&self.client), &self.ca_pem)?;
-            Ok(remote_over(&self.servers, tls, None, &user_agent("join"))?.apiserver_version().await.err())
+            Ok(remote_with_tls(&self.servers, tls, None, &user_agent("join"))?
+                .apiserver_version()
+                .await
+                .err())
         };
         let Ok(problem) = tokio::time::timeout(REJOIN_CHECK_TIMEOUT, check).await else { return Ok(false) };
         Ok(matches!(problem?, Some(kube::Error::Api(status)) if matches!(status.code, 401 | 403)))
@@ -117,8 +120,8 @@ impl Membership {
     async fn renew_expired(&self, expired: &Credential) -> Result<Result<Credential, kube::Error>> {
         let request = client_request(&self.node_name).to_pkcs10_with(&expired.key_pem)?;
         let anonymous =
-            remote_over(&self.servers, tls::client(None, &self.ca_pem)?, None, &user_agent("renewal"))?;
-        let response = returning::request_certificate(&anonymous, &expired.cert_pem, request).await;
+            remote_with_tls(&self.servers, tls::client(None, &self.ca_pem)?, None, &user_agent("renewal"))?;
+        let response = expired_certs::request_certificate(&anonymous, &expired.cert_pem, request).await;
         Ok(response.map(|cert_pem| Credential { cert_pem, key_pem: expired.key_pem.clone() }))
     }
 
@@ -131,7 +134,7 @@ impl Membership {
                 .context("no master answers")??
                 .map_err(|error| anyhow::Error::msg(api_message(&error)))?
         } else {
-            let node_client = remote_over(
+            let node_client = remote_with_tls(
                 &self.servers,
                 tls::client(Some(presented), &self.ca_pem)?,
                 None,
@@ -160,13 +163,17 @@ impl Membership {
         let token: JoinToken = token.parse()?;
         let servers = ApiServers::new(urls)?;
         let (server, ca_pem) = discover_ca(&servers, &token).await?;
-        let bootstrap_client =
-            remote_over(&servers, tls::client(None, &ca_pem)?, Some(token.bearer()), &user_agent("join"))?;
+        let bootstrap_client = remote_with_tls(
+            &servers,
+            tls::client(None, &ca_pem)?,
+            Some(token.bearer()),
+            &user_agent("join"),
+        )?;
         let client =
             submit_csr(&bootstrap_client, &client_request(node_name), CLIENT_SIGNER, "client auth").await;
         let client = client.context("not let in (`coracle token create --agent` makes tokens for agents)")?;
         let node_client =
-            remote_over(&servers, tls::client(Some(&client), &ca_pem)?, None, &user_agent("join"))?;
+            remote_with_tls(&servers, tls::client(Some(&client), &ca_pem)?, None, &user_agent("join"))?;
         let serving =
             submit_csr(&node_client, &serving_request(node_name), SERVING_SIGNER, "server auth").await?;
         let joined =
@@ -299,7 +306,7 @@ async fn fetch_ca(url: &str, token: &JoinToken) -> Result<String> {
     let port = server.port_u16().with_context(|| format!("{url} has no port"))?;
     let stream = masters::connect(host, port, token).await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    tls::pinned_authority(chain, token.ca_fingerprint).context("it does not show its authority")
+    tls::find_pinned_ca(chain, token.ca_fingerprint).context("it does not show its authority")
 }
 
 /// Submits a CSR and waits until it is signed.

@@ -9,13 +9,13 @@ use kube::config::{AuthInfo, Cluster};
 use secrecy::ExposeSecret as _;
 
 /// Returns the value of `--kubeconfig` or `KUBECONFIG`, which may be a list. `None` if unset or empty.
-pub(crate) fn explicit(argument: Option<&Path>) -> Option<&Path> {
+pub(crate) fn explicit_path(argument: Option<&Path>) -> Option<&Path> {
     argument.filter(|path| !path.as_os_str().is_empty())
 }
 
 /// Returns the explicit kubeconfig, falling back to the data directory's.
 pub(crate) fn path(argument: Option<&Path>, data_dir: &Path) -> PathBuf {
-    explicit(argument).map_or_else(|| data_dir.join("kubeconfig"), Path::to_owned)
+    explicit_path(argument).map_or_else(|| data_dir.join("kubeconfig"), Path::to_owned)
 }
 
 /// The cluster and the user of a current context, for connections that are not a `kube::Client`'s.

@@ -32,7 +32,7 @@ pub(crate) async fn run_real(
     loop {
         let ready = agent.ready();
         tokio::select! {
-            error = agent.failed() => {
+            error = agent.wait_for_failure() => {
                 agent.kill().await;
                 return Err(error);
             }
@@ -41,7 +41,7 @@ pub(crate) async fn run_real(
                 agent.stop(stop_deadline() + node.shutdown_grace - MASTERS_STOP_RESERVE).await;
                 return Ok(());
             }
-            () = switch.run(ready) => agent.kill().await,
+            () = switch.run_until_turned_off(ready) => agent.kill().await,
         }
         if !switch.wait_for_restart(&clock, &stop).await {
             return Ok(());
@@ -64,7 +64,7 @@ pub(crate) async fn run_fake(
         };
         tokio::select! {
             ended = running => return Ok(ended?),
-            () = switch.run(ready) => {}
+            () = switch.run_until_turned_off(ready) => {}
         }
         if !switch.wait_for_restart(&clock, &stop).await {
             return Ok(());

@@ -24,7 +24,7 @@ impl Progress {
     }
 
     /// Reports a completed phase, described in a few words.
-    pub fn done(&self, what: &str) {
+    pub fn report_phase(&self, what: &str) {
         tracing::info!(elapsed_ms = self.elapsed_ms(), "{what}");
         if self.is_visible {
             // A closed terminal is no reason to stop a cluster.

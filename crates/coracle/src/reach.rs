@@ -40,7 +40,7 @@ impl Reachability {
 
     /// Starts an uplink to one of `masters` that serves `ports` until `stop`. `None` if the node uses no
     /// uplink.
-    pub(crate) fn dial(
+    pub(crate) fn start_uplink(
         self,
         node_name: &str,
         masters: &ApiServers,

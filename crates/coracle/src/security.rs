@@ -67,12 +67,12 @@ impl SecurityArgs {
             config.audit = Some(AuditConfig { policy: read(policy)?, log });
         }
         let configured = text(self.encryption_provider_config.as_ref())?;
-        let own = pki.encryption().filter(|_| !shares_store).map(str::to_owned);
+        let own = pki.encryption_config().filter(|_| !shares_store).map(str::to_owned);
         if let Some(encryption) = configured.or(own) {
             config.encryption = Encryption::parse(&encryption)
                 .map_err(|error| anyhow!("the encryption configuration cannot be used: {error}"))?;
         }
-        self.apply_tokens(config, &pki.keys())
+        self.apply_tokens(config, &pki.export_keys())
     }
 
     /// Configures ServiceAccount token signing and verification.

@@ -30,13 +30,13 @@ use crate::console::Console;
 use crate::controls::TestTools;
 use crate::datadir::write_private;
 use crate::etcd::EtcdListen;
+use crate::expired_certs::NodeCertRenewer;
 use crate::heartbeats::Heartbeats;
 use crate::masters::{Membership, MembershipApi, Peering, claim_fabric_ip};
 use crate::overrides::Overrides;
 use crate::policies::Policies;
 use crate::progress::Progress;
 use crate::renewals::Renewals;
-use crate::returning::NodeCertRenewer;
 use crate::snapshot::Snapshot;
 use crate::store::{Datastore, Store};
 use crate::tasks::Tasks;
@@ -149,14 +149,15 @@ impl Server {
             Some(datastore) => Store::connect(datastore).await?,
             None => Store::open(persistent, &mut membership, &config, progress).await?,
         };
-        progress.done("store is open");
+        progress.report_phase("store is open");
 
         let membership_api =
             store.embedded().map(|store| Arc::new(MembershipApi::new(store.clone(), pki.clone(), has_peers)));
         let etcd = match (store.embedded(), config.etcd_listen) {
-            (Some(embedded), Some(listen)) => {
-                Some((crate::etcd::server(embedded, &pki, listen, &mut membership.renewals).await, listen))
-            }
+            (Some(embedded), Some(listen)) => Some((
+                crate::etcd::bind_server(embedded, &pki, listen, &mut membership.renewals).await,
+                listen,
+            )),
             _ => None,
         };
         let etcd = match etcd {
@@ -174,7 +175,7 @@ impl Server {
             if let Some(snapshot) = config.origin() {
                 snapshot.restore_store(&*store.kv()).await?;
             }
-            let fabric_ip = claim_fabric_ip(&*store.kv(), &membership.owner()).await?;
+            let fabric_ip = claim_fabric_ip(&*store.kv(), &membership.claim_owner()).await?;
             let mut api =
                 api_config(&config, &pki, fabric_ip, &store, membership_api.clone(), &mut renewals)?;
             api.extensions.push(renewer.clone());
@@ -213,7 +214,7 @@ impl Server {
                 return Err(error);
             }
         }
-        progress.done("API server answers");
+        progress.report_phase("API server answers");
 
         let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
         tasks.spawn("certificates", renewals.run(stop.clone()));
@@ -229,7 +230,7 @@ impl Server {
         tasks.spawn("heartbeats", heartbeats.run(stop.clone()));
         tasks.spawn(
             "directory",
-            crate::directory::publish(api.hub().clone(), informers.clone(), stop.clone()),
+            crate::directory::publish(api.uplink_hub().clone(), informers.clone(), stop.clone()),
         );
         let mut server = Self {
             membership_api,
@@ -280,10 +281,10 @@ impl Server {
     /// The console line printed at startup. It includes a one-time sign-in code only if stdout is a terminal,
     /// to keep credentials out of logs.
     #[must_use]
-    pub fn console_line(&self) -> Option<String> {
+    pub fn console_banner(&self) -> Option<String> {
         let (console, url) = (self.console.as_ref()?, self.console_url()?);
         Some(if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
-            format!("console: {url}#code={}", console.startup_code(admin()))
+            format!("console: {url}#code={}", console.issue_startup_code(admin()))
         } else {
             format!("console: {url} (`coracle ui` signs you in)")
         })
@@ -345,11 +346,13 @@ impl Server {
     }
 
     /// Waits until a component exits unexpectedly.
-    pub async fn failed(&mut self) -> anyhow::Error {
+    pub async fn wait_for_failure(&mut self) -> anyhow::Error {
         let store = self.store.clone();
         let store = async {
             match store.embedded() {
-                Some(store) => anyhow::Error::from(store.failed().await).context("the store cannot go on"),
+                Some(store) => {
+                    anyhow::Error::from(store.wait_until_stopped().await).context("the store cannot go on")
+                }
                 None => std::future::pending().await,
             }
         };
@@ -363,9 +366,9 @@ impl Server {
     /// Stops all components and flushes the store. Tasks still running at `deadline` are aborted.
     pub async fn stop(self, deadline: Instant) {
         self.stop.cancel();
-        self.tasks.finish(deadline).await;
+        self.tasks.join_or_abort(deadline).await;
         self.api_stop.cancel();
-        self.api_tasks.finish(deadline).await;
+        self.api_tasks.join_or_abort(deadline).await;
         self.store.shutdown().await;
     }
 
@@ -428,7 +431,7 @@ impl Server {
                 let term = component(stop);
                 async move { term.await.map_err(Into::<anyhow::Error>::into) }
             };
-            elector.run_always(stop, component).await
+            elector.run_every_term(stop, component).await
         });
     }
 }
@@ -559,10 +562,10 @@ fn api_config(
     let kubelet_client = renewals.issue(pki, kubelet_client)?;
     let front_proxy = CertRequest::client(FrontProxy::NAME, None);
     let front_proxy = renewals.issue_with(pki, move |pki| Ok(pki.issue_front_proxy(&front_proxy)?))?;
-    let kubelet_tls = Arc::new(tls::client_as(Some(&kubelet_client), pki.ca_pem())?);
+    let kubelet_tls = Arc::new(tls::rotating_client(Some(&kubelet_client), pki.ca_pem())?);
     let mount = crate::registry::mount(config, store.kv(), kubelet_tls.clone());
     let overrides = &config.overrides;
-    let mut tls = tls::server_as(&shown, Some(pki.ca_pem()), &config.security.tls())?;
+    let mut tls = tls::rotating_server(&shown, Some(pki.ca_pem()), &config.security.tls())?;
     tls.alpn_protocols.insert(0, coracle_uplink::ALPN.to_vec());
     let mut api = coracle_apiserver::Config {
         listen: config.listen,

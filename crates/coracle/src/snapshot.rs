@@ -172,7 +172,7 @@ fn write(state: &State, Files { dir, images }: &Files) -> Result<PathBuf> {
         .map(|module| module.digest)
         .collect();
     images
-        .code()
+        .code_cache()
         .copy_to(&CodeCache::open(Some(&to.path().join(CODE)))?, |module| modules.contains(module))?;
     write_private(&to.path().join(STATE), &serde_json::to_string(state)?)?;
     Ok(to.keep())

@@ -85,7 +85,7 @@ impl Switch {
     }
 
     /// Marks the node as on once `ready` completes, and returns when it is turned off.
-    pub(crate) async fn run(&self, ready: impl Future<Output = ()>) {
+    pub(crate) async fn run_until_turned_off(&self, ready: impl Future<Output = ()>) {
         let mark_ready = async {
             ready.await;
             self.transition(|power| power == Power::Starting, Power::On);

@@ -50,7 +50,7 @@ impl Tasks {
     }
 
     /// Waits until `deadline` for the already cancelled components, then aborts the rest. Errors are logged.
-    pub async fn finish(mut self, deadline: Instant) {
+    pub async fn join_or_abort(mut self, deadline: Instant) {
         let all = async {
             while let Some(result) = self.set.join_next().await {
                 match result {
@@ -83,6 +83,6 @@ mod tests {
     async fn finish_drops_what_does_not_stop() {
         let mut tasks = Tasks::default();
         tasks.spawn("stuck", std::future::pending::<anyhow::Result<()>>());
-        tasks.finish(Instant::now() + Duration::from_millis(10)).await;
+        tasks.join_or_abort(Instant::now() + Duration::from_millis(10)).await;
     }
 }

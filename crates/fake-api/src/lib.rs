@@ -95,12 +95,12 @@ impl FakeApi {
     }
 
     /// Sets whether streaming lists fail with 410 before they complete.
-    pub fn break_lists(&self, breaks: bool) {
+    pub fn set_lists_expire(&self, breaks: bool) {
         self.state.lock().breaks_lists = breaks;
     }
 
     /// The number of watches started so far.
-    pub fn watches(&self) -> usize {
+    pub fn watch_count(&self) -> usize {
         self.state.lock().watches
     }
 

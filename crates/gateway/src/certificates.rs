@@ -51,18 +51,18 @@ impl Certificates {
     }
 
     /// A certificate with its key; `None` if it is missing or the two do not match.
-    pub(crate) fn key(&self, reference: &Reference) -> Option<Arc<CertifiedKey>> {
+    pub(crate) fn certified_key(&self, reference: &Reference) -> Option<Arc<CertifiedKey>> {
         let entry = self.copies.read().get(reference).cloned()?;
         let parse = || {
             let text = |key| String::from_utf8(bytes(&entry.secret, key)?.to_vec()).ok();
             let credential = Credential { cert_pem: text(CERTIFICATE)?, key_pem: text(PRIVATE_KEY)? };
-            coracle_pki::tls::certified(&credential).ok().map(Arc::new)
+            coracle_pki::tls::to_certified_key(&credential).ok().map(Arc::new)
         };
         entry.key.get_or_init(parse).clone()
     }
 
     /// A root store of the referenced CA certificates. Missing ones are skipped.
-    pub(crate) fn authorities(&self, references: &[Reference]) -> RootCertStore {
+    pub(crate) fn root_store(&self, references: &[Reference]) -> RootCertStore {
         let (mut roots, copies) = (RootCertStore::empty(), self.copies.read());
         for pem in references.iter().filter_map(|it| bytes(&copies.get(it)?.secret, AUTHORITIES)) {
             roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem).filter_map(Result::ok));

@@ -41,7 +41,7 @@ impl Challenges {
     /// The response body for an HTTP-01 request. Unknown tokens are routed normally: an application may be an
     /// ACME client itself.
     pub(crate) fn http01_response(&self, host: &str, path: &str) -> Option<Bytes> {
-        let token = challenges::token(path)?;
+        let token = challenges::token_from_path(path)?;
         challenges::http_response(&*self.get(host)?, token).map(Bytes::copy_from_slice)
     }
 
@@ -69,6 +69,6 @@ impl Challenges {
     }
 
     fn get(&self, host: &str) -> Option<Arc<Secret>> {
-        self.0.read().get(&challenges::name(host)).cloned()
+        self.0.read().get(&challenges::secret_name(host)).cloned()
     }
 }

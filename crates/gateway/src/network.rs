@@ -36,7 +36,7 @@ impl Network {
     pub(crate) async fn connect(&self, host: &str, port: u16, client: IpAddr) -> io::Result<BoxIo> {
         match &self.0 {
             Transport::InProcess(fabric) => {
-                let stream = fabric.dial_for(client, host, port).await.map_err(io::Error::other)?;
+                let stream = fabric.dial_for_client(client, host, port).await.map_err(io::Error::other)?;
                 Ok(Box::new(stream))
             }
             Transport::Socket(channel) => {

@@ -13,7 +13,7 @@ use crate::form::{self, Purpose};
 use crate::oci::{DOCUMENT_BYTES_MAX, Descriptor, Document, ImageIndex, media};
 use crate::pull::assemble::assemble;
 use crate::pull::blobs::{Fetcher, open};
-use crate::pull::{Progress, PullError, Puller, names};
+use crate::pull::{Progress, PullError, Puller, references_to_store};
 use crate::push::{OciImage, PushError};
 use crate::registry::http::Payload;
 use crate::unpack::{self, UnpackError};
@@ -153,7 +153,7 @@ impl Puller {
         let progress = Progress::default();
         let fetcher =
             Fetcher { inner: self.inner(), session: None, progress: &progress, purpose: Purpose::Run };
-        let image = assemble(&fetcher, body.into(), id, names(name, entry.digest, id)).await?;
+        let image = assemble(&fetcher, body.into(), id, references_to_store(name, entry.digest, id)).await?;
         let ingest = self.store().ingest_dir()?;
         for digest in [entry.digest, id] {
             disk::remove(&ingest.join(digest.to_hex()))?;

@@ -108,7 +108,7 @@ pub(crate) fn check_version(dir: &Path) -> Result<(), OpenError> {
 }
 
 /// The file's identity now, or none when there is no file.
-pub(crate) fn stamp(path: &Path) -> Result<Option<Stamp>, DiskError> {
+pub(crate) fn file_stamp(path: &Path) -> Result<Option<Stamp>, DiskError> {
     match fs::metadata(path) {
         Ok(meta) => Ok(Some(Stamp {
             inode: meta.ino(),

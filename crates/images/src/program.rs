@@ -24,7 +24,12 @@ impl Image {
     ///
     /// # Errors
     /// If nothing matches and there is no fallback.
-    pub fn program(&self, command: &str, search_path: &str, working_dir: &str) -> Result<&Module, NoProgram> {
+    pub fn resolve_command(
+        &self,
+        command: &str,
+        search_path: &str,
+        working_dir: &str,
+    ) -> Result<&Module, NoProgram> {
         let name = command.split('#').next().unwrap_or_default();
         if let Some(module) = self.find_module(name, search_path, working_dir) {
             return Ok(module);
@@ -44,7 +49,7 @@ impl Image {
         }
     }
 
-    /// Like [`Image::program`], but without the fallback.
+    /// Like [`Image::resolve_command`], but without the fallback.
     pub fn find_module(&self, name: &str, search_path: &str, working_dir: &str) -> Option<&Module> {
         if name.is_empty() {
             return None;
@@ -103,18 +108,18 @@ mod tests {
             ("sh", None),
             ("", None),
         ] {
-            let module = several.program(command, PATH_DEFAULT, "/srv").ok();
+            let module = several.resolve_command(command, PATH_DEFAULT, "/srv").ok();
             assert_eq!(module.map(|module| module.path.as_str()), found, "{command}");
         }
-        let why = several.program("sh", PATH_DEFAULT, "/").unwrap_err();
+        let why = several.resolve_command("sh", PATH_DEFAULT, "/").unwrap_err();
         assert!(why.to_string().contains("/usr/bin/tool.wasm"));
         let toolbox = image(&["", "/usr/bin/coreutils"]);
         for (command, path) in [("anything", ""), ("coreutils", "/usr/bin/coreutils")] {
             assert_eq!(
-                toolbox.program(command, PATH_DEFAULT, "/").map(|module| module.path.as_str()),
+                toolbox.resolve_command(command, PATH_DEFAULT, "/").map(|module| module.path.as_str()),
                 Ok(path)
             );
         }
-        assert!(image(&["/only.wasm"]).program("sh", PATH_DEFAULT, "/").is_ok());
+        assert!(image(&["/only.wasm"]).resolve_command("sh", PATH_DEFAULT, "/").is_ok());
     }
 }

@@ -59,11 +59,11 @@ impl OciImage {
     }
 
     fn of_record(store: &Store, id: &Digest, record: Record) -> Result<Self, ReadError> {
-        let path = store.blob(id).ok_or(ReadError::Absent(*id))?;
+        let path = store.existing_blob_path(id).ok_or(ReadError::Absent(*id))?;
         let manifest = std::fs::read(&path).map_err(DiskError::new("read", &path))?;
         let mut blobs = Vec::new();
         for digest in record.blobs {
-            let path = store.blob(&digest).ok_or(ReadError::Absent(digest))?;
+            let path = store.existing_blob_path(&digest).ok_or(ReadError::Absent(digest))?;
             let length = path.metadata().map_err(DiskError::new("read", &path))?.len();
             blobs.push((digest, Payload::File(path, length)));
         }
@@ -177,7 +177,7 @@ impl Puller {
             if !session.has_blob(digest).await.map_err(PullError::from)? {
                 session.upload(digest, payload).await.map_err(PullError::from)?;
             }
-            progress.add(payload.len());
+            progress.add_done(payload.len());
         }
         let put = session.put_manifest(tag, &parts.media_type, parts.manifest).await;
         put.map_err(PullError::from)?;

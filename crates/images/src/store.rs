@@ -206,7 +206,7 @@ impl Store {
     }
 
     /// The compiled code that belongs to this store's modules.
-    pub fn code(&self) -> &CodeCache {
+    pub fn code_cache(&self) -> &CodeCache {
         &self.inner.code
     }
 
@@ -248,7 +248,7 @@ impl Store {
         let replaced = Arc::make_mut(&mut loaded.images).insert(name, entry);
         self.inner.save(&mut loaded)?;
         if let Some(old) = replaced {
-            self.inner.release(&mut loaded, &old)?;
+            self.inner.delete_unshared_content(&mut loaded, &old)?;
         }
         self.by_digest(&loaded.images, entry.digest)
             .ok_or_else(|| OpenError::Corrupt { path: PathBuf::from("index.json") }.into())
@@ -359,7 +359,7 @@ impl Store {
         let removed = names.extract_if(.., |_, entry| entry.digest == image.id).last();
         self.inner.save(&mut loaded)?;
         if let Some((_, entry)) = removed {
-            self.inner.release(&mut loaded, &entry)?;
+            self.inner.delete_unshared_content(&mut loaded, &entry)?;
         }
         Ok(true)
     }
@@ -386,7 +386,7 @@ impl Store {
             names.retain(|_, other| !is_same(other));
         }
         self.inner.save(&mut loaded)?;
-        self.inner.release(&mut loaded, &entry)?;
+        self.inner.delete_unshared_content(&mut loaded, &entry)?;
         Ok(true)
     }
 
@@ -440,7 +440,7 @@ impl Inner {
         let Some(path) = self.index_path() else {
             return Ok(());
         };
-        let stamp = index::stamp(&path)?;
+        let stamp = index::file_stamp(&path)?;
         if stamp != loaded.stamp {
             loaded.images = Arc::new(index::read(&path)?);
             loaded.stamp = stamp;
@@ -451,7 +451,7 @@ impl Inner {
     fn save(&self, loaded: &mut Loaded) -> Result<(), DiskError> {
         if let Some(path) = self.index_path() {
             index::write(&path, &loaded.images)?;
-            loaded.stamp = index::stamp(&path)?;
+            loaded.stamp = index::file_stamp(&path)?;
         }
         Ok(())
     }

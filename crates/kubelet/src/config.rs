@@ -217,7 +217,7 @@ impl FakeNode {
 
 impl Config {
     /// Whether the node has a machine, with a disk and a network.
-    pub(crate) fn has_machine(&self) -> bool {
+    pub(crate) fn is_real_node(&self) -> bool {
         self.fake.is_none()
     }
 

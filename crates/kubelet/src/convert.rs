@@ -60,7 +60,7 @@ pub(crate) fn sandbox_config(
         pod.metadata.annotations.iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
     annotations.remove(HOST_ALIASES);
     if spec.host_aliases.as_ref().is_some_and(|aliases| !aliases.is_empty()) {
-        annotations.insert(HOST_ALIASES.to_owned(), hosts_file::aliases(spec));
+        annotations.insert(HOST_ALIASES.to_owned(), hosts_file::render_host_aliases(spec));
     }
     annotations.remove(HOSTNAMES);
     if let Some(full) = fqdn(config, id, pod) {
@@ -132,7 +132,7 @@ pub(crate) fn container_config(
     {
         annotations.insert(CONTAINER_PORTS.to_owned(), json);
     }
-    annotations.extend(crate::storage::annotations(spec, container, &input.environment));
+    annotations.extend(crate::storage::limit_annotations(spec, container, &input.environment));
     annotations.extend(security::annotations(spec, container));
     annotations.extend(lasting_files(&input.managed_files));
     let envs = input.environment.into_iter().map(|(key, value)| cri::KeyValue { key, value });
@@ -190,7 +190,11 @@ pub(crate) fn sandbox(status: &cri::PodSandboxStatus, clock: &Clock) -> Sandbox 
 }
 
 /// Converts the CRI status of a container in `sandbox_id`.
-pub(crate) fn record(status: &cri::ContainerStatus, sandbox_id: &str, clock: &Clock) -> ContainerRecord {
+pub(crate) fn container_record(
+    status: &cri::ContainerStatus,
+    sandbox_id: &str,
+    clock: &Clock,
+) -> ContainerRecord {
     let annotation = |key: &str| status.annotations.get(key).cloned();
     let image = status.image.as_ref();
     let user_image = image.map(|i| i.user_specified_image.clone()).filter(|i| !i.is_empty());
@@ -245,7 +249,10 @@ fn pod_labels(id: &PodId) -> [(String, String); 3] {
 
 /// Converts system time in Unix nanoseconds to cluster time; `None` for 0, which means unset.
 fn from_nanos(value: i64, clock: &Clock) -> Option<Timestamp> {
-    (value > 0).then(|| Timestamp::from_nanosecond(i128::from(value)).ok()).flatten().map(|at| clock.at(at))
+    (value > 0)
+        .then(|| Timestamp::from_nanosecond(i128::from(value)).ok())
+        .flatten()
+        .map(|at| clock.convert_system_time(at))
 }
 
 fn port_mappings(spec: &PodSpec) -> Vec<cri::PortMapping> {
@@ -366,7 +373,7 @@ mod tests {
             image: config.image.clone(),
             ..Default::default()
         };
-        let record = record(&status, "s", &Clock::default());
+        let record = container_record(&status, "s", &Clock::default());
         assert_eq!((record.name.as_str(), record.attempt), ("c", 3));
         assert_eq!(record.hash, spec_hash(&spec.containers[0]));
         assert_eq!(record.image, "i");

@@ -99,7 +99,7 @@ impl Runtime {
     }
 
     /// Whether its containers can be dialled; those of a fake node cannot.
-    pub(crate) fn has_machine(&self) -> bool {
+    pub(crate) fn is_real_node(&self) -> bool {
         self.has_machine
     }
 

@@ -24,7 +24,7 @@ use crate::events::EventRecorder;
 use crate::images::ImageGc;
 use crate::node_state::NodeState;
 use crate::pods::{PodEntry, PodManager};
-use crate::stats::{Stats, disk, memory, processes};
+use crate::stats::{Stats, disk, memory, pid_availability};
 use crate::volumes;
 
 /// Monitoring interval, as upstream.
@@ -70,11 +70,11 @@ impl EvictionManager {
     async fn exceeded_limit(&self, entry: &PodEntry) -> Option<String> {
         let observed = entry.observed();
         let is_running = observed.containers.iter().any(|c| c.state == ContainerPhase::Running);
-        if !is_running || !limits::has_limits(&observed.pod) {
+        if !is_running || !limits::has_empty_dir_limit(&observed.pod) {
             return None;
         }
         let usage = Usage { empty_dirs: self.empty_dir_usage(entry).await };
-        limits::excess(&observed.pod, &usage)
+        limits::exceeded_message(&observed.pod, &usage)
     }
 
     async fn empty_dir_usage(&self, entry: &PodEntry) -> BTreeMap<String, u64> {
@@ -96,7 +96,7 @@ impl EvictionManager {
         let memory = memory();
         let mut levels = BTreeMap::from([
             (Signal::Memory, Level { capacity: memory.total, available: memory.available }),
-            (Signal::Processes, processes()),
+            (Signal::Processes, pid_availability()),
         ]);
         let mut add = |dir: &Path, bytes: Signal, files: Signal| {
             let disk = disk(dir);
@@ -168,7 +168,7 @@ impl EvictionManager {
         for entry in self.pods.all() {
             let observed = entry.observed();
             if is_terminal(&observed.pod) && !observed.sandboxes.is_empty() {
-                self.pods.prune(&entry.id.uid);
+                self.pods.request_container_removal(&entry.id.uid);
                 any = true;
             }
         }

@@ -105,7 +105,7 @@ impl FromStr for FakeSpec {
 }
 
 /// Parses and validates the stages in a pod's annotation.
-pub(crate) fn stages(text: &str) -> Result<Vec<Stage>, InvalidSpec> {
+pub(crate) fn parse_stages(text: &str) -> Result<Vec<Stage>, InvalidSpec> {
     let stages: Vec<Stage> = parse(text)?;
     stages.iter().try_for_each(Stage::validate)?;
     Ok(stages)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 
 use crate::cri::{CallError, Runtime};
-use crate::probes::{AddressError, Outcome, address, http_get};
+use crate::probes::{AddressError, Outcome, http_get, resolve_address};
 
 /// Maximum bytes of a failed command's output included in the error.
 const OUTPUT_BYTES_MAX: usize = 1024;
@@ -44,10 +44,10 @@ pub(crate) async fn run(
             return exec(runtime, container_id, command, timeout).await;
         }
         if let Some(action) = &hook.http_get {
-            if !runtime.has_machine() {
+            if !runtime.is_real_node() {
                 return Ok(());
             }
-            let (host, port) = address(container, ip, action.host.as_deref(), &action.port)?;
+            let (host, port) = resolve_address(container, ip, action.host.as_deref(), &action.port)?;
             // As upstream, any response counts as success, whatever its status.
             return match http_get(runtime, action, &host, port).await {
                 Ok(_) | Err(Outcome::Success | Outcome::Warning(_)) => Ok(()),

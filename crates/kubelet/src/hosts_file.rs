@@ -27,7 +27,7 @@ fe00::2\tip6-allrouters
 ";
 
 /// Renders `hostAliases`, one line per address.
-pub(crate) fn aliases(spec: &PodSpec) -> String {
+pub(crate) fn render_host_aliases(spec: &PodSpec) -> String {
     let mut lines = String::new();
     for alias in spec.host_aliases.iter().flatten() {
         let names = alias.hostnames.as_deref().unwrap_or_default().join("\t");
@@ -38,7 +38,7 @@ pub(crate) fn aliases(spec: &PodSpec) -> String {
 }
 
 /// Writes the file and returns its mount; `None` if a volume is mounted there or the pod has no address.
-pub(crate) fn mount(
+pub(crate) fn write_and_mount(
     config: &Config,
     id: &PodId,
     pod: &Pod,
@@ -60,7 +60,7 @@ pub(crate) fn mount(
 }
 
 fn content(config: &Config, id: &PodId, pod: &Pod, spec: &PodSpec, addresses: &[String]) -> String {
-    let aliases = aliases(spec);
+    let aliases = render_host_aliases(spec);
     let title = if aliases.is_empty() { "" } else { "\n# Entries added by HostAliases.\n" };
     if spec.host_network == Some(true) {
         // The node may have no hosts file.
@@ -102,15 +102,16 @@ mod tests {
         let id = PodId::of(&pod).unwrap();
         let containers = &pod.spec.as_ref().unwrap().containers;
         let addresses = ["10.128.0.2".to_owned()];
-        let mounted = mount(&config, &id, &pod, &containers[0], &addresses).unwrap().unwrap();
+        let mounted = write_and_mount(&config, &id, &pod, &containers[0], &addresses).unwrap().unwrap();
         let text = fs::read_to_string(mounted.host_path).unwrap();
         assert!(text.contains("\n10.128.0.2\tp.web.ns.svc.cluster.local\tp\n"), "{text}");
         assert!(text.ends_with("\n10.1.2.3\tdb\tdb.example\n"), "{text}");
-        assert_eq!(mount(&config, &id, &pod, &containers[1], &addresses).unwrap(), None);
+        assert_eq!(write_and_mount(&config, &id, &pod, &containers[1], &addresses).unwrap(), None);
 
         let mut node_hosts = pod.clone();
         node_hosts.spec.as_mut().unwrap().host_network = Some(true);
-        let mounted = mount(&config, &id, &node_hosts, &containers[0], &addresses).unwrap().unwrap();
+        let mounted =
+            write_and_mount(&config, &id, &node_hosts, &containers[0], &addresses).unwrap().unwrap();
         let text = fs::read_to_string(mounted.host_path).unwrap();
         assert!(text.starts_with(HOST_NETWORK_HEADER) && !text.contains("10.128.0.2"), "{text}");
         assert!(text.ends_with("\n10.1.2.3\tdb\tdb.example\n"), "{text}");

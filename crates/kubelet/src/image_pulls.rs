@@ -27,7 +27,7 @@ impl ImagePulls {
     }
 
     /// Whether a pod with these credentials may use an image that is already present.
-    pub(crate) fn admits(&self, id: &str, image: &str, credentials: &[HashedCredential]) -> bool {
+    pub(crate) fn may_use_cached(&self, id: &str, image: &str, credentials: &[HashedCredential]) -> bool {
         self.pulls.lock().is_accessible(id, image, credentials)
     }
 

@@ -98,7 +98,7 @@ impl ImageGc {
             capacity: disk.f_blocks.saturating_mul(disk.f_frsize),
             available: disk.f_bavail.saturating_mul(disk.f_frsize),
         };
-        let Removal { images, shortfall } = records.removal(policy, disk, now);
+        let Removal { images, shortfall } = records.plan_removal(policy, disk, now);
         let mut removed = 0;
         for image in images {
             match runtime.remove_image(&image).await {

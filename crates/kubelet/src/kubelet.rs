@@ -53,7 +53,7 @@ impl Kubelet {
     ) -> (Self, mpsc::UnboundedReceiver<Arc<PodEntry>>) {
         let config = Arc::new(config);
         let socket = || Services::remote(coracle_cri::connect_lazy(&config.runtime_endpoint));
-        let runtime = Runtime::new(config.runtime.clone().unwrap_or_else(socket), config.has_machine());
+        let runtime = Runtime::new(config.runtime.clone().unwrap_or_else(socket), config.is_real_node());
         let node = Arc::new(NodeState::new(&config, reported_ready));
         let spool = config.outlives_masters.then(|| config.state_dir.join("events.jsonl"));
         let own = || {
@@ -156,7 +156,7 @@ impl Kubelet {
         tokio::select! {
             () = images.run() => {}
             () = rotation::run(config, runtime, pods) => {}
-            () = requests::watch(runtime, events, pods) => {}
+            () = requests::poll_failed_requests(runtime, events, pods) => {}
             () = eviction.run() => {}
             () = static_pods::watch(config, pods, &self.mirrors) => {}
             () = volumes::reclaim(config, client, informers) => {}

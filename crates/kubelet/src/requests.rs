@@ -25,7 +25,7 @@ struct FailedRequests {
 }
 
 /// Polls the failure counts; never returns.
-pub(crate) async fn watch(runtime: &Runtime, events: &EventRecorder, pods: &PodManager) {
+pub(crate) async fn poll_failed_requests(runtime: &Runtime, events: &EventRecorder, pods: &PodManager) {
     let mut observed = HashMap::new();
     loop {
         tokio::time::sleep(PERIOD).await;

@@ -85,7 +85,7 @@ impl Service {
 
 /// Thousands of fake nodes each hold this future, so the parts that only real nodes need are boxed.
 async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(), Error> {
-    let server = if service.config.has_machine() {
+    let server = if service.config.is_real_node() {
         Some(Box::pin(Server::bind(&service.config)).await?)
     } else {
         None

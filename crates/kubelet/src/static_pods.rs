@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use coracle_client::Change;
 use coracle_plan::kubelet::static_pod::{
-    ManifestError, from_manifest, is_mirror, is_static, mirror_of, mirrors,
+    ManifestError, from_manifest, is_mirror, is_mirror_of, is_static, mirror_of,
 };
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, PostParams, Preconditions};
@@ -54,12 +54,12 @@ impl MirrorPods {
         node: Arc<NodeState>,
         pods: Arc<PodManager>,
     ) -> Self {
-        let (cache, files_read) = (Mutex::default(), watch::Sender::new(!config.has_machine()));
+        let (cache, files_read) = (Mutex::default(), watch::Sender::new(!config.is_real_node()));
         Self { config, client, node, pods, cache, files_read }
     }
 
     /// Waits until every static pod has its entry.
-    pub(crate) async fn files_read(&self) {
+    pub(crate) async fn wait_for_static_pods(&self) {
         // The sender lives as long as `self`.
         let _ = self.files_read.subscribe().wait_for(|read| *read).await;
     }
@@ -91,7 +91,7 @@ impl MirrorPods {
         let key = key(pod);
         let known = self.cache.lock().get(&key).cloned();
         match known {
-            Some(known) if mirrors(&known, pod) => return Ok(known),
+            Some(known) if is_mirror_of(&known, pod) => return Ok(known),
             Some(old) => self.delete(&old).await?,
             None => {}
         }

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
 use serde_json::json;
 
 /// The annotations of a container that has such limits.
-pub(crate) fn annotations(
+pub(crate) fn limit_annotations(
     spec: &PodSpec,
     container: &Container,
     environment: &[(String, String)],
@@ -67,9 +67,9 @@ mod tests {
             ]
         }))
         .unwrap();
-        assert!(annotations(&spec, &spec.containers[0], &[]).is_empty());
+        assert!(limit_annotations(&spec, &spec.containers[0], &[]).is_empty());
         let environment = [("WHO".to_owned(), "me".to_owned())];
-        let told = annotations(&spec, &spec.containers[1], &environment);
+        let told = limit_annotations(&spec, &spec.containers[1], &environment);
         assert_eq!(told[0], (EPHEMERAL_STORAGE.to_owned(), "2048".to_owned()));
         let volumes: serde_json::Value = serde_json::from_str(&told[1].1).unwrap();
         assert_eq!(volumes, json!({"/c": {"volume": "cache", "bytes": 1_048_576, "path": "of-me"}}));

@@ -69,8 +69,8 @@ impl SyncLoop {
         };
         let follow = async {
             // Remove orphaned directories as soon as all pods are known.
-            if self.config.has_machine() {
-                self.mirrors.files_read().await;
+            if self.config.is_real_node() {
+                self.mirrors.wait_for_static_pods().await;
                 self.remove_orphaned_dirs().await;
             }
             self.pleg.run().await;
@@ -107,7 +107,8 @@ impl SyncLoop {
             return Vec::new();
         }
         let config = Arc::clone(&self.config);
-        let last = tokio::task::spawn_blocking(move || checkpoint::pods(&config)).await.unwrap_or_default();
+        let last =
+            tokio::task::spawn_blocking(move || checkpoint::load_pods(&config)).await.unwrap_or_default();
         tracing::warn!(pods = last.len(), "no API server: the pods of the last run go on");
         self.node.standalone.store(true, Ordering::Relaxed);
         for pod in &last {

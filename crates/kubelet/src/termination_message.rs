@@ -30,7 +30,7 @@ const LOG_LINES_MAX: u64 = 80;
 const LOG_BYTES_MAX: usize = 2048;
 
 /// Creates the termination message file and returns its mount.
-pub(crate) fn mount(
+pub(crate) fn create_mount(
     config: &Config,
     uid: &str,
     container: &Container,
@@ -41,7 +41,7 @@ pub(crate) fn mount(
     if path.is_empty() || is_taken {
         return Ok(None);
     }
-    let file = file(config, uid, &container.name, attempt);
+    let file = host_path(config, uid, &container.name, attempt);
     // Writable by any user the container runs as; set again because the umask applies at creation.
     disk::create(&file, 0o666)?.set_permissions(fs::Permissions::from_mode(0o666))?;
     Ok(Some(cri::Mount {
@@ -59,7 +59,7 @@ pub(crate) async fn read(
     record: &ContainerRecord,
 ) -> String {
     let falls_back = container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
-    let path = file(config, &id.uid, &record.name, record.attempt);
+    let path = host_path(config, &id.uid, &record.name, record.attempt);
     match read_tail(&path) {
         Ok(message) if !message.is_empty() => message,
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -73,7 +73,7 @@ pub(crate) async fn read(
 }
 
 /// The file of one attempt of a container, whose name has no dots.
-pub(crate) fn file(config: &Config, uid: &str, container: &str, attempt: u32) -> PathBuf {
+pub(crate) fn host_path(config: &Config, uid: &str, container: &str, attempt: u32) -> PathBuf {
     config.pod_dir(uid).join(format!("last-words-{container}.{attempt}"))
 }
 
@@ -146,7 +146,7 @@ mod tests {
             serde_json::from_value(json!({"name": "c", "terminationMessagePolicy": policy})).unwrap()
         };
         let (plain, falls_back) = (of_policy("File"), of_policy("FallbackToLogsOnError"));
-        let mount = mount(&config, "u", &plain, 1).unwrap().unwrap();
+        let mount = create_mount(&config, "u", &plain, 1).unwrap().unwrap();
         assert_eq!(mount.container_path, PATH_DEFAULT);
         for (container, code, expected) in
             [(&plain, 1, ""), (&falls_back, 0, ""), (&falls_back, 1, "it broke\n")]

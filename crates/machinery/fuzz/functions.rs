@@ -53,7 +53,7 @@ pub fn expression(data: &[u8]) {
     let known = [("self", cel::Type::Dyn), ("request", cel::request_type())];
     let Ok(program) = cel::Program::compile_with_bind(source, &known) else { return };
     let _ = program.estimate(&[]);
-    let values = [("self", cel::dynamic(&object)), ("request", cel::dynamic(&json!({})))];
+    let values = [("self", cel::from_json(&object)), ("request", cel::from_json(&json!({})))];
     let _ = program.evaluate(&values, &[("self", &object)], &mut cel::Budget::default());
 }
 
@@ -193,7 +193,7 @@ struct Kind {
 
 impl Kind {
     fn find(gvk: &Gvk) -> Option<Self> {
-        let schema = schema::builtin(&Resource::definition(&gvk.group, &gvk.version, &gvk.kind))?;
+        let schema = schema::builtin(&Resource::definition_name(&gvk.group, &gvk.version, &gvk.kind))?;
         Some(Self {
             api_version: gvk.api_version(),
             gvk: gvk.clone(),
@@ -217,7 +217,7 @@ impl Kind {
     /// Normalises an object to its stored form, as the server does after a patch.
     fn normalize(&self, object: &mut Value) -> Option<()> {
         let managers = object.get_mut("metadata")?.as_object_mut()?.remove("managedFields");
-        decode::merged(object, self.schema).ok()?;
+        decode::check_merged(object, self.schema).ok()?;
         if let Some(managers) = managers {
             meta::set(object, "managedFields", managers);
         }
@@ -237,10 +237,10 @@ impl Kind {
         let rules = kinds::rules(&self.gvk.group, &self.gvk.kind);
         let before = object.clone();
         defaults::apply(&mut object, self.schema);
-        kinds::create(rules, self.schema, &mut object);
+        kinds::prepare_create(rules, self.schema, &mut object);
         let _ = kinds::validate_create(rules, self.resource, &object);
         let mut new = object.clone();
-        kinds::update(rules, self.schema, &mut new, &object);
+        kinds::prepare_update(rules, self.schema, &mut new, &object);
         assert_eq!(new, object, "an update with what is there changes it");
         let _ = kinds::validate_update(rules, self.resource, &before, &object);
     }

@@ -11,7 +11,7 @@ use serde_json::{Map, Number, Value};
 /// Prunes unknown fields from a stored object, ignoring type errors.
 pub fn prune(value: &mut Value, schema: &Schema) {
     // The object was valid when stored; if its CRD has changed since, the rest is served as it is.
-    let _ = fit(value, schema);
+    let _ = check_and_prune(value, schema);
 }
 
 /// Maximum number of unknown fields reported; further ones are only pruned.
@@ -25,7 +25,7 @@ const SCHEMA_PROPS_SUFFIX: &str = ".JSONSchemaProps";
 
 /// Fits `value` to `schema`. Returns messages for the unknown fields that were pruned, or the first type
 /// error, worded as by Go's decoder.
-pub(crate) fn fit(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String> {
+pub(crate) fn check_and_prune(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String> {
     if schema.from_crd {
         normalize_numbers(value);
     }
@@ -64,7 +64,7 @@ pub(crate) fn exact_integer(number: &Number) -> Option<i64> {
 }
 
 /// How Go names the JSON type of a value.
-pub(crate) fn go_name(value: &Value) -> &'static str {
+pub(crate) fn go_json_type(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "bool",
@@ -97,8 +97,8 @@ impl ValueContext<'_> {
         let dot = if struct_name.is_empty() { "" } else { "." };
         format!(
             "json: cannot unmarshal {}{number} into Go struct field {struct_name}{dot}{} of type {}",
-            go_name(value),
-            self.path.names(),
+            go_json_type(value),
+            self.path.without_subscripts(),
             schema.go_type()
         )
     }
@@ -194,7 +194,7 @@ impl Walk {
                 self.value(value, additional.schema(), &ValueContext { path, owner })?;
             } else if !schema.preserve_unknown {
                 if self.unknown.len() < UNKNOWN_MAX {
-                    self.unknown.push(format!("unknown field {:?}", path.dotted()));
+                    self.unknown.push(format!("unknown field {:?}", path.with_dotted_keys()));
                 }
                 drop.push(name.clone());
             }
@@ -233,10 +233,10 @@ impl Walk {
 fn fit_schema_union(name: &str, value: &mut Value, schema_props: &Schema) -> Result<(), String> {
     match (name, value) {
         ("items", Value::Array(schemas)) => {
-            schemas.iter_mut().try_for_each(|schema| fit(schema, schema_props).map(drop))
+            schemas.iter_mut().try_for_each(|schema| check_and_prune(schema, schema_props).map(drop))
         }
         ("items" | "additionalProperties" | "additionalItems", schema @ Value::Object(_)) => {
-            fit(schema, schema_props).map(drop)
+            check_and_prune(schema, schema_props).map(drop)
         }
         ("additionalProperties" | "additionalItems", other) if !other.is_null() && !other.is_boolean() => {
             Err("boolean or JSON schema expected".to_owned())

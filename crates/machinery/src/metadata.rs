@@ -17,7 +17,7 @@ const SERVER_SET: [&str; 6] =
     ["creationTimestamp", "deletionGracePeriodSeconds", "deletionTimestamp", "generation", "selfLink", "uid"];
 
 /// Removes the server-set fields from a new object.
-pub(crate) fn reset(object: &mut Value) {
+pub(crate) fn clear_system_fields(object: &mut Value) {
     if let Some(metadata) = meta::metadata_mut(object) {
         for name in SERVER_SET {
             metadata.remove(name);
@@ -28,7 +28,7 @@ pub(crate) fn reset(object: &mut Value) {
 
 /// Restores the server-set fields of an updated object. A UID or deletion fields that the client made up stay
 /// as sent, so that [`validate_update`] rejects them.
-pub(crate) fn restore(new: &mut Value, old: &Value) {
+pub(crate) fn restore_system_fields(new: &mut Value, old: &Value) {
     if meta::metadata_mut(new).is_none() {
         return;
     }
@@ -148,18 +148,18 @@ pub(crate) fn validate_update(resource: &Resource, new: &Value, old: &Value, err
 /// Validation common to create and update.
 fn common(object: &Value, errors: &mut FieldErrors) {
     let metadata = at(object, "metadata");
-    labels(metadata, &METADATA, errors);
-    annotations(metadata, &METADATA, errors);
+    validate_labels(metadata, &METADATA, errors);
+    validate_annotations(metadata, &METADATA, errors);
     owners(metadata, errors);
 }
 
 /// Validates the labels of the `metadata` at `path`.
-pub(crate) fn labels(metadata: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    label_map(at(metadata, "labels"), &path.child("labels"), errors);
+pub(crate) fn validate_labels(metadata: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    validate_label_map(at(metadata, "labels"), &path.child("labels"), errors);
 }
 
 /// Validates a map of labels.
-pub(crate) fn label_map(labels: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(crate) fn validate_label_map(labels: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (key, value) in labels.as_object().into_iter().flatten() {
         check::report_invalid(key, names::qualified_name(key), path, errors);
         let value = value.as_str().unwrap_or_default();
@@ -168,7 +168,7 @@ pub(crate) fn label_map(labels: &Value, path: &FieldPath<'_>, errors: &mut Field
 }
 
 /// Validates the annotations of the `metadata` at `path`.
-pub(crate) fn annotations(metadata: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(crate) fn validate_annotations(metadata: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("annotations");
     let mut size = 0;
     for (key, value) in entries(metadata, "annotations") {
@@ -193,18 +193,18 @@ fn finalizers(object: &Value, errors: &mut FieldErrors) {
 }
 
 /// Finalizers of built-in kinds must be standard or fully qualified; custom resources are exempt.
-pub(crate) fn qualified_finalizers(resource: &Resource, object: &Value, errors: &mut FieldErrors) {
+pub(crate) fn validate_qualified_finalizers(resource: &Resource, object: &Value, errors: &mut FieldErrors) {
     if resource.schema.is_empty() {
         return;
     }
     let path = METADATA.child("finalizers");
     for (i, name) in meta::finalizers(object).iter().enumerate() {
-        qualified_finalizer(name, &path.index(i), errors);
+        validate_qualified_finalizer(name, &path.index(i), errors);
     }
 }
 
 /// A finalizer must be a standard one or have a domain prefix.
-pub(crate) fn qualified_finalizer(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(crate) fn validate_qualified_finalizer(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !name.contains('/') && !matches!(name, "kubernetes" | "orphan" | "foregroundDeletion") {
         let detail = "name is neither a standard finalizer name nor is it fully qualified";
         errors.push(FieldError::invalid(path, name, detail));

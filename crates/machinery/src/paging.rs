@@ -66,7 +66,7 @@ impl Continue {
     }
 
     /// The 410 for a compacted revision, with a token that continues at the latest one.
-    pub fn expired(&self) -> Status {
+    pub fn expired_status(&self) -> Status {
         let mut status = Status::expired(
             "The provided continue parameter is too old to display a consistent list result. You can start a new \
              list without the continue parameter, or use the continue token in this response to retrieve the \

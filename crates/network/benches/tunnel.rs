@@ -84,8 +84,8 @@ fn settings(pki: &Pki, name: &str) -> (rustls::ServerConfig, rustls::ClientConfi
     let sans = vec![name.to_owned(), "127.0.0.1".to_owned()];
     let request = CertRequest { cn: format!("system:node:{name}"), org: None, sans, usage: Usage::Both };
     let identity = tls::Identity::new(&pki.issue(&request).unwrap()).unwrap();
-    let server = tls::mutual_server_as(&identity, pki.ca_pem()).unwrap();
-    (server, tls::client_as(Some(&identity), pki.ca_pem()).unwrap())
+    let server = tls::rotating_mutual_server(&identity, pki.ca_pem()).unwrap();
+    (server, tls::rotating_client(Some(&identity), pki.ca_pem()).unwrap())
 }
 
 async fn plain(pki: &Pki) -> (BoxIo, BoxIo) {
@@ -138,7 +138,7 @@ async fn pods(pki: &Pki, master: Option<SocketAddr>) -> Vec<PodNet> {
             Uplink::start(config, CancellationToken::new())
         });
         if let Some(uplink) = &uplink {
-            uplink.until_connected(true).await;
+            uplink.wait_for_connection_state(true).await;
         }
         let listen = master.is_none().then(|| ([127, 0, 0, 1], 0).into());
         let tunnel =

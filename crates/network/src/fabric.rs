@@ -151,7 +151,7 @@ impl Fabric {
             let tunnels = config.tunnel.as_ref().map(|tunnel| {
                 let fabric = fabric.clone();
                 let receive = move |peer, stream| {
-                    tokio::spawn(incoming::receive(fabric.clone(), peer, stream));
+                    tokio::spawn(incoming::serve_peer_stream(fabric.clone(), peer, stream));
                 };
                 Arc::new(Tunnels::new(tunnel, listener, receive, stop.clone()))
             });
@@ -272,8 +272,8 @@ impl Fabric {
     pub async fn dial(&self, address: IpAddr, port: u16) -> Result<Stream, Error> {
         let to = SocketAddr::new(address.to_canonical(), port);
         let from = self.node_source();
-        let (io, load) = self.open(Originator::Node, from, to).await?;
-        Ok(Stream::new(io, from, to, None).with_load(load))
+        let (io, load) = self.open_connection(Originator::Node, from, to).await?;
+        Ok(Stream::new(io, from, to, None).with_load_guard(load))
     }
 
     /// Connects to an address or fully qualified name on behalf of an external client, as a gateway does. The
@@ -282,11 +282,11 @@ impl Fabric {
     ///
     /// # Errors
     /// As [`PodNet::connect`](crate::PodNet::connect), and [`Error::NameNotFound`].
-    pub async fn dial_for(&self, client: IpAddr, host: &str, port: u16) -> Result<Stream, Error> {
+    pub async fn dial_for_client(&self, client: IpAddr, host: &str, port: u16) -> Result<Stream, Error> {
         let (from, to) =
             (self.node_source(), SocketAddr::new(self.lookup_for_node(host).await?.to_canonical(), port));
-        let (io, load) = self.open(Originator::Remote(client), from, to).await?;
-        let stream = Stream::new(io, from, to, None).with_load(load);
+        let (io, load) = self.open_connection(Originator::Remote(client), from, to).await?;
+        let stream = Stream::new(io, from, to, None).with_load_guard(load);
         stream.into_current_runtime().map_err(|error| Error::Unreachable { to, reason: error.to_string() })
     }
 
@@ -302,7 +302,7 @@ impl Fabric {
         let only_v6 = pod.ports.listener(v4, port).is_none() && pod.ports.listener(v6, port).is_some();
         let address = if only_v6 { v6 } else { v4 };
         let (from, to) = (SocketAddr::new(address, self.ephemeral_port()), (address, port).into());
-        let end = self.deliver(&pod, to, from).await?;
+        let end = self.deliver_connection(&pod, to, from).await?;
         Ok(Stream::new(Io::Pipe(end), from, to, None))
     }
 
@@ -355,7 +355,7 @@ impl Fabric {
     }
 
     /// Binds a UDP socket at the node's own address, for sending to pods.
-    pub(crate) fn node_socket(&self) -> Result<DatagramSocket, Error> {
+    pub(crate) fn bind_node_socket(&self) -> Result<DatagramSocket, Error> {
         let node = self.inner.pods.read().node.clone().ok_or(Error::NoPodCidr)?;
         let lease = node.datagram_ports.bind(node.ip, 0)?;
         DatagramSocket::new(self.clone(), node, lease, None)
@@ -381,7 +381,7 @@ impl Fabric {
     }
 
     /// Queues a connection on the pod's listener at `to` and returns the client's end.
-    pub(crate) async fn deliver(
+    pub(crate) async fn deliver_connection(
         &self,
         pod: &Pod,
         to: SocketAddr,

@@ -52,6 +52,6 @@ pub(crate) fn names() -> Names {
     names.add("default", "cycle", alias("cycle.default.svc.cluster.local"));
     let dns = [port("dns", Protocol::Udp, 53, &[]), port("dns-tcp", Protocol::Tcp, 53, &[])];
     names.add("kube-system", "kube-dns", service("10.0.0.10", dns.into()));
-    names.set_server("kube-system", "kube-dns");
+    names.set_dns_service("kube-system", "kube-dns");
     names
 }

@@ -125,7 +125,7 @@ impl NodeNetworkService {
                 .client
                 .parse()
                 .map_err(|_| Status::invalid_argument(format!("client {:?}", open.client)))?;
-            self.fabric.dial_for(client, &open.address, port).await
+            self.fabric.dial_for_client(client, &open.address, port).await
         } else if open.pod_sandbox_id.is_empty() {
             let address: IpAddr = open
                 .address

@@ -135,7 +135,7 @@ impl LoadCounter {
 
 impl ConnectionGuard {
     /// Marks the connection as waiting; `None` if the Service already has `held_max` waiting.
-    pub(crate) fn hold(&self, held_max: u32) -> Option<WaiterGuard<'_>> {
+    pub(crate) fn try_mark_waiting(&self, held_max: u32) -> Option<WaiterGuard<'_>> {
         let held = WaiterGuard(&self.0.held);
         (held.0.fetch_add(1, SeqCst) < held_max).then_some(held)
     }

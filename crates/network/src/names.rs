@@ -117,7 +117,7 @@ impl Names {
     }
 
     /// Sets the built-in DNS Service.
-    pub(crate) fn set_server(&mut self, namespace: &str, service: &str) {
+    pub(crate) fn set_dns_service(&mut self, namespace: &str, service: &str) {
         self.server = Some((namespace.to_owned(), service.to_owned()));
     }
 
@@ -132,13 +132,13 @@ impl Names {
     }
 
     /// The fully qualified name of the built-in DNS Service.
-    pub(crate) fn server(&self) -> Option<String> {
+    pub(crate) fn dns_service_name(&self) -> Option<String> {
         let (namespace, service) = self.server.as_ref()?;
         Some(format!("{service}.{namespace}.svc.{}", self.domain))
     }
 
     /// The cluster IP of the built-in DNS Service; `None` if users run their own name servers.
-    pub(crate) fn server_address(&self) -> Option<IpAddr> {
+    pub(crate) fn dns_service_ip(&self) -> Option<IpAddr> {
         let (namespace, service) = self.server.as_ref()?;
         self.service(namespace, service)?.cluster_ips.first().copied()
     }
@@ -161,7 +161,7 @@ impl Names {
 
     /// Reverse lookup: the name of the Service with this address, or else of each endpoint. Scans the whole
     /// table, which takes a millisecond for about 100,000 endpoints.
-    pub(crate) fn reverse(&self, address: IpAddr) -> Vec<String> {
+    pub(crate) fn reverse_lookup(&self, address: IpAddr) -> Vec<String> {
         let mut names = Vec::new();
         for (namespace, services) in &self.namespaces {
             for (service, known) in services {
@@ -388,7 +388,7 @@ mod tests {
             ("10.128.0.3", "10-128-0-3.db.data.svc.cluster.local"),
             ("10.128.0.4", ""),
         ] {
-            assert_eq!(names.reverse(ip(address)).join(" "), expected, "{address}");
+            assert_eq!(names.reverse_lookup(ip(address)).join(" "), expected, "{address}");
         }
         let endpoint = NamedEndpoint { address: ip("fd00::"), port: 1, hostname: "".into() };
         assert!(endpoint.label() == "fd00--0" && endpoint.has_label("fd00--0"));

@@ -122,7 +122,7 @@ impl PipeEnd {
     }
 
     /// Half-closes: the other side reads to the end of file.
-    pub(crate) fn finish(&mut self) {
+    pub(crate) fn close_write(&mut self) {
         self.end_outgoing(Ended::Finished);
     }
 
@@ -223,7 +223,7 @@ mod tests {
     async fn carries_bytes_and_half_closes() {
         let (mut a, mut b) = pair();
         assert_eq!(write(&mut a, b"ping").await.unwrap(), 4);
-        a.finish();
+        a.close_write();
         assert_eq!(read(&mut b, 2).await.unwrap(), b"pi");
         assert_eq!(read(&mut b, 8).await.unwrap(), b"ng");
         assert_eq!(read(&mut b, 8).await.unwrap(), b"");
@@ -269,7 +269,7 @@ mod tests {
     async fn an_abort_resets_after_the_bytes_that_were_sent() {
         let (mut a, mut b) = pair();
         write(&mut a, b"half").await.unwrap();
-        a.finish();
+        a.close_write();
         a.abort();
         assert_eq!(read(&mut b, 8).await.unwrap(), b"half");
         assert_eq!(read(&mut b, 8).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);

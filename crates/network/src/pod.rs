@@ -91,7 +91,7 @@ impl Pod {
     }
 
     /// Whether the pod has a UDP socket (`is_udp`) or a TCP listener at `to`.
-    pub(crate) fn listens(&self, to: SocketAddr, is_udp: bool) -> bool {
+    pub(crate) fn is_listening_at(&self, to: SocketAddr, is_udp: bool) -> bool {
         match is_udp {
             true => self.datagram_ports.listener(to.ip(), to.port()).is_some(),
             false => self.ports.listener(to.ip(), to.port()).is_some(),
@@ -99,7 +99,7 @@ impl Pod {
     }
 
     /// Whether `address` refers to the pod itself, from inside the pod.
-    pub(crate) fn owns(&self, address: IpAddr) -> bool {
+    pub(crate) fn is_own_address(&self, address: IpAddr) -> bool {
         address == self.ip || address.is_loopback() || address.is_unspecified()
     }
 

@@ -46,7 +46,7 @@ impl PodNet {
 
     /// Counts the bytes of all sockets created from this handle in `traffic`.
     #[must_use]
-    pub fn counted(self, traffic: Arc<Traffic>) -> Self {
+    pub fn with_traffic_counter(self, traffic: Arc<Traffic>) -> Self {
         Self { traffic: Some(traffic), ..self }
     }
 
@@ -80,7 +80,7 @@ impl PodNet {
     /// [`Error::AddressInUse`], [`Error::AddressNotAvailable`], [`Error::PortsExhausted`],
     /// [`Error::Detached`].
     pub fn bind(&self, address: IpAddr, port: u16) -> Result<BoundSocket, Error> {
-        if !self.pod.owns(address) {
+        if !self.pod.is_own_address(address) {
             return Err(Error::AddressNotAvailable(address));
         }
         let lease = self.pod.ports.bind(address, port)?;
@@ -92,7 +92,7 @@ impl PodNet {
     /// # Errors
     /// As [`PodNet::bind`]; [`Error::HostPort`] if a `hostNetwork` pod's port is in use on the host.
     pub fn bind_datagrams(&self, address: IpAddr, port: u16) -> Result<DatagramSocket, Error> {
-        if !self.pod.owns(address) {
+        if !self.pod.is_own_address(address) {
             return Err(Error::AddressNotAvailable(address));
         }
         let open = || {
@@ -135,7 +135,7 @@ impl PodNet {
     /// [`Error::AccessDenied`], [`Error::PortsExhausted`], [`Error::Detached`].
     pub async fn connect(&self, to: SocketAddr) -> Result<Stream, Error> {
         let stream = self.fabric.connect_from(&self.pod, to, None).await?;
-        Ok(stream.counted(self.traffic.as_ref()))
+        Ok(stream.with_traffic_counter(self.traffic.as_ref()))
     }
 
     /// Resolves a name as this pod's resolver would: addresses as text, `localhost`, the
@@ -192,7 +192,7 @@ impl BoundSocket {
     pub async fn connect(self, to: SocketAddr) -> Result<Stream, Error> {
         let Self { net, lease } = self;
         let stream = net.fabric.connect_from(&net.pod, to, Some(lease)).await?;
-        Ok(stream.counted(net.traffic.as_ref()))
+        Ok(stream.with_traffic_counter(net.traffic.as_ref()))
     }
 }
 
@@ -226,7 +226,7 @@ impl Listener {
             let next = ready!(self.queue.poll_recv(cx)).ok_or(Error::Detached)?;
             // A socket that cannot be registered with the runtime is closed; its client can retry.
             if let Ok(stream) = next.into_current_runtime() {
-                return Poll::Ready(Ok(stream.counted(self.traffic.as_ref())));
+                return Poll::Ready(Ok(stream.with_traffic_counter(self.traffic.as_ref())));
             }
         }
     }

@@ -126,7 +126,7 @@ impl Routes {
 
     /// Evaluates whether a pod may resolve names outside the cluster.
     pub(crate) fn evaluate_external_dns(&self, pod: &AttachSpec) -> Verdict {
-        self.policies.evaluate_external_dns(pod, self.names.server_address())
+        self.policies.evaluate_external_dns(pod, self.names.dns_service_ip())
     }
 
     /// The Service port at a cluster address.
@@ -208,7 +208,7 @@ impl Routes {
         let cluster_ips = ips(&service.cluster_ips)?;
         self.names.add(&service.namespace, &service.name, service_names(service, &cluster_ips)?);
         if service.is_name_server {
-            self.names.set_server(&service.namespace, &service.name);
+            self.names.set_dns_service(&service.namespace, &service.name);
         }
         self.service_ips.extend(&cluster_ips);
         if !service.external_name.is_empty() {

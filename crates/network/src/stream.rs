@@ -50,7 +50,7 @@ impl Stream {
     }
 
     /// Counts this side's bytes in `traffic`.
-    pub(crate) fn counted(mut self, traffic: Option<&Arc<Traffic>>) -> Self {
+    pub(crate) fn with_traffic_counter(mut self, traffic: Option<&Arc<Traffic>>) -> Self {
         self.traffic = traffic.cloned();
         self
     }
@@ -62,7 +62,7 @@ impl Stream {
     }
 
     /// Counts as load for as long as the stream lives.
-    pub(crate) fn with_load(mut self, load: Option<ConnectionGuard>) -> Self {
+    pub(crate) fn with_load_guard(mut self, load: Option<ConnectionGuard>) -> Self {
         self._load = load;
         self
     }
@@ -157,7 +157,7 @@ impl AsyncWrite for Stream {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.get_mut().io {
             Io::Pipe(end) => {
-                end.finish();
+                end.close_write();
                 Poll::Ready(Ok(()))
             }
             Io::Host(socket) => Pin::new(socket).poll_shutdown(cx),

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counts what goes through the streams and datagram sockets of one [`crate::PodNet::counted`].
+/// Counts what goes through the streams and datagram sockets of one [`crate::PodNet::with_traffic_counter`].
 #[derive(Debug, Default)]
 pub struct Traffic {
     received: AtomicU64,
@@ -11,12 +11,12 @@ pub struct Traffic {
 
 impl Traffic {
     /// Bytes that were received, without headers of any kind.
-    pub fn received(&self) -> u64 {
+    pub fn received_bytes(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
     }
 
     /// Bytes that were sent, without headers of any kind.
-    pub fn sent(&self) -> u64 {
+    pub fn sent_bytes(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }
 

@@ -261,7 +261,7 @@ impl Pki {
 
     /// Exports the keys for a joining master.
     #[must_use]
-    pub fn keys(&self) -> Keys {
+    pub fn export_keys(&self) -> Keys {
         let pair = |authority: &Authority| (authority.pem.clone(), authority.key_pem.clone());
         Keys {
             ca: pair(&self.ca),
@@ -277,14 +277,14 @@ impl Pki {
     ///
     /// # Errors
     /// If the file cannot be read, parsed or written.
-    pub fn rotate_encryption(dir: &Path) -> Result<(), Error> {
-        let rotated = encryption::rotated(&read(&dir.join(ENCRYPTION_FILE))?)?;
+    pub fn rotate_encryption_key(dir: &Path) -> Result<(), Error> {
+        let rotated = encryption::with_new_key(&read(&dir.join(ENCRYPTION_FILE))?)?;
         write_private(dir, &[(ENCRYPTION_FILE, &rotated)])
     }
 
     /// The `EncryptionConfiguration` for encryption at rest, if any.
     #[must_use]
-    pub fn encryption(&self) -> Option<&str> {
+    pub fn encryption_config(&self) -> Option<&str> {
         self.encryption.as_deref()
     }
 
@@ -350,7 +350,7 @@ impl Pki {
         uid: Option<&str>,
     ) -> Result<String, Error> {
         let failed = |source| certificate_error("a request", source);
-        nodes::refuse_ambiguous(request_pem)?;
+        nodes::reject_multiple_common_names(request_pem)?;
         let mut request = CertificateSigningRequestParams::from_pem(request_pem).map_err(failed)?;
         let params = &mut request.params;
         let uid_type = DnType::CustomDnType(subject::UID_OID.to_vec());
@@ -536,15 +536,15 @@ mod tests {
     fn another_master_gets_the_same_keys() {
         let first = Pki::load_or_create(None).unwrap();
         let dir = tempfile::tempdir().unwrap();
-        Pki::import(dir.path(), &first.keys()).unwrap();
+        Pki::import(dir.path(), &first.export_keys()).unwrap();
         let second = Pki::load_or_create(Some(dir.path())).unwrap();
         assert_eq!(second.ca_pem(), first.ca_pem());
         assert_eq!(second.peer_ca_pem(), first.peer_ca_pem());
         assert_eq!(second.token_key_pem, first.token_key_pem);
-        let mut broken = first.keys();
+        let mut broken = first.export_keys();
         broken.peer_ca.1 = "no key".into();
         assert!(Pki::import(dir.path(), &broken).is_err());
-        assert!(!format!("{:?}", first.keys()).contains("PRIVATE"));
+        assert!(!format!("{:?}", first.export_keys()).contains("PRIVATE"));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::{Error, Pki};
 
 /// Compiled code, with the module and target that the signature binds it to.
 #[derive(Debug, Clone, Copy)]
-pub struct Compiled<'a> {
+pub struct CompiledCode<'a> {
     /// SHA-256 of the module.
     pub module: &'a [u8; 32],
     /// The compilation target.
@@ -18,7 +18,7 @@ pub struct Compiled<'a> {
     pub code: &'a [u8],
 }
 
-impl Compiled<'_> {
+impl CompiledCode<'_> {
     /// Signs the code and returns the DER signature.
     ///
     /// # Errors
@@ -29,7 +29,7 @@ impl Compiled<'_> {
 
     /// Whether `signature` is valid for this code under one of the CAs in `ca_pem`.
     #[must_use]
-    pub fn is_signed(&self, signature: &[u8], ca_pem: &str) -> bool {
+    pub fn is_signature_valid(&self, signature: &[u8], ca_pem: &str) -> bool {
         let message = self.message();
         Pem::iter_from_buffer(ca_pem.as_bytes()).map_while(Result::ok).any(|pem| {
             pem.parse_x509().is_ok_and(|authority| {
@@ -59,16 +59,19 @@ mod tests {
     #[test]
     fn a_signature_is_for_one_module_target_code_and_cluster() {
         let (pki, other) = (Pki::load_or_create(None).unwrap(), Pki::load_or_create(None).unwrap());
-        let signed = Compiled { module: &[1; 32], target: "aarch64", code: b"code" };
+        let signed = CompiledCode { module: &[1; 32], target: "aarch64", code: b"code" };
         let signature = signed.sign(&pki).unwrap();
-        assert!(signed.is_signed(&signature, pki.ca_pem()));
-        assert!(!signed.is_signed(&signature, other.ca_pem()) && !signed.is_signed(&[], pki.ca_pem()));
+        assert!(signed.is_signature_valid(&signature, pki.ca_pem()));
+        assert!(
+            !signed.is_signature_valid(&signature, other.ca_pem())
+                && !signed.is_signature_valid(&[], pki.ca_pem())
+        );
         for changed in [
-            Compiled { module: &[2; 32], ..signed },
-            Compiled { target: "x86_64", ..signed },
-            Compiled { code: b"evil", ..signed },
+            CompiledCode { module: &[2; 32], ..signed },
+            CompiledCode { target: "x86_64", ..signed },
+            CompiledCode { code: b"evil", ..signed },
         ] {
-            assert!(!changed.is_signed(&signature, pki.ca_pem()));
+            assert!(!changed.is_signature_valid(&signature, pki.ca_pem()));
         }
     }
 }

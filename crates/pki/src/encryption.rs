@@ -30,7 +30,7 @@ fn key(number: usize) -> Value {
 }
 
 /// Returns the configuration with a new key prepended.
-pub(crate) fn rotated(text: &str) -> Result<String, Error> {
+pub(crate) fn with_new_key(text: &str) -> Result<String, Error> {
     let unknown = || Error::Pem { what: "key of ours in encryption.yaml; rotate it by hand" };
     let mut configuration: Value = serde_json::from_str(text).map_err(|_| unknown())?;
     let keys = configuration.pointer_mut(KEYS).and_then(Value::as_array_mut).ok_or_else(unknown)?;
@@ -51,11 +51,11 @@ mod tests {
             serde_json::from_str::<Value>(text).unwrap().pointer(KEYS).unwrap().as_array().unwrap().clone()
         };
         let first = new();
-        let second = rotated(&first).unwrap();
+        let second = with_new_key(&first).unwrap();
         assert_eq!(keys(&second)[0]["name"], "key2");
         assert_eq!(keys(&second)[1], keys(&first)[0]);
-        let many = (0..20).fold(second, |text, _| rotated(&text).unwrap());
+        let many = (0..20).fold(second, |text, _| with_new_key(&text).unwrap());
         assert_eq!((keys(&many).len(), &keys(&many)[0]["name"]), (KEYS_MAX, &json!("key22")));
-        assert!(rotated("kind: EncryptionConfiguration").is_err());
+        assert!(with_new_key("kind: EncryptionConfiguration").is_err());
     }
 }

@@ -47,7 +47,7 @@ fn unusable(reason: impl std::fmt::Display) -> Error {
 impl PrivateKey {
     /// Parses a P-256 or RSA key.
     pub(crate) fn from_pem(pem: &str) -> Result<Self, Error> {
-        install();
+        install_crypto_provider();
         let der =
             PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| Error::Pem { what: "private key" })?;
         let der = match der {
@@ -97,7 +97,7 @@ fn pkcs1_to_pkcs8(pkcs1: &[u8]) -> Vec<u8> {
 impl PublicKey {
     /// Parses all public keys and certificates in `pem`, or, if there are none, a private key.
     pub(crate) fn all_from_pem(pem: &str) -> Result<Vec<Self>, Error> {
-        install();
+        install_crypto_provider();
         let public: Vec<_> = SubjectPublicKeyInfoDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
         let mut keys = public.iter().map(|der| Self::from_spki(der)).collect::<Result<Vec<_>, _>>()?;
         for der in CertificateDer::pem_slice_iter(pem.as_bytes()).flatten() {
@@ -139,7 +139,7 @@ impl PublicKey {
 }
 
 /// Installs ring as the crypto provider of `jsonwebtoken`. Idempotent.
-pub(crate) fn install() {
+pub(crate) fn install_crypto_provider() {
     static ONCE: Once = Once::new();
     static PROVIDER: CryptoProvider = CryptoProvider {
         signer_factory: new_signer,

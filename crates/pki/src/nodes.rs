@@ -19,7 +19,7 @@ use crate::{Error, Subject, tls};
 ///
 /// # Errors
 /// [`Error::Refused`], [`Error::Tls`] for a certificate of another authority or usage, [`Error::Pem`].
-pub fn renewed_subject(ca_pem: &str, cert_pem: &str, request_pem: &str) -> Result<Subject, Error> {
+pub fn validate_renewal(ca_pem: &str, cert_pem: &str, request_pem: &str) -> Result<Subject, Error> {
     let unreadable = || Error::Pem { what: "certificate" };
     let der = CertificateDer::from_pem_slice(cert_pem.as_bytes()).map_err(|_| unreadable())?;
     let (_, certificate) = X509Certificate::from_der(der.as_ref()).map_err(|_| unreadable())?;
@@ -50,7 +50,7 @@ pub fn renewed_subject(ca_pem: &str, cert_pem: &str, request_pem: &str) -> Resul
 
 /// Rejects a CSR with several common names: approval checks the first, but the certificate would get the
 /// last.
-pub(crate) fn refuse_ambiguous(request_pem: &str) -> Result<(), Error> {
+pub(crate) fn reject_multiple_common_names(request_pem: &str) -> Result<(), Error> {
     with_request(request_pem, |request| {
         match request.certification_request_info.subject.iter_common_name().count() {
             0 | 1 => Ok(()),
@@ -100,18 +100,18 @@ mod tests {
         let (pki, other) = (Pki::load_or_create(None).unwrap(), Pki::load_or_create(None).unwrap());
         let (request, key) = node("a").to_pkcs10().unwrap();
         let expired = pki.sign_with_uid(&request, Usage::Client, -60, Some("u")).unwrap();
-        let subject = renewed_subject(pki.ca_pem(), &expired, &request).unwrap();
+        let subject = validate_renewal(pki.ca_pem(), &expired, &request).unwrap();
         assert_eq!((subject.user.as_str(), subject.uid.as_deref()), ("system:node:a", Some("u")));
 
         let with_host = CertRequest { sans: vec!["kubernetes".into()], ..node("a") };
         let as_master = CertRequest::client("system:node:a", Some("system:masters"));
         for wrong in [node("b"), with_host, as_master] {
-            assert!(renewed_subject(pki.ca_pem(), &expired, &wrong.to_pkcs10_with(&key).unwrap()).is_err());
+            assert!(validate_renewal(pki.ca_pem(), &expired, &wrong.to_pkcs10_with(&key).unwrap()).is_err());
         }
-        assert!(renewed_subject(pki.ca_pem(), &expired, &node("a").to_pkcs10().unwrap().0).is_err());
-        assert!(renewed_subject(other.ca_pem(), &expired, &request).is_err());
+        assert!(validate_renewal(pki.ca_pem(), &expired, &node("a").to_pkcs10().unwrap().0).is_err());
+        assert!(validate_renewal(other.ca_pem(), &expired, &request).is_err());
         let serving = pki.sign_with_uid(&request, Usage::Server, 60, Some("u")).unwrap();
-        assert!(renewed_subject(pki.ca_pem(), &serving, &request).is_err());
+        assert!(validate_renewal(pki.ca_pem(), &serving, &request).is_err());
     }
 
     #[test]

@@ -27,7 +27,7 @@ impl Identity {
     /// # Errors
     /// When the PEM texts hold no certificate or key.
     pub fn new(credential: &Credential) -> Result<Arc<Self>, Error> {
-        Ok(Arc::new(Self(RwLock::new(Arc::new(certified(credential)?)))))
+        Ok(Arc::new(Self(RwLock::new(Arc::new(to_certified_key(credential)?)))))
     }
 
     /// Replaces the certificate for new connections.
@@ -35,7 +35,7 @@ impl Identity {
     /// # Errors
     /// As [`Identity::new`]. The previous certificate is then kept.
     pub fn replace(&self, credential: &Credential) -> Result<(), Error> {
-        let certified = Arc::new(certified(credential)?);
+        let certified = Arc::new(to_certified_key(credential)?);
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = certified;
         Ok(())
     }
@@ -65,7 +65,7 @@ impl ResolvesClientCert for Identity {
 ///
 /// # Errors
 /// If the PEM holds no certificate or key, or the two do not match.
-pub fn certified(credential: &Credential) -> Result<CertifiedKey, Error> {
+pub fn to_certified_key(credential: &Credential) -> Result<CertifiedKey, Error> {
     let chain = CertificateDer::pem_slice_iter(credential.cert_pem.as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .map_err(|_| Error::Pem { what: "certificate" })?;
@@ -80,7 +80,7 @@ pub fn certified(credential: &Credential) -> Result<CertifiedKey, Error> {
 /// # Errors
 /// When the PEM texts hold no certificate or key, or rustls refuses them.
 pub fn server(credential: &Credential, client_ca_pem: Option<&str>) -> Result<ServerConfig, Error> {
-    server_as(&Identity::new(credential)?, client_ca_pem, &TlsPolicy::default())
+    rotating_server(&Identity::new(credential)?, client_ca_pem, &TlsPolicy::default())
 }
 
 /// What a server requires of a handshake.
@@ -114,7 +114,7 @@ impl ResolvesServerCert for StrictSni {
 ///
 /// # Errors
 /// As [`server`], and when a cipher suite is unknown.
-pub fn server_as(
+pub fn rotating_server(
     identity: &Arc<Identity>,
     client_ca_pem: Option<&str>,
     policy: &TlsPolicy,
@@ -146,14 +146,14 @@ pub fn server_as(
 /// # Errors
 /// As [`server`].
 pub fn mutual_server(credential: &Credential, client_ca_pem: &str) -> Result<ServerConfig, Error> {
-    mutual_server_as(&Identity::new(credential)?, client_ca_pem)
+    rotating_mutual_server(&Identity::new(credential)?, client_ca_pem)
 }
 
 /// Like [`mutual_server`], but with a rotatable certificate.
 ///
 /// # Errors
 /// As [`server`].
-pub fn mutual_server_as(identity: &Arc<Identity>, client_ca_pem: &str) -> Result<ServerConfig, Error> {
+pub fn rotating_mutual_server(identity: &Arc<Identity>, client_ca_pem: &str) -> Result<ServerConfig, Error> {
     let provider = provider();
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots(client_ca_pem)?), provider.clone())
@@ -170,14 +170,14 @@ pub fn mutual_server_as(identity: &Arc<Identity>, client_ca_pem: &str) -> Result
 /// As [`server`].
 pub fn client(credential: Option<&Credential>, ca_pem: &str) -> Result<ClientConfig, Error> {
     let identity = credential.map(Identity::new).transpose()?;
-    client_as(identity.as_ref(), ca_pem)
+    rotating_client(identity.as_ref(), ca_pem)
 }
 
 /// Like [`client`], but with a rotatable certificate.
 ///
 /// # Errors
 /// As [`server`].
-pub fn client_as(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Result<ClientConfig, Error> {
+pub fn rotating_client(identity: Option<&Arc<Identity>>, ca_pem: &str) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots(ca_pem)?);
@@ -194,7 +194,7 @@ fn with_client_auth(
     }
 }
 
-/// Like [`client_as`], for third-party servers. As Go's clients do, it also trusts a server whose own
+/// Like [`rotating_client`], for third-party servers. As Go's clients do, it also trusts a server whose own
 /// certificate is in `ca_pem`, whether or not that is a CA.
 ///
 /// # Errors
@@ -449,7 +449,7 @@ pub fn validity(cert_pem: &str) -> Result<(i64, i64), Error> {
 /// Finds the CA with `fingerprint` in the chain that a server presented to a [`pinned_client`], and returns
 /// it as PEM.
 #[must_use]
-pub fn pinned_authority(chain: &[CertificateDer<'_>], fingerprint: [u8; 32]) -> Option<String> {
+pub fn find_pinned_ca(chain: &[CertificateDer<'_>], fingerprint: [u8; 32]) -> Option<String> {
     let found = chain.iter().find(|one| Sha256::digest(one.as_ref()).as_slice() == fingerprint)?;
     Some(pem::encode(&pem::Pem::new("CERTIFICATE", found.as_ref().to_vec())))
 }
@@ -528,7 +528,7 @@ mod tests {
         let identity = Identity::new(&server_credential(&pki)).unwrap();
         let shakes = async |name: &'static str, strict_sni: bool| {
             let policy = TlsPolicy { strict_sni, ..TlsPolicy::default() };
-            let server = server_as(&identity, None, &policy).unwrap();
+            let server = rotating_server(&identity, None, &policy).unwrap();
             let (a, b) = tokio::io::duplex(64 * 1024);
             let accept = TlsAcceptor::from(Arc::new(server)).accept(a);
             let connector = TlsConnector::from(Arc::new(insecure_client(None).unwrap()));

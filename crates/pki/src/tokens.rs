@@ -294,15 +294,15 @@ fn check_times(expires: i64, not_before: i64, now_s: i64) -> Result<(), Error> {
 
 /// The published JWKS of an external (OIDC) token issuer.
 #[derive(Debug)]
-pub struct ForeignKeys(JwkSet);
+pub struct OidcKeys(JwkSet);
 
-impl ForeignKeys {
+impl OidcKeys {
     /// Parses a JSON Web Key Set.
     ///
     /// # Errors
     /// If `json` is not a valid key set.
     pub fn parse(json: &Value) -> Result<Self, Error> {
-        jwt::install();
+        jwt::install_crypto_provider();
         JwkSet::deserialize(json).map(Self).map_err(|e| Error::Token(format!("no key set: {e}")))
     }
 
@@ -357,7 +357,7 @@ impl ForeignKeys {
 
 /// The token's `iss` claim, without any verification.
 #[must_use]
-pub fn claimed_issuer(token: &str) -> Option<String> {
+pub fn unverified_issuer(token: &str) -> Option<String> {
     let payload = token.split('.').nth(1).filter(|_| token.len() <= TOKEN_BYTES_MAX)?;
     let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?;
     claims.get("iss")?.as_str().map(str::to_owned)
@@ -431,7 +431,7 @@ mod tests {
         let (signer, verifier) = pair();
         let claims = LegacyClaims::new("team", "deployer-token", "deployer", "u1");
         let token = signer.issue_legacy(&claims).unwrap();
-        assert_eq!(claimed_issuer(&token).as_deref(), Some(LEGACY_ISSUER));
+        assert_eq!(unverified_issuer(&token).as_deref(), Some(LEGACY_ISSUER));
         assert_eq!(verifier.verify_legacy(&token).unwrap(), claims);
         assert!(verifier.verify(&token, &["api", LEGACY_ISSUER], NOW).is_err());
         assert!(pair().1.verify_legacy(&token).is_err(), "of another cluster");
@@ -463,7 +463,7 @@ mod tests {
 
     #[test]
     fn a_certificate_stands_for_its_key() {
-        let (certificate, key) = crate::Pki::load_or_create(None).unwrap().keys().ca;
+        let (certificate, key) = crate::Pki::load_or_create(None).unwrap().export_keys().ca;
         let (token, claims) = Signer::new(&key, "https://k").unwrap().issue(spec(), NOW).unwrap();
         let verifier = Verifier::new([certificate.as_str()], "https://k").unwrap();
         assert_eq!(verifier.verify(&token, &["api"], NOW).unwrap(), claims);
@@ -473,9 +473,9 @@ mod tests {
     fn tokens_of_others_are_judged_by_their_published_keys() {
         let issuer = Signer::new(RSA, "https://id").unwrap();
         let keys = Verifier::new([RSA], "https://id").unwrap().key_set();
-        let keys = ForeignKeys::parse(&keys).unwrap();
+        let keys = OidcKeys::parse(&keys).unwrap();
         let (token, _) = issuer.issue(spec(), NOW).unwrap();
-        assert_eq!(claimed_issuer(&token).as_deref(), Some("https://id"));
+        assert_eq!(unverified_issuer(&token).as_deref(), Some("https://id"));
         let verify = |issuer: &str, audience: &str, now_s: i64| {
             keys.verify(&token, issuer, &[audience.to_owned()], now_s)
         };

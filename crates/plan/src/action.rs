@@ -49,7 +49,7 @@ impl Plan {
     }
 
     /// Adds a reason to the report.
-    pub fn note(&mut self, reason: Reason) {
+    pub fn add_reason(&mut self, reason: Reason) {
         self.report.push(reason);
     }
 

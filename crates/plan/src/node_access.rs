@@ -199,14 +199,14 @@ pub fn scheduled_images(pod: &Value) -> impl Iterator<Item = &str> {
 
 /// Whether a pod is this object of its namespace, or refers to it.
 #[must_use]
-pub fn refers(pod: &Value, plural: &str, name: &str) -> bool {
+pub fn pod_refers_to(pod: &Value, plural: &str, name: &str) -> bool {
     (plural == "pods" && coracle_api::meta::name(pod) == name)
         || references(pod).iter().any(|(of, other)| *of == plural && other == name)
 }
 
 /// Whether a PersistentVolume references a Secret that is needed to mount it.
 #[must_use]
-pub fn volume_refers(volume: &Value, namespace: &str, secret: &str) -> bool {
+pub fn volume_uses_secret(volume: &Value, namespace: &str, secret: &str) -> bool {
     let own = volume.pointer("/spec/claimRef").map(|claim| text(claim, "namespace")).unwrap_or_default();
     let is_match = |named: &str, within: &str| {
         named == secret && (if within.is_empty() { own } else { within }) == namespace
@@ -306,7 +306,7 @@ mod tests {
         ];
         for (mut spec, namespace, want) in rows {
             spec["claimRef"] = claim.clone();
-            assert_eq!(volume_refers(&json!({ "spec": spec }), namespace, "s"), want, "{spec}");
+            assert_eq!(volume_uses_secret(&json!({ "spec": spec }), namespace, "s"), want, "{spec}");
         }
     }
 
@@ -332,8 +332,8 @@ mod tests {
             ("resourceclaims", "device"),
             ("pods", "p"),
         ] {
-            assert!(refers(&pod, plural, name), "{plural} {name}");
-            assert!(!refers(&pod, plural, "other"), "{plural}");
+            assert!(pod_refers_to(&pod, plural, name), "{plural} {name}");
+            assert!(!pod_refers_to(&pod, plural, "other"), "{plural}");
         }
     }
 }

@@ -188,12 +188,12 @@ pub(crate) fn claim_pods<'a, O: TypedObject>(
         match claim(owner, selector, pod) {
             Claim::Keep => claimed.push(pod),
             Claim::Adopt(write) if may_adopt(pod) => {
-                plan.note(Reason::AdoptsPod(name(&pod.metadata).to_owned()));
+                plan.add_reason(Reason::AdoptsPod(name(&pod.metadata).to_owned()));
                 plan.write(write);
                 claimed.push(pod);
             }
             Claim::Release(_) => {
-                plan.note(Reason::ReleasesPod(name(&pod.metadata).to_owned()));
+                plan.add_reason(Reason::ReleasesPod(name(&pod.metadata).to_owned()));
                 plan.write(release(owner.metadata(), pod, finalizers));
             }
             Claim::Adopt(_) | Claim::Leave => {}
@@ -278,7 +278,7 @@ pub fn disruption_target(reason: &str, message: &str, now: Timestamp) -> Value {
 
 /// Resolves a count, or a percentage of `total` rounded up or down. An invalid percentage is zero.
 #[must_use]
-pub fn scaled(value: &IntOrString, total: i32, round_up: bool) -> i32 {
+pub fn resolve_int_or_percent(value: &IntOrString, total: i32, round_up: bool) -> i32 {
     match value {
         IntOrString::Int(count) => *count,
         IntOrString::String(text) => {
@@ -302,10 +302,16 @@ mod tests {
     fn percentages_round_as_asked() {
         let quarter = IntOrString::String("25%".into());
         for (total, up, down) in [(0, 0, 0), (1, 1, 0), (4, 1, 1), (10, 3, 2)] {
-            assert_eq!((scaled(&quarter, total, true), scaled(&quarter, total, false)), (up, down));
+            assert_eq!(
+                (
+                    resolve_int_or_percent(&quarter, total, true),
+                    resolve_int_or_percent(&quarter, total, false)
+                ),
+                (up, down)
+            );
         }
-        assert_eq!(scaled(&IntOrString::Int(3), 10, true), 3);
-        assert_eq!(scaled(&IntOrString::String("x".into()), 10, true), 0);
+        assert_eq!(resolve_int_or_percent(&IntOrString::Int(3), 10, true), 3);
+        assert_eq!(resolve_int_or_percent(&IntOrString::String("x".into()), 10, true), 0);
     }
 
     #[test]

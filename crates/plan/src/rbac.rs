@@ -6,7 +6,7 @@
 //! exist yet.
 //!
 //! Matching follows `k8s.io/api/rbac/v1`: rules are additive, members of [`MASTERS`] may do everything, and
-//! users can only grant permissions that they hold ([`uncovered`]).
+//! users can only grant permissions that they hold ([`uncovered_rules`]).
 
 use std::collections::HashMap;
 use std::fmt;
@@ -379,7 +379,7 @@ impl Index {
     /// An error message listing the roles that a user is bound to, in a namespace or cluster-wide, but that
     /// do not exist; empty if there are none.
     #[must_use]
-    pub fn missing_roles(&self, user: &str, groups: &[String], namespace: Option<&str>) -> String {
+    pub fn missing_roles_message(&self, user: &str, groups: &[String], namespace: Option<&str>) -> String {
         let bound = self.granted(user, groups, namespace).map(|(_, slot)| &self.roles[slot.role]);
         let mut missing: Vec<String> = bound
             .filter(|role| role.rules.is_none())
@@ -517,7 +517,7 @@ const ATOMS_MAX: usize = 100_000;
 /// The escalation check: the parts of `requested` that `owned` does not cover, one verb, group and resource
 /// (and name) per rule. Empty if all is covered.
 #[must_use]
-pub fn uncovered(owned: &[&Rule], requested: &[Rule]) -> Vec<Rule> {
+pub fn uncovered_rules(owned: &[&Rule], requested: &[Rule]) -> Vec<Rule> {
     let mut parts = Vec::new();
     for rule in requested {
         if parts.len().saturating_add(rule.atoms_count()) > ATOMS_MAX {

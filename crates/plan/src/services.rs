@@ -196,7 +196,7 @@ where
     let by_service = slices_by_service(&slices);
     let mut routing = Routing {
         services: services.iter().filter_map(|one| service(one.borrow(), &by_service)).collect(),
-        nodes: nodes.iter().filter_map(|one| node(one.borrow())).collect(),
+        nodes: nodes.iter().filter_map(|one| node_routing(one.borrow())).collect(),
         host_routes: slices.iter().flat_map(|slice| host_routes(slice)).collect(),
     };
     routing.services.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
@@ -222,14 +222,14 @@ pub fn service_of_slice(slice: &discovery::EndpointSlice) -> Option<(&str, &str)
 }
 
 /// A slice's key (`namespace/name` of its Service) in the index called [`SERVICE_NAME`].
-pub fn slice_bucket(slice: &discovery::EndpointSlice) -> Vec<String> {
+pub fn slice_index_keys(slice: &discovery::EndpointSlice) -> Vec<String> {
     service_of_slice(slice).map(|(namespace, name)| format!("{namespace}/{name}")).into_iter().collect()
 }
 
 /// Whether a change of a Node can change the routing: most do not, since every heartbeat
 /// changes its status.
 pub fn affects_routing(old: &core::Node, new: &core::Node) -> bool {
-    node(old) != node(new) || is_autonomous(old) != is_autonomous(new)
+    node_routing(old) != node_routing(new) || is_autonomous(old) != is_autonomous(new)
 }
 
 type Slices<'a> = HashMap<(&'a str, &'a str), Vec<&'a discovery::EndpointSlice>>;
@@ -372,7 +372,7 @@ fn endpoint(object: &discovery::Endpoint, address: IpAddr, port: u16) -> Endpoin
 }
 
 /// Extracts a Node's routing data; `None` while it has no pod CIDR.
-pub fn node(object: &core::Node) -> Option<Node> {
+pub fn node_routing(object: &core::Node) -> Option<Node> {
     let spec = object.spec.as_ref()?;
     let listed = spec.pod_cidrs.as_deref().unwrap_or_default();
     let texts = if listed.is_empty() { spec.pod_cidr.as_slice() } else { listed };
@@ -634,7 +634,7 @@ mod tests {
         living.metadata.uid = Some(uid.to_owned());
         let mut held = living.clone();
         held.metadata.deletion_timestamp = serde_json::from_str(r#""2026-01-01T00:00:00Z""#).unwrap();
-        let fits = |object| uid.starts_with(&node(object).unwrap().uid_prefix);
+        let fits = |object| uid.starts_with(&node_routing(object).unwrap().uid_prefix);
         assert!(fits(&living) && !fits(&held) && affects_routing(&living, &held));
     }
 
@@ -654,7 +654,7 @@ mod tests {
         let mut successor = far.clone();
         successor.metadata.uid = Some("0f3c9a1e-7b52-4d6e-9a44-1c2d3e4f5a6b".to_owned());
         assert!(affects_routing(&far, &successor));
-        assert_eq!(node(&successor).unwrap().uid_prefix, "0f3c9a1e");
+        assert_eq!(node_routing(&successor).unwrap().uid_prefix, "0f3c9a1e");
         beat.metadata.annotations = None;
         assert!(affects_routing(&far, &beat));
     }

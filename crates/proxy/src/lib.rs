@@ -390,7 +390,7 @@ impl Proxy {
 
     /// Prepares for Services that scale to zero. Clusters without any pay for none of it.
     fn start_activations(&mut self) {
-        self.cluster.slices.add_index(SERVICE_NAME, services::slice_bucket);
+        self.cluster.slices.add_index(SERVICE_NAME, services::slice_index_keys);
         let reporter = Reporter::new(self.client.clone(), COMPONENT, &self.config.node_name);
         self.load = Some(AbortOnDropHandle::new(tokio::spawn(load::report(self.network.clone(), reporter))));
     }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use coracle_images::{Digest, Document};
 
-use crate::metadata::{Inventory, Stored, link_key, manifest_key};
+use crate::metadata::{Inventory, StoredManifest, link_key, manifest_key};
 
 /// Grace period for an untagged manifest: pods may still pull it by digest.
 pub(crate) const UNTAGGED_S: i64 = 7 * 24 * 3600;
@@ -15,7 +15,7 @@ pub(crate) const UNTAGGED_SHORT_S: i64 = 3600;
 pub(crate) const UNREFERENCED_S: i64 = 3600;
 
 /// The digests that a manifest references: an image's blobs, or an index's manifests.
-pub(crate) fn references(stored: &Stored) -> Vec<Digest> {
+pub(crate) fn references(stored: &StoredManifest) -> Vec<Digest> {
     match Document::parse(stored.text.as_bytes()) {
         Ok(Document::Image(manifest)) => manifest.blobs().map(|blob| blob.digest).collect(),
         Ok(Document::Index(index)) => index.manifests.iter().map(|entry| entry.digest).collect(),
@@ -61,8 +61,8 @@ mod tests {
     use crate::metadata::Link;
     use serde_json::json;
 
-    fn stored(text: serde_json::Value, at: i64) -> Stored {
-        Stored { media_type: String::new(), text: text.to_string(), at }
+    fn stored(text: serde_json::Value, at: i64) -> StoredManifest {
+        StoredManifest { media_type: String::new(), text: text.to_string(), at }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt, Limited};
 
-use crate::metadata::Stored;
+use crate::metadata::StoredManifest;
 use crate::response::{HandlerResult, RegistryError, created, empty, with_body};
 use crate::route::{ManifestReference, Repository};
 use crate::service::{Service, now_s};
@@ -51,7 +51,7 @@ impl Service {
         self.check_references(repository, &document).await?;
         let text = String::from_utf8(body.to_vec()).map_err(|_| invalid("it is not UTF-8".to_owned()))?;
         let content_type = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        let stored = Stored { media_type: media_type(&document, content_type), text, at: now_s() };
+        let stored = StoredManifest { media_type: media_type(&document, content_type), text, at: now_s() };
         let tag = match reference {
             ManifestReference::Tag(tag) => Some(tag.as_str()),
             ManifestReference::Digest(_) => None,

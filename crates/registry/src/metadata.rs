@@ -3,7 +3,7 @@
 //! | key below `/coracle/images/` | value |
 //! |---|---|
 //! | `tags/<repository>:<tag>` | the digest of a manifest |
-//! | `manifests/<repository>@<digest>` | [`Stored`] as JSON, with the manifest's text |
+//! | `manifests/<repository>@<digest>` | [`StoredManifest`] as JSON, with the manifest's text |
 //! | `blobs/<repository>@<digest>` | [`Link`] as JSON: the repository has that blob |
 //!
 //! Knowing a digest is not enough to read a blob: it must be linked to a repository that one may read.
@@ -30,7 +30,7 @@ const DELETES_MAX: usize = 100;
 /// A manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Stored {
+pub(crate) struct StoredManifest {
     pub(crate) media_type: String,
     /// The exact bytes that were pushed, which the digest covers.
     pub(crate) text: String,
@@ -51,7 +51,7 @@ pub(crate) struct Link {
 pub(crate) struct Inventory {
     /// Repository, tag and digest.
     pub(crate) tags: Vec<(String, String, Digest)>,
-    pub(crate) manifests: Vec<(String, Digest, Stored)>,
+    pub(crate) manifests: Vec<(String, Digest, StoredManifest)>,
     pub(crate) links: Vec<(String, Digest, Link)>,
 }
 
@@ -94,7 +94,7 @@ impl MetadataStore {
         &self,
         repository: &Repository,
         reference: &ManifestReference,
-    ) -> Result<(Digest, Stored), RegistryError> {
+    ) -> Result<(Digest, StoredManifest), RegistryError> {
         let name = repository.as_str();
         let unknown = |what: &str| RegistryError::not_found("MANIFEST_UNKNOWN", format_args!("{name}{what}"));
         let digest = match reference {
@@ -113,7 +113,7 @@ impl MetadataStore {
         &self,
         repository: &Repository,
         digest: &Digest,
-        stored: &Stored,
+        stored: &StoredManifest,
         tag: Option<&str>,
     ) -> Result<(), RegistryError> {
         let name = repository.as_str();
@@ -133,14 +133,14 @@ impl MetadataStore {
         let name = repository.as_str();
         let Some(digest) = self.get::<Digest>(tag_key(name, tag)).await? else { return Ok(()) };
         let key = manifest_key(name, &digest);
-        let Some(stored) = self.get::<Stored>(key.clone()).await? else { return Ok(()) };
+        let Some(stored) = self.get::<StoredManifest>(key.clone()).await? else { return Ok(()) };
         // Do not restore a manifest that was deleted in the meantime.
         let exists = Compare {
             range: KeyRange::Key(key.clone().into()),
             result: CompareResult::Greater,
             target: CompareTarget::Version(0),
         };
-        let success = vec![put(key, json(&Stored { at: now, ..stored }))];
+        let success = vec![put(key, json(&StoredManifest { at: now, ..stored }))];
         self.0.txn(TxnRequest { compare: vec![exists], success, failure: Vec::new() }).await?;
         Ok(())
     }

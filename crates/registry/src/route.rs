@@ -27,7 +27,7 @@ impl Repository {
     }
 
     /// The namespace and name used for RBAC.
-    pub(crate) fn parts(&self) -> (Option<&str>, &str) {
+    pub(crate) fn namespace_and_name(&self) -> (Option<&str>, &str) {
         match self.0.split_once('/') {
             Some((namespace, name)) => (Some(namespace), name),
             None => (None, &self.0),
@@ -164,7 +164,7 @@ mod tests {
         ] {
             assert!(Route::parse(bad).is_err(), "{bad}");
         }
-        assert_eq!(name("team/sub/app").parts(), (Some("team"), "sub/app"));
-        assert_eq!(name("app").parts(), (None, "app"));
+        assert_eq!(name("team/sub/app").namespace_and_name(), (Some("team"), "sub/app"));
+        assert_eq!(name("app").namespace_and_name(), (None, "app"));
     }
 }

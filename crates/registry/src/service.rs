@@ -181,7 +181,7 @@ pub(crate) async fn check_access(
     verb: &'static str,
     repository: Option<&Repository>,
 ) -> Result<(), RegistryError> {
-    let (namespace, name) = match repository.map(Repository::parts) {
+    let (namespace, name) = match repository.map(Repository::namespace_and_name) {
         Some((namespace, name)) => (namespace, Some(name)),
         None => (None, None),
     };

@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use serde_json::json;
 
 use crate::garbage::UNTAGGED_S;
-use crate::metadata::Stored;
+use crate::metadata::StoredManifest;
 use crate::route::Repository;
 use crate::{Access, Config, Peers, Service};
 
@@ -203,7 +203,7 @@ async fn an_upload_with_a_wrong_digest_frees_its_quota() {
 async fn the_grace_period_starts_when_a_manifest_loses_its_tag() {
     let registry = Registry::new(100).await;
     let (metadata, repository) = (&registry.service.0.metadata, Repository::parse("a").unwrap());
-    let old = Stored { media_type: "x".into(), text: "{}".into(), at: 0 };
+    let old = StoredManifest { media_type: "x".into(), text: "{}".into(), at: 0 };
     for tag in ["moved", "deleted"] {
         metadata.put_manifest(&repository, &Digest::of(tag.as_bytes()), &old, Some(tag)).await.unwrap();
     }

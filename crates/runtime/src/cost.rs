@@ -36,7 +36,7 @@ pub(crate) enum CostError {
 ///
 /// # Errors
 /// See [`CostError`].
-pub(crate) fn check(wasm: &[u8]) -> Result<usize, CostError> {
+pub(crate) fn check_compile_cost(wasm: &[u8]) -> Result<usize, CostError> {
     // Parameter plus result count of each type, and the type index of each defined function.
     let (mut types, mut functions): (Vec<u64>, Vec<u32>) = Default::default();
     let (mut index, mut sum, mut code_bytes) = (0, 0_u64, 0);
@@ -121,10 +121,10 @@ mod tests {
 
     #[test]
     fn what_would_keep_the_compiler_busy_is_refused() {
-        assert!((20_000..60_000).contains(&check(&module(500, 5_000)).unwrap()));
-        check(&module(40_000, 1)).unwrap();
-        assert!(matches!(check(&module(2_000, 10_000)), Err(CostError::Function(0, 2_000))));
-        assert!(matches!(check(&module(1, 300_000)), Err(CostError::Function(0, 1))));
-        assert!(check(b"\0asm\x01\0\0\0\x0a").is_err());
+        assert!((20_000..60_000).contains(&check_compile_cost(&module(500, 5_000)).unwrap()));
+        check_compile_cost(&module(40_000, 1)).unwrap();
+        assert!(matches!(check_compile_cost(&module(2_000, 10_000)), Err(CostError::Function(0, 2_000))));
+        assert!(matches!(check_compile_cost(&module(1, 300_000)), Err(CostError::Function(0, 1))));
+        assert!(check_compile_cost(b"\0asm\x01\0\0\0\x0a").is_err());
     }
 }

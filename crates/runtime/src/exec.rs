@@ -96,11 +96,13 @@ impl Workload {
         let spec = self.spec();
         let path = spec.env.iter().rfind(|(name, _)| name == "PATH");
         let path = path.map_or(PATH_DEFAULT, |(_, path)| path.as_str());
-        let module = self.image().program(name, path, spec.working_dir.as_deref().unwrap_or_default())?;
+        let module =
+            self.image().resolve_command(name, path, spec.working_dir.as_deref().unwrap_or_default())?;
         if self.files().is_masked(&module.path) {
             return Err(ExecError::Masked(name.clone()));
         }
-        let program = self.host().program(self.images(), ProgramSource::new(module.digest, name)).await;
+        let program =
+            self.host().get_or_load_program(self.images(), ProgramSource::new(module.digest, name)).await;
         let program = program.map_err(|source| ExecError::Unusable { command: name.clone(), source })?;
         match program.command {
             Some(_) => Ok(Command { program, args }),
@@ -142,7 +144,7 @@ impl Workload {
             let exit = tokio::select! {
                 biased;
                 () = workload.ended().cancelled() => Exit::signalled(KILLED),
-                exit = process.signals.received() => exit,
+                exit = process.signals.wait_for_fatal() => exit,
                 exit = Box::pin(workload.run_command(&call, Vec::new())) => exit,
             };
             if !exit.message.is_empty() {
@@ -262,7 +264,7 @@ struct StreamsGuard {
 
 impl Drop for StreamsGuard {
     fn drop(&mut self) {
-        self.stdin.iter().for_each(Pipe::close);
-        self.outputs.iter().for_each(Pipe::finish);
+        self.stdin.iter().for_each(Pipe::close_read);
+        self.outputs.iter().for_each(Pipe::close_write);
     }
 }

@@ -92,7 +92,7 @@ impl Functions {
         let unusable = |reason: String| FunctionError::Program { image: image.to_owned(), reason };
         let program = self
             .host
-            .program(&self.images, ProgramSource::new(found.id, ""))
+            .get_or_load_program(&self.images, ProgramSource::new(found.id, ""))
             .await
             .map_err(|e| unusable(e.to_string()))?;
         if program.command.is_none() {
@@ -138,7 +138,7 @@ async fn run(
         return Ok(output.contents());
     }
     let stderr_text = String::from_utf8_lossy(&stderr.contents()).trim().to_owned();
-    let message = match (store.data().memory().denied(), stderr_text.is_empty()) {
+    let message = match (store.data().memory_limiter().was_denied_memory(), stderr_text.is_empty()) {
         (true, _) => format!("it needs more than {} bytes of memory", limits.memory_bytes),
         (false, true) => exit.message,
         (false, false) => stderr_text,

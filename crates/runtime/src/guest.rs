@@ -91,19 +91,19 @@ impl Guest {
         store
     }
 
-    /// Marks the start of a call. If the guest is dropped before [`Self::finish`], its unfinished HTTP bodies
+    /// Marks the start of a call. If the guest is dropped before [`Self::mark_call_returned`], its unfinished HTTP bodies
     /// are aborted, so that readers see an error.
-    pub(crate) fn begin(&mut self) {
+    pub(crate) fn mark_call_started(&mut self) {
         self.has_finished = false;
     }
 
     /// Marks the call as having returned normally.
-    pub(crate) fn finish(&mut self) {
+    pub(crate) fn mark_call_returned(&mut self) {
         self.has_finished = true;
     }
 
     /// The instance's charge against the container's memory limit.
-    pub(crate) fn memory(&self) -> &MemoryLimiter {
+    pub(crate) fn memory_limiter(&self) -> &MemoryLimiter {
         &self.memory
     }
 

@@ -151,7 +151,7 @@ impl Host {
 
     /// Loads the program in a module. Concurrent callers share one compilation, which runs while any of them
     /// waits.
-    pub(crate) fn program(
+    pub(crate) fn get_or_load_program(
         self: &Arc<Self>,
         images: &coracle_images::Store,
         source: ProgramSource,
@@ -211,7 +211,8 @@ impl Host {
     ) -> Result<(Code, bool), ProgramError> {
         let (host, store, id) = (Arc::clone(self), images.clone(), *module);
         let cached =
-            in_thread(move || Ok(Code::from_cached(host.engine(), store.code(), &id, &host.target))).await?;
+            in_thread(move || Ok(Code::from_cached(host.engine(), store.code_cache(), &id, &host.target)))
+                .await?;
         if let Some(code) = cached {
             return Ok((code, true));
         }
@@ -235,8 +236,10 @@ impl Host {
             .compile(&images, module, &remote::target_name(&self.target))
             .await
             .map_err(ProgramError::Compile)?;
-        in_thread(move || Code::load_and_cache(host.engine(), &code, images.code(), &module, &host.target))
-            .await
+        in_thread(move || {
+            Code::load_and_cache(host.engine(), &code, images.code_cache(), &module, &host.target)
+        })
+        .await
     }
 
     async fn compile(
@@ -248,7 +251,7 @@ impl Host {
         let source = images.clone();
         let (wasm, cost) = in_thread(move || {
             let wasm = source.module(&module)?;
-            let cost = cost::check(&wasm);
+            let cost = cost::check_compile_cost(&wasm);
             Ok((wasm, cost))
         })
         .await?;
@@ -260,15 +263,16 @@ impl Host {
                 let is_large = wasm.len() > MEDIUM_MODULE_BYTES;
                 let _permit = self.child_permits[usize::from(is_large)].acquire().await;
                 let code = compiler::compile(&wasm, None).await.map_err(ProgramError::Compile)?;
-                let keep =
-                    move || Code::load_and_cache(host.engine(), &code, images.code(), &module, &host.target);
+                let keep = move || {
+                    Code::load_and_cache(host.engine(), &code, images.code_cache(), &module, &host.target)
+                };
                 return in_thread(keep).await;
             }
         }
         let _permit = self.compile_permits.acquire().await;
         in_thread(move || {
             let code = Code::compile(host.engine(), &wasm)?;
-            Code::load_and_cache(host.engine(), &code, images.code(), &module, &host.target)
+            Code::load_and_cache(host.engine(), &code, images.code_cache(), &module, &host.target)
         })
         .await
     }

@@ -48,7 +48,7 @@ pub(crate) fn resolve_config(
         }
     }
     let name = config.command.first().map_or("", String::as_str);
-    let module = image.program(name, path, &working_dir).map_err(SpecError::Program)?.digest;
+    let module = image.resolve_command(name, path, &working_dir).map_err(SpecError::Program)?.digest;
     Ok(ResolvedConfig { source: ProgramSource::new(module, name), config })
 }
 

@@ -35,7 +35,7 @@ pub(crate) fn add_to_linker<T: 'static>(
         "subscribe",
         move |mut store: StoreContextMut<'_, T>, ()| -> wasmtime::Result<(Resource<DynPollable>,)> {
             let Lifecycle { signals, table } = lifecycle(store.data_mut());
-            let stop = table.push(Stop(signals.handle_termination()))?;
+            let stop = table.push(Stop(signals.register_termination_handler()))?;
             Ok((subscribe(table, stop)?,))
         },
     )

@@ -82,7 +82,7 @@ impl ContainerLog {
     }
 
     /// Flushes buffered incomplete lines.
-    pub(crate) fn finish(&self) {
+    pub(crate) fn flush_partial_lines(&self) {
         let mut inner = self.inner.lock();
         let mut records = Vec::new();
         for source in [Source::Stdout, Source::Stderr] {
@@ -218,7 +218,7 @@ mod tests {
         log.write(Source::Stdout, b"one\ntw");
         log.write(Source::Stderr, b"oops\n");
         log.write(Source::Stdout, b"o\n\nlast");
-        log.finish();
+        log.flush_partial_lines();
         assert_eq!(
             records(&path),
             ["stdout F one", "stderr F oops", "stdout F two", "stdout F ", "stdout P last"]

@@ -132,7 +132,7 @@ fn device(device: &coracle_cri::runtime::v1::Device) -> Result<MountPoint, SpecE
 }
 
 /// Bytes that a container may write outside of its volumes.
-pub(crate) fn ephemeral_bytes(config: &ContainerConfig) -> Result<u64, SpecError> {
+pub(crate) fn ephemeral_limit_bytes(config: &ContainerConfig) -> Result<u64, SpecError> {
     Ok(annotation(config, EPHEMERAL_STORAGE)?.unwrap_or(EPHEMERAL_BYTES_DEFAULT))
 }
 

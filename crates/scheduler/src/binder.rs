@@ -224,7 +224,7 @@ async fn delete_victim(client: kube::Client, pod: &PodInfo, message: String, now
     let uid = &pod.pod.metadata.uid;
     let condition = json!({
         "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler", "message": message,
-        "lastTransitionTime": coracle_api::time::seconds(now),
+        "lastTransitionTime": coracle_api::time::format_seconds(now),
     });
     let patch = json!({ "metadata": { "uid": uid }, "status": { "conditions": [condition] } });
     let patched = pods.patch_status(pod.name(), &PatchParams::default(), &Patch::Strategic(patch)).await;

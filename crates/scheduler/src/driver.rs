@@ -364,7 +364,7 @@ impl Scheduler {
             Ok(placement) => self.assume_and_bind(pod, placement),
             Err(mut failure) => {
                 let now = self.now();
-                self.queue.unschedulable(&pod.uid, failure.rejected_by(), now);
+                self.queue.mark_unschedulable(&pod.uid, failure.rejected_by(), now);
                 let nominated = self.preempt(pod, &mut failure);
                 let why = failure.to_string();
                 debug!(pod = pod.name(), attempt = attempt.number, why, "no node");
@@ -390,7 +390,7 @@ impl Scheduler {
 
     fn assume_and_bind(&mut self, pod: &Arc<PodInfo>, placement: Placement) {
         let Placement { node, state, .. } = placement;
-        let actions = self.framework.binding(&state, pod, &node);
+        let actions = self.framework.binding_actions(&state, pod, &node);
         // The state shares the cluster's counts, which would otherwise be copied on write.
         drop(state);
         self.cluster.storage_mut().assume_bindings(&pod.uid, &actions);
@@ -412,7 +412,7 @@ impl Scheduler {
             }
             Err(error) => {
                 debug!(pod = pod.name(), %node, %error, "binding failed");
-                if self.cluster.forget(&pod.uid) {
+                if self.cluster.forget_assumed(&pod.uid) {
                     self.assigned_pod_removed(&pod);
                 }
                 if matches!(error, BindError::Gone) {

@@ -1,9 +1,9 @@
 //! Reports scheduling results as events and the `PodScheduled` condition, without blocking the scheduler.
 
-use coracle_client::chain;
+use coracle_client::error_chain;
 use coracle_client::events::{Recorder, Type};
 use coracle_plan::scheduler::condition::{
-    GATED_MESSAGE, SCHEDULER_ERROR, SCHEDULING_GATED, UNSCHEDULABLE, not_scheduled,
+    GATED_MESSAGE, SCHEDULER_ERROR, SCHEDULING_GATED, UNSCHEDULABLE, not_scheduled_patch,
 };
 use coracle_plan::scheduler::pod_info::PodInfo;
 use futures::StreamExt;
@@ -71,7 +71,7 @@ impl Reporter {
     }
 
     fn condition(&self, pod: &PodInfo, reason: &str, message: &str, nominated: Option<&str>) {
-        let patch = not_scheduled(&pod.pod, reason, message, self.now());
+        let patch = not_scheduled_patch(&pod.pod, reason, message, self.now());
         let current = pod.pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
         let Some(mut patch) =
             patch.or_else(|| (nominated.is_some() && nominated != current).then(|| json!({})))
@@ -103,7 +103,7 @@ async fn write(client: kube::Client, waiting: mpsc::Receiver<Update>) {
             async move {
                 let patch = Patch::Strategic(&update.patch);
                 if let Err(error) = pods.patch_status(&update.name, &PatchParams::default(), &patch).await {
-                    debug!(pod = update.name, error = chain(&error), "condition not written");
+                    debug!(pod = update.name, error = error_chain(&error), "condition not written");
                 }
             }
         })

@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// The highest command level that this version supports; see [`Command::level`].
+/// The highest command level that this version supports; see [`Command::required_level`].
 pub(crate) const LEVEL: u64 = 2;
 /// The command level that every version supports.
 pub(crate) const LEVEL_MIN: u64 = 1;
@@ -121,7 +121,7 @@ pub(crate) enum Reply {
 impl Command {
     /// The capability level needed to apply this command: 1 is the original set; 2 adds alarms, and sorting
     /// and revision filters in ranges. A command is proposed only if every voter supports it.
-    pub(crate) fn level(&self) -> u64 {
+    pub(crate) fn required_level(&self) -> u64 {
         match self {
             Self::Alarm { .. } => 2,
             Self::Txn(txn) if txn_is_extended(txn) => 2,
@@ -505,12 +505,12 @@ mod tests {
     fn old_commands_keep_their_level() {
         let read = |request| {
             let nested = Op::Txn(TxnRequest { failure: vec![Op::Range(request)], ..Default::default() });
-            Command::Txn(TxnRequest { success: vec![nested], ..Default::default() }).level()
+            Command::Txn(TxnRequest { success: vec![nested], ..Default::default() }).required_level()
         };
         let all = || RangeRequest::new(KeyRange::From("".into()));
         assert_eq!(read(RangeRequest { limit: 3, keys_only: true, ..all() }), 1);
         assert_eq!(read(RangeRequest { min_mod_revision: 3, ..all() }), 2);
-        assert_eq!(Command::Compact { revision: 1 }.level(), 1);
+        assert_eq!(Command::Compact { revision: 1 }.required_level(), 1);
     }
 
     #[test]

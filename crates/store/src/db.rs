@@ -39,7 +39,7 @@ impl Source {
         Self::Backend(Box::new(SparseMemory::default()))
     }
 
-    /// Opens or creates the storage. A new file is staged: call `finish` once it is initialised.
+    /// Opens or creates the storage. A new file is staged: call `rename_into_place` once it is initialised.
     pub(crate) fn open(self) -> io::Result<(SharedBackend, Option<StagedFile>)> {
         let mut staged = None;
         let syncs = !matches!(self, Self::Unsynced(_));
@@ -78,7 +78,7 @@ impl StagedFile {
         options.open(&self.temp_path)
     }
 
-    pub(crate) fn finish(&self) -> io::Result<()> {
+    pub(crate) fn rename_into_place(&self) -> io::Result<()> {
         fs::rename(&self.temp_path, &self.path)?;
         File::open(self.path.parent().unwrap_or(Path::new(".")))?.sync_all()
     }
@@ -251,7 +251,7 @@ impl Handle {
     fn get(&self) -> Result<&Database, Fault> {
         match self {
             Self::Open(db) => Ok(db),
-            Self::Broken => Err(Fault::broken()),
+            Self::Broken => Err(Fault::needs_reopen()),
             Self::Closed => Err(Fault::closed()),
         }
     }
@@ -277,7 +277,7 @@ impl Db {
         let (backend, staged) = source.open().map_err(redb::StorageError::Io)?;
         let mut db = open_database(&backend, cache_bytes)?;
         if let Some(staged) = staged {
-            staged.finish().map_err(redb::StorageError::Io)?;
+            staged.rename_into_place().map_err(redb::StorageError::Io)?;
         }
         if backend.len().is_ok_and(|bytes| bytes > compact_beyond) {
             db.compact()?;

@@ -31,7 +31,7 @@ impl Fault {
     }
 
     /// The error for a failed database that has not been reopened yet.
-    pub(crate) fn broken() -> Self {
+    pub(crate) fn needs_reopen() -> Self {
         redb::StorageError::PreviousIo.into()
     }
 

@@ -553,7 +553,7 @@ pub enum Error {
 
 /// How a watch cache of part of the keyspace can tell that it has caught up with a given revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tracking {
+pub enum RevisionTracking {
     /// By watching the whole keyspace, which yields every revision.
     Everything,
     /// With [`Kv::watch_progress`], because the keyspace is shared with other clients whose changes the cache
@@ -597,8 +597,8 @@ pub trait Kv: Send + Sync + 'static {
     fn watch_progress(&self, group: u64) -> BoxFuture<'_, Result<(), Error>>;
 
     /// How a watch cache over this store can tell that it is up to date.
-    fn tracking(&self) -> Tracking {
-        Tracking::Everything
+    fn tracking(&self) -> RevisionTracking {
+        RevisionTracking::Everything
     }
 
     /// Grants a lease; `id` 0 lets the store choose. Its keys are deleted when it expires.

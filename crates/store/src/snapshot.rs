@@ -119,7 +119,7 @@ pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result
     tokio::task::spawn_blocking(move || {
         let _permit = permit;
         let mut rows = 0;
-        let counted = view.rows::<Fault>(|_, key, value| {
+        let counted = view.for_each_row::<Fault>(|_, key, value| {
             rows += snapshot::row_size(key.len(), value.len());
             Ok(())
         });
@@ -132,7 +132,8 @@ pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result
             let sent = runtime.block_on(sender.send_timeout(Ok(chunk), CHUNK_TIMEOUT));
             sent.map_err(|_| Stopped)
         });
-        let done = view.rows::<Aborted>(|section, key, value| Ok(writer.row(section, key, value)?));
+        let done =
+            view.for_each_row::<Aborted>(|section, key, value| Ok(writer.write_row(section, key, value)?));
         let error = match done.and_then(|()| writer.finish().map_err(Aborted::from)) {
             Ok(_) => return,
             // The receiver is too slow, or it is gone and never sees this.
@@ -204,7 +205,7 @@ pub async fn save(
 /// If the file is unreadable, corrupt, or not a snapshot.
 pub fn status(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     let mut summary = Summary::default();
-    let (checksum, bytes) = read(path, |section, key, value| summary.row(section, key, value))?;
+    let (checksum, bytes) = read(path, |section, key, value| summary.add_row(section, key, value))?;
     let lacking =
         || SnapshotError::Damaged { path: path.to_owned(), reason: "it lacks its state record".into() };
     let revision = summary.meta.ok_or_else(lacking)?.revision;
@@ -244,7 +245,7 @@ fn write_state(path: &Path, directory: &Path, options: RestoreOptions) -> Result
     let failed = |e: ReadError| snapshot_error(path, e);
     let restorer = Restorer::new(directory, RESTORE_CACHE_BYTES).map_err(|e| failed(e.into()))?;
     let mut restorer = restorer;
-    read(path, |section, key, value| restorer.row(section, key, value))?;
+    read(path, |section, key, value| restorer.add_row(section, key, value))?;
     restorer.finish(options.bump_revision).map_err(failed)
 }
 

@@ -128,7 +128,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: Image,
     ) -> Result<(), io::Error> {
         let store = self.store.clone();
-        Ok(blocking(store.is_inline(), move || store.install(&snapshot)).await??)
+        Ok(blocking(store.is_inline(), move || store.install_snapshot(&snapshot)).await??)
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<TypeConfig, Image>>, io::Error> {

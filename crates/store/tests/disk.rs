@@ -227,7 +227,8 @@ async fn a_state_that_cannot_be_read_ends_the_store_and_loses_nothing() {
         written += 1;
         assert!(written < 10, "something is read");
     }
-    let reason = tokio::time::timeout(Duration::from_secs(10), kv.failed()).await.expect("it tells");
+    let reason =
+        tokio::time::timeout(Duration::from_secs(10), kv.wait_until_stopped()).await.expect("it tells");
     assert!(matches!(reason, Error::Io(_)), "{reason:?}");
     assert!(matches!(watch.recv().await, Some(Err(Error::Io(_)))), "nobody waits for what cannot come");
     kv.shutdown().await;

@@ -10,7 +10,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use coracle_store::{
     Embedded, EmbeddedConfig, Error, External, ExternalConfig, ExternalError, KeyRange, Kv, Op, PutRequest,
-    RangeRequest, Tracking, TxnRequest, WatchMessage, WatchRequest, WatchStream,
+    RangeRequest, RevisionTracking, TxnRequest, WatchMessage, WatchRequest, WatchStream,
     clock::ManualClock,
     etcd::{Config, Server},
 };
@@ -81,7 +81,7 @@ async fn the_suite_over_our_own_server() {
     let shutdown = CancellationToken::new();
     let served = tokio::spawn(server.run(shutdown.clone()));
     let kv = External::connect(ExternalConfig::new(vec![endpoint])).await.unwrap();
-    assert_eq!(kv.tracking(), Tracking::Progress);
+    assert_eq!(kv.tracking(), RevisionTracking::Progress);
     let subject = Subject::new(kv, move |by| {
         clock.advance(by);
         Box::pin(std::future::ready(()))

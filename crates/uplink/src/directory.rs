@@ -114,7 +114,7 @@ pub struct Directory(BTreeMap<u8, (u64, Vec<String>)>);
 
 impl Directory {
     /// The lines of all nodes, in no order.
-    pub fn lines(&self) -> impl Iterator<Item = &str> {
+    pub fn node_entries(&self) -> impl Iterator<Item = &str> {
         self.0.values().flat_map(|(_, lines)| lines).map(String::as_str)
     }
 
@@ -172,7 +172,7 @@ mod tests {
     async fn synced(directory: &mut Directory, published: PublishedDirectory) -> Vec<String> {
         let ((near, far), (_master, published)) = (tokio::io::duplex(1024), watch::channel(published));
         let (sender, mut updates) = tokio::sync::mpsc::unbounded_channel();
-        let updated = |now: &Directory| sender.send(now.lines().map(str::to_owned).collect()).unwrap();
+        let updated = |now: &Directory| sender.send(now.node_entries().map(str::to_owned).collect()).unwrap();
         tokio::select! {
             ended = serve(Box::new(far), published) => panic!("{ended:?}"),
             ended = directory.follow(Box::new(near), updated) => panic!("{ended:?}"),

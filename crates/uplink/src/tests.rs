@@ -42,7 +42,7 @@ impl Cluster {
         let request =
             CertRequest { cn: "m".into(), org: None, sans: vec!["127.0.0.1".into()], usage: Usage::Server };
         let identity = tls::Identity::new(&self.0.issue(&request).unwrap()).unwrap();
-        let mut server = tls::mutual_server_as(&identity, self.0.ca_pem()).unwrap();
+        let mut server = tls::rotating_mutual_server(&identity, self.0.ca_pem()).unwrap();
         server.alpn_protocols = vec![protocol.to_vec()];
         let acceptor = TlsAcceptor::from(Arc::new(server));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -90,7 +90,7 @@ impl Cluster {
 
     async fn node(&self, name: &str, masters: &[&Master]) -> Uplink {
         let uplink = self.dial(name, masters);
-        uplink.until_connected(true).await;
+        uplink.wait_for_connection_state(true).await;
         uplink
     }
 }
@@ -186,7 +186,7 @@ async fn a_node_opens_only_networks_and_only_so_many() {
 async fn disconnecting_a_node_ends_its_relays() {
     let cluster = Cluster::new();
     let master = cluster.master().await;
-    let (a, local) = (cluster.node("a", &[&master]).await, master.hub.attach("local"));
+    let (a, local) = (cluster.node("a", &[&master]).await, master.hub.attach_local_node("local"));
     let mut incoming = local.listen(Port::Network);
     let _near = a.open("local", Port::Network).await.unwrap();
     master.hub.disconnect("a");

@@ -137,7 +137,7 @@ impl Notice {
         }
     }
 
-    pub(crate) fn line(self) -> String {
+    pub(crate) fn to_line(self) -> String {
         match self {
             Self::Heartbeat => "\n".to_owned(),
             Self::Offer(id, port) => format!("offer {id} {}\n", port.name()),
@@ -170,7 +170,7 @@ mod tests {
             ("ready\n", Notice::Ready(true)),
             ("unready\n", Notice::Ready(false)),
         ] {
-            assert_eq!((notice.line().as_str(), Notice::parse(line)), (line, notice));
+            assert_eq!((notice.to_line().as_str(), Notice::parse(line)), (line, notice));
         }
     }
 

@@ -97,7 +97,8 @@ fn every_field_of_every_kind_has_a_number_and_its_type() {
     let (mut seen, mut mismatches) = (Vec::new(), Vec::new());
     for row in resource::builtin() {
         let parts = row.subresources.iter().filter(|part| !part.version.is_empty());
-        let parts = parts.map(|part| resource::Resource::definition(&part.group, &part.version, &part.kind));
+        let parts =
+            parts.map(|part| resource::Resource::definition_name(&part.group, &part.version, &part.kind));
         for definition in parts.chain([row.schema.to_string()]) {
             let Some(schema) = schema::builtin(&definition) else { continue };
             let message = message(&definition).unwrap_or_else(|| panic!("{definition} has no message"));

@@ -28,7 +28,7 @@ fn row(group: &'static str, version: &'static str, names: [&'static str; 3], sco
         verbs: strs(VERBS),
         subresources: Vec::new(),
         columns: Vec::new(),
-        schema: Resource::definition(group, version, kind).into(),
+        schema: Resource::definition_name(group, version, kind).into(),
         deprecation: Str::default(),
     }
 }

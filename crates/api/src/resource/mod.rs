@@ -183,7 +183,7 @@ impl Resource {
     }
 
     /// `plural.group`, or `plural` in the core group: how messages name the resource.
-    pub fn qualified(&self) -> String {
+    pub fn qualified_name(&self) -> String {
         if self.group.is_empty() {
             self.plural.to_string()
         } else {
@@ -202,7 +202,7 @@ impl Resource {
     }
 
     /// The definition name of the schema of kind `kind`, such as `io.k8s.api.apps.v1.Deployment`.
-    pub fn definition(group: &str, version: &str, kind: &str) -> String {
+    pub fn definition_name(group: &str, version: &str, kind: &str) -> String {
         match group {
             "" => format!("io.k8s.api.core.{version}.{kind}"),
             "apiextensions.k8s.io" => {
@@ -294,7 +294,7 @@ mod tests {
     fn lookups_and_names() {
         let row = find("apps", "v1", "deployments").unwrap();
         assert_eq!((row.api_version().as_str(), row.list_kind.as_ref()), ("apps/v1", "DeploymentList"));
-        assert_eq!(row.qualified(), "deployments.apps");
+        assert_eq!(row.qualified_name(), "deployments.apps");
         assert_eq!(row.subresource("scale").unwrap().group, "autoscaling");
         assert!(row.subresource("log").is_none() && row.is_namespaced() && row.is_stored());
         assert!(!find("", "v1", "bindings").unwrap().is_stored());

@@ -17,7 +17,7 @@ pub fn definitions() -> Map<String, Value> {
 }
 
 /// `roots` and everything that they refer to, out of `definitions`.
-pub fn closure(definitions: &Map<String, Value>, roots: &[&str]) -> Map<String, Value> {
+pub fn reachable_definitions(definitions: &Map<String, Value>, roots: &[&str]) -> Map<String, Value> {
     let mut out = Map::new();
     let mut pending: BTreeSet<String> = roots.iter().map(|r| (*r).to_owned()).collect();
     while let Some(name) = pending.pop_first() {

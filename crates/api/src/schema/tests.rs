@@ -69,7 +69,7 @@ fn fields_are_sorted_and_definitions_resolve() {
 #[test]
 fn openapi_material_is_closed() {
     let definitions = openapi::definitions();
-    let part = openapi::closure(&definitions, &["io.k8s.api.apps.v1.Deployment"]);
+    let part = openapi::reachable_definitions(&definitions, &["io.k8s.api.apps.v1.Deployment"]);
     assert!(
         part.contains_key("io.k8s.api.core.v1.Container") && !part.contains_key("io.k8s.api.batch.v1.Job")
     );

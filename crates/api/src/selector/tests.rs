@@ -85,16 +85,19 @@ fn selector_objects() {
 fn field_selectors() {
     let selector = FieldSelector::parse(r"metadata.name=a,spec.nodeName!=b\,c,x==y").unwrap();
     assert_eq!(selector.terms[1].value, "b,c");
-    assert_eq!(selector.exact("metadata.name"), Some("a"));
-    assert_eq!(selector.exact("spec.nodeName"), None);
+    assert_eq!(selector.required_value("metadata.name"), Some("a"));
+    assert_eq!(selector.required_value("spec.nodeName"), None);
     let get = |field: &str| match field {
         "metadata.name" => Some("a"),
         "x" => Some("y"),
         _ => None,
     };
     assert!(selector.matches_with(get));
-    assert!(selector.check(&["metadata.name", "spec.nodeName", "x"]).is_ok());
-    assert_eq!(selector.check(&["metadata.name"]).unwrap_err(), "field label not supported: spec.nodeName");
+    assert!(selector.check_supported(&["metadata.name", "spec.nodeName", "x"]).is_ok());
+    assert_eq!(
+        selector.check_supported(&["metadata.name"]).unwrap_err(),
+        "field label not supported: spec.nodeName"
+    );
     for text in ["", "=", "!=,=="] {
         assert!(FieldSelector::parse(text).unwrap().is_everything(), "{text}");
     }

@@ -28,7 +28,7 @@ impl Plugin for PersistentVolumeClaimResize {
         let found = if class.is_empty() || class != self::class(old) {
             None
         } else {
-            handles.lister.lookup("storage.k8s.io", "storageclasses", "", class).await?
+            handles.lister.get_cached_or_latest("storage.k8s.io", "storageclasses", "", class).await?
         };
         let class = found.and_then(|class| class.value()).unwrap_or_default();
         if class.get("allowVolumeExpansion") == Some(&Value::Bool(true)) {

@@ -121,7 +121,7 @@ impl AdmissionOutput {
     }
 
     /// Replaces the object with a policy's or webhook's result. Any change triggers the reinvocation pass.
-    pub(super) fn replace(&self, object: &mut Value, made: Value) {
+    pub(super) fn apply_mutation(&self, object: &mut Value, made: Value) {
         if *object != made {
             *object = made;
             self.0.lock().is_mutated = true;
@@ -356,7 +356,7 @@ pub(crate) fn items<'a>(object: &'a Value, key: &str) -> &'a [Value] {
 /// warnings, such as pruned unknown fields.
 fn normalize_mutated(attributes: &Attributes<'_>, mut object: Value) -> Result<(Value, Vec<String>), Status> {
     let (schema, _) = attributes.internal_type()?;
-    let warnings = decode::patched(&mut object, schema).map_err(Status::internal)?;
+    let warnings = decode::check_patched(&mut object, schema).map_err(Status::internal)?;
     defaults::apply(&mut object, schema);
     if attributes.subresource_type().is_none() {
         attributes.row.rules.default(&mut object);

@@ -36,7 +36,7 @@ impl Plugin for NamespaceLifecycle {
             return Ok(());
         }
         let name = attributes.namespace;
-        let Some(namespace) = handles.lister.lookup("", "namespaces", "", name).await? else {
+        let Some(namespace) = handles.lister.get_cached_or_latest("", "namespaces", "", name).await? else {
             return Err(Status::not_found("", "namespaces", name));
         };
         let terminating = match namespace.attributes.field("status.phase") {

@@ -62,7 +62,10 @@ impl Plugin for NodeRestriction {
         let denial = if attributes.operation == Operation::Connect {
             None
         } else if attributes.subresource == "eviction" {
-            let pod = handles.lister.lookup("", "pods", attributes.namespace, attributes.name).await?;
+            let pod = handles
+                .lister
+                .get_cached_or_latest("", "pods", attributes.namespace, attributes.name)
+                .await?;
             let node_name = pod.as_ref().and_then(|pod| pod.attributes.field("spec.nodeName"));
             // The eviction handler reports a missing pod.
             let is_others = pod.is_some() && node_name != Some(node);
@@ -82,7 +85,8 @@ impl Plugin for NodeRestriction {
         } else if !attributes.row.is("", "pods") {
             per_node_denial(node, attributes, object)
         } else if attributes.is(Operation::Create, "", "pods") {
-            let own = handles.lister.lookup("", "nodes", "", node).await?.and_then(|own| own.value());
+            let own =
+                handles.lister.get_cached_or_latest("", "nodes", "", node).await?.and_then(|own| own.value());
             let is_device = own.as_ref().is_some_and(is_autonomous);
             if let Some(meta) =
                 object.get_mut("metadata").and_then(Value::as_object_mut).filter(|_| is_device)
@@ -148,7 +152,7 @@ async fn token_denial(
     if uid.is_empty() {
         return Ok(Some("node requested token with a pod binding without a uid".to_owned()));
     }
-    let pod = handles.lister.lookup("", "pods", attributes.namespace, name).await?;
+    let pod = handles.lister.get_cached_or_latest("", "pods", attributes.namespace, name).await?;
     let pod = pod.ok_or_else(|| Status::not_found("", "pods", name))?;
     let own = pod.uid();
     if uid != own {

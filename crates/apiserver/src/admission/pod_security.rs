@@ -56,7 +56,9 @@ impl Plugin for PodSecurity {
             // Boxed to keep the future small for pods, which are far more common.
             return Box::pin(validate_namespace(attributes, object, handles)).await;
         }
-        let Some(namespace) = handles.lister.lookup("", "namespaces", "", attributes.namespace).await? else {
+        let Some(namespace) =
+            handles.lister.get_cached_or_latest("", "namespaces", "", attributes.namespace).await?
+        else {
             return Ok(());
         };
         let label = |name: &str| namespace.attributes.label(name);

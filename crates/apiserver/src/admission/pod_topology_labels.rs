@@ -35,7 +35,7 @@ impl Plugin for PodTopologyLabels {
         if name.is_empty() {
             return Ok(());
         }
-        if let Some(node) = handles.lister.lookup("", "nodes", "", name).await? {
+        if let Some(node) = handles.lister.get_cached_or_latest("", "nodes", "", name).await? {
             copy_topology_labels(|name| node.attributes.label(name), object);
         }
         Ok(())

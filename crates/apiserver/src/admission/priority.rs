@@ -95,8 +95,11 @@ async fn admit_pod(attributes: &Attributes<'_>, pod: &mut Value, handles: &Handl
     let class = if class_name.is_empty() {
         default_class(handles).await?
     } else {
-        let found =
-            handles.lister.lookup(GROUP, PLURAL, "", &class_name).await?.and_then(|class| class.value());
+        let found = handles
+            .lister
+            .get_cached_or_latest(GROUP, PLURAL, "", &class_name)
+            .await?
+            .and_then(|class| class.value());
         Some(found.ok_or_else(|| {
             attributes.forbidden(format!("no PriorityClass with name {class_name} was found"))
         })?)

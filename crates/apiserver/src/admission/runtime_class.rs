@@ -63,7 +63,7 @@ async fn class_of(attributes: &Attributes<'_>, spec: &Value, handles: &Handles) 
     if wanted.is_empty() {
         return Ok(Value::Null);
     }
-    let found = handles.lister.lookup("node.k8s.io", "runtimeclasses", "", wanted).await?;
+    let found = handles.lister.get_cached_or_latest("node.k8s.io", "runtimeclasses", "", wanted).await?;
     found
         .and_then(|class| class.value())
         .ok_or_else(|| attributes.forbidden(format!("pod rejected: RuntimeClass {wanted:?} not found")))

@@ -113,7 +113,10 @@ impl Plugin for ServiceAccount {
             found.map(|(_, what)| format!("a mirror pod may not {what}"))
         } else {
             let name = text(spec, "serviceAccountName");
-            let account = handles.lister.lookup("", "serviceaccounts", attributes.namespace, name).await?;
+            let account = handles
+                .lister
+                .get_cached_or_latest("", "serviceaccounts", attributes.namespace, name)
+                .await?;
             let strict = account.filter(|account| ENFORCE_FINDER.find(account.json()).is_some());
             strict
                 .and_then(|account| account.value())
@@ -189,7 +192,9 @@ async fn find_account(namespace: &str, name: &str, handles: &Handles) -> Result<
         if attempt > 0 {
             tokio::time::sleep(Duration::from_millis(DEFAULT_RETRY_DELAY_MS)).await;
         }
-        if let Some(account) = handles.lister.lookup("", "serviceaccounts", namespace, name).await? {
+        if let Some(account) =
+            handles.lister.get_cached_or_latest("", "serviceaccounts", namespace, name).await?
+        {
             if POD_FIELD_FINDERS.iter().all(|finder| finder.find(account.json()).is_none()) {
                 return Ok(Some(Account::default()));
             }

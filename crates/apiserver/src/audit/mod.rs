@@ -202,7 +202,7 @@ impl AuditState {
         }
         let mut event = self.event.clone();
         event["stage"] = json!(stage.as_str());
-        event["stageTimestamp"] = json!(time::micros(Timestamp::now()));
+        event["stageTimestamp"] = json!(time::format_micros(Timestamp::now()));
         if let Some(code) = code {
             event["responseStatus"] = json!({ "metadata": {}, "code": code.as_u16() });
         }
@@ -239,7 +239,7 @@ fn base_event(state: &AuditState, parts: &Parts, info: &RequestInfo, user: &User
         "requestURI": parts.uri.path_and_query().map(ToString::to_string),
         "verb": info.verb.as_str(),
         "user": actor,
-        "requestReceivedTimestamp": time::micros(state.received),
+        "requestReceivedTimestamp": time::format_micros(state.received),
     });
     if actor != user {
         event["impersonatedUser"] = json!(user);

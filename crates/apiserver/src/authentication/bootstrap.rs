@@ -59,7 +59,7 @@ pub(super) async fn authenticate(
     secret: &str,
 ) -> Result<UserInfo, BootstrapTokenError> {
     let name = format!("bootstrap-token-{id}");
-    let at = ResourcePath::core("secrets").within("kube-system").named(&name);
+    let at = ResourcePath::core("secrets").in_namespace("kube-system").named(&name);
     let stored = loopback::get(registry, at).await?;
     check(&stored, id, secret, Timestamp::now())
 }

@@ -180,7 +180,7 @@ mod tests {
         index.set_role(None, "r", vec![rule]);
         let subject = Subject { kind: "User".into(), name: "bob".into(), namespace: None };
         index.set_binding(None, "b", &[subject], &RoleRef { kind: "ClusterRole".into(), name: "r".into() });
-        let authorizer = Authorizer::with(index);
+        let authorizer = Authorizer::from_index(index);
         let code = |list: &[_]| {
             let bob = UserInfo::new("bob", ["x"]);
             let outcome = apply(bob, &headers(list), &authorizer).now_or_never().unwrap();

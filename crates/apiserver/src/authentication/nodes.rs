@@ -65,7 +65,7 @@ impl BoundNode {
     /// # Errors
     /// 401 if it does not, or the store's error if the read fails.
     pub(crate) async fn check(&self, lister: &Lister) -> Result<(), Status> {
-        let Some(cached) = lister.lookup("", "nodes", "", self.name()).await? else {
+        let Some(cached) = lister.get_cached_or_latest("", "nodes", "", self.name()).await? else {
             return Err(Status::unauthorized());
         };
         if self.matches(&cached) {

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use coracle_api::user::UserInfo;
-use coracle_machinery::cel::{Budget, CelValue, Program, Type, dynamic};
-use coracle_pki::tokens::ForeignKeys;
+use coracle_machinery::cel::{Budget, CelValue, Program, Type, from_json};
+use coracle_pki::tokens::OidcKeys;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -212,7 +212,7 @@ pub(super) struct Issuer {
 
 #[derive(Default)]
 struct Keys {
-    jwks: Option<ForeignKeys>,
+    jwks: Option<OidcKeys>,
     fetched_at: Option<Instant>,
 }
 
@@ -306,7 +306,7 @@ impl Issuer {
         }
     }
 
-    async fn fetch_keys(&self, outbound: &Outbound) -> Result<ForeignKeys, IssuerTokenError> {
+    async fn fetch_keys(&self, outbound: &Outbound) -> Result<OidcKeys, IssuerTokenError> {
         let discovery = outbound.get(&self.server, &self.discovery, FETCH_TIMEOUT).await?;
         let config = |key: &str| discovery.get(key).and_then(Value::as_str).unwrap_or_default();
         if config("issuer") != self.url() {
@@ -314,7 +314,7 @@ impl Issuer {
             return Err(IssuerTokenError::IssuerMismatch { reported: config, url });
         }
         let (server, path) = Server::from_url(config("jwks_uri"), self.server.ca_pem.clone())?;
-        Ok(ForeignKeys::parse(&outbound.get(&server, &path, FETCH_TIMEOUT).await?)?)
+        Ok(OidcKeys::parse(&outbound.get(&server, &path, FETCH_TIMEOUT).await?)?)
     }
 
     /// The values of a claim or expression, with their prefix.
@@ -332,7 +332,7 @@ impl Issuer {
         let program = self.programs.iter().find(|(known, _)| known == source);
         let (_, program) = program.ok_or_else(|| failed("the expression was not compiled".to_owned()))?;
         let outcome =
-            program.evaluate(&[(variable, dynamic(value))], &[(variable, value)], &mut Budget::default());
+            program.evaluate(&[(variable, from_json(value))], &[(variable, value)], &mut Budget::default());
         outcome.map_err(failed)
     }
 }

@@ -6,7 +6,7 @@ use coracle_api::meta;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_pki::tokens::{
-    BoundObject, Claims, LEGACY_ISSUER, LegacyClaims, Signer, Verifier, claimed_issuer,
+    BoundObject, Claims, LEGACY_ISSUER, LegacyClaims, Signer, Verifier, unverified_issuer,
 };
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
@@ -76,7 +76,7 @@ impl ServiceAccountTokens {
     /// # Errors
     /// Why it is refused, for the log.
     pub(super) async fn authenticate(&self, token: &str) -> Result<UserInfo, AccountTokenError> {
-        if claimed_issuer(token).as_deref() == Some(LEGACY_ISSUER) {
+        if unverified_issuer(token).as_deref() == Some(LEGACY_ISSUER) {
             return self.authenticate_legacy(token).await;
         }
         let audience = self.signer.issuer().to_owned();
@@ -92,7 +92,7 @@ impl ServiceAccountTokens {
         let now_s = Timestamp::now().as_second();
         let claims = self.verifier.verify(token, audiences, now_s)?;
         let bound = &claims.kubernetes;
-        let within = |plural| ResourcePath::core(plural).within(&bound.namespace);
+        let within = |plural| ResourcePath::core(plural).in_namespace(&bound.namespace);
         self.check_bound_object(within("serviceaccounts"), &bound.serviceaccount, now_s).await?;
         if let Some(pod) = &bound.pod {
             self.check_bound_object(within("pods"), pod, now_s).await?;
@@ -109,7 +109,7 @@ impl ServiceAccountTokens {
     /// Authenticates a legacy token, which its Secret must still contain.
     async fn authenticate_legacy(&self, token: &str) -> Result<UserInfo, AccountTokenError> {
         let claims = self.verifier.verify_legacy(token)?;
-        let within = |plural| ResourcePath::core(plural).within(&claims.namespace);
+        let within = |plural| ResourcePath::core(plural).in_namespace(&claims.namespace);
         let secret = loopback::get(&self.registry, within("secrets").named(&claims.secret)).await;
         let secret = secret.map_err(|_| LegacyTokenError::Invalidated)?;
         let account = loopback::get(&self.registry, within("serviceaccounts").named(&claims.account)).await?;
@@ -133,8 +133,9 @@ impl ServiceAccountTokens {
         secret["metadata"]["labels"][LAST_USED] = day(now).into();
         let registry = self.registry.clone();
         tokio::spawn(async move {
-            let path =
-                ResourcePath::core("secrets").within(meta::namespace(&secret)).named(meta::name(&secret));
+            let path = ResourcePath::core("secrets")
+                .in_namespace(meta::namespace(&secret))
+                .named(meta::name(&secret));
             // On a conflict, the next use tries again.
             if let Err(status) = loopback::update(&registry, path, &secret).await {
                 tracing::debug!(%status, "the use of a token was not noted");

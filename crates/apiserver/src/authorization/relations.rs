@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use coracle_api::meta;
 use coracle_machinery::managed;
-use coracle_plan::node_access::{refers, scheduled_images, volume_refers};
+use coracle_plan::node_access::{pod_refers_to, scheduled_images, volume_uses_secret};
 use coracle_plan::storage::local_path;
 use memchr::memmem;
 use serde_json::Value;
@@ -38,7 +38,7 @@ impl NodeRelations {
                 || plural == "persistentvolumeclaims" || memmem::find(pod.json(), name.as_bytes()).is_some();
             (plural == "serviceaccounts" && pod.attributes.field("spec.serviceAccountName") == Some(name))
                 || may_refer()
-                    && managed::parse_stored(pod.json()).is_ok_and(|pod| refers(&pod, plural, name))
+                    && managed::parse_stored(pod.json()).is_ok_and(|pod| pod_refers_to(&pod, plural, name))
         })
     }
 
@@ -78,7 +78,7 @@ impl NodeRelations {
         let names = |volume: &&Arc<Object>| memmem::find(volume.json(), secret.as_bytes()).is_some();
         let volumes = self.volumes(&KeyScope::All);
         let mut volumes = volumes.iter().filter(names).filter_map(|volume| volume.value());
-        volumes.any(|volume| volume_refers(&volume, namespace, secret) && self.is_claimed(node, &volume))
+        volumes.any(|volume| volume_uses_secret(&volume, namespace, secret) && self.is_claimed(node, &volume))
     }
 
     /// Whether a pod on `node` refers to the claim that a volume is bound to.

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::aggregator::{Extension, Extensions};
-use crate::endpoints::negotiate::{self, accepted};
+use crate::endpoints::negotiate::{self, accept_clauses};
 use crate::endpoints::respond;
 use crate::request::{Encoding, RequestInfo};
 use crate::resources::ResourceIndex;
@@ -231,7 +231,7 @@ pub(crate) fn not_modified(headers: &HeaderMap, etag: &HeaderValue) -> bool {
 
 /// Negotiates the aggregated version and encoding; `None` for legacy discovery.
 fn negotiate_aggregated(headers: &HeaderMap) -> Option<(AggregatedVersion, Encoding)> {
-    for clause in accepted(headers) {
+    for clause in accept_clauses(headers) {
         let encoding = match clause.media_type {
             "application/json" | "*/*" => Some(Encoding::Json),
             protobuf::MEDIA_TYPE => Some(Encoding::Protobuf),

@@ -54,7 +54,7 @@ impl<'a> Clause<'a> {
 }
 
 /// The clauses of all `Accept` headers, best first. An empty list accepts anything.
-pub(crate) fn accepted(headers: &HeaderMap) -> Vec<Clause<'_>> {
+pub(crate) fn accept_clauses(headers: &HeaderMap) -> Vec<Clause<'_>> {
     let mut clauses: Vec<Clause<'_>> = headers
         .get_all(ACCEPT)
         .iter()
@@ -88,7 +88,7 @@ pub(crate) fn resource_format(
     info: &RequestInfo,
     representations: Representations,
 ) -> Result<ObjectFormat, Status> {
-    let clauses = accepted(headers);
+    let clauses = accept_clauses(headers);
     let mut format = ObjectFormat::default();
     if !clauses.is_empty() {
         let found = clauses.iter().find_map(|clause| Some((clause, clause_format(clause, representations)?)));
@@ -112,7 +112,7 @@ pub(crate) fn resource_format(
 /// # Errors
 /// 406 when none is accepted.
 pub(crate) fn plain_format(headers: &HeaderMap, query: &Query) -> Result<ObjectFormat, Status> {
-    let clauses = accepted(headers);
+    let clauses = accept_clauses(headers);
     let pretty = query.flag("pretty") == Some(true);
     if clauses.is_empty() {
         return Ok(ObjectFormat { pretty, ..ObjectFormat::default() });
@@ -127,7 +127,7 @@ pub(crate) fn plain_format(headers: &HeaderMap, query: &Query) -> Result<ObjectF
 
 /// Negotiates the format of an error `Status`, falling back to JSON.
 pub(crate) fn error_format(headers: &HeaderMap) -> ObjectFormat {
-    let encoding = accepted(headers)
+    let encoding = accept_clauses(headers)
         .iter()
         .filter(|clause| clause.parameter("as").is_none())
         .find_map(|clause| encoding(clause.media_type))

@@ -30,7 +30,7 @@ use sha2::{Digest, Sha256};
 
 use crate::aggregator::Extensions;
 use crate::endpoints::discovery::{Catalog, etag, groups, not_modified};
-use crate::endpoints::negotiate::accepted;
+use crate::endpoints::negotiate::accept_clauses;
 use crate::endpoints::respond;
 use crate::loopback::{self, ResourcePath};
 use crate::registry::Registry;
@@ -47,7 +47,7 @@ enum V2Encoding {
 impl V2Encoding {
     /// The client's preferred encoding; `None` if it accepts neither.
     fn negotiate(headers: &HeaderMap) -> Option<Self> {
-        let clauses = accepted(headers);
+        let clauses = accept_clauses(headers);
         if clauses.is_empty() {
             return Some(Self::Json);
         }
@@ -201,7 +201,7 @@ async fn source(registry: &Registry, index: &ResourceIndex, group: &str, version
         .collect();
     let mut custom = HashMap::new();
     for row in rows.iter().filter(|row| row.is_custom()) {
-        let name = row.resource.qualified();
+        let name = row.resource.qualified_name();
         let at = ResourcePath::v1("apiextensions.k8s.io", "customresourcedefinitions").named(&name);
         match loopback::get(registry, at).await {
             Ok(definition) => {
@@ -263,13 +263,13 @@ fn hash_of_rows<'a>(rows: impl Iterator<Item = &'a Arc<ResourceRow>>) -> String 
         hash.update(format!("{}/{}", resource.group, resource.version));
         hash.update(format!("{:?}{:?}", resource.kind, resource.verbs));
         hash.update(row.schema_digest().unwrap_or(&[0; 32]));
-        hash.update(format!("{:?}{:?}", resource.list_kind, row.field_names()));
+        hash.update(format!("{:?}{:?}", resource.list_kind, row.selectable_field_names()));
     }
     hex::encode_upper(hash.finalize())
 }
 
 fn accepts_json(headers: &HeaderMap) -> bool {
-    let clauses = accepted(headers);
+    let clauses = accept_clauses(headers);
     clauses.is_empty()
         || clauses.iter().any(|c| matches!(c.media_type, "application/json" | "application/*" | "*/*"))
 }

@@ -104,14 +104,14 @@ pub(crate) fn reply(reply: Reply, format: ObjectFormat, compress: Compress) -> R
                     Err(error) => self::status(&Status::internal(error), ObjectFormat::default()),
                 }
             };
-            warn(&mut response, &warnings);
+            add_warning_headers(&mut response, &warnings);
             response
         }
         Reply::Watch { frames, warnings } => {
             let mut response = Response::new(Body::from_stream(frames.map(Ok::<_, Infallible>)));
             let media_type = HeaderValue::from_static(format.encoding.stream_media_type());
             response.headers_mut().insert(CONTENT_TYPE, media_type);
-            warn(&mut response, &warnings);
+            add_warning_headers(&mut response, &warnings);
             response
         }
     }
@@ -167,7 +167,7 @@ fn gzip(chunks: Vec<Bytes>) -> Body {
 }
 
 /// Adds `Warning: 299` headers (RFC 7234 section 5.5) as kubectl prints them.
-pub(crate) fn warn<W: AsRef<str>>(response: &mut Response<Body>, warnings: &[W]) {
+pub(crate) fn add_warning_headers<W: AsRef<str>>(response: &mut Response<Body>, warnings: &[W]) {
     let mut total = 0;
     for warning in warnings.iter().map(AsRef::as_ref) {
         let mut quoted = String::with_capacity(warning.len() + 8);
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn warnings_are_quoted_and_bounded() {
         let mut response = Response::new(Body::empty());
-        warn(&mut response, &["say \"x\"\n".to_owned(), "y".repeat(WARNING_BYTES_MAX * 2)]);
+        add_warning_headers(&mut response, &["say \"x\"\n".to_owned(), "y".repeat(WARNING_BYTES_MAX * 2)]);
         let all: Vec<_> = response.headers().get_all("warning").iter().collect();
         assert_eq!(all[0], "299 - \"say \\\"x\\\"\"");
         assert!(all[1].len() < WARNING_BYTES_MAX + 20);

@@ -30,7 +30,7 @@ use crate::endpoints::respond;
 use crate::registry::Registry;
 use crate::request::{Call, RequestInfo, Verb, body_format};
 
-pub(crate) use log::container as container_of;
+pub(crate) use log::resolve_container as container_of;
 
 const AUTHENTICATION: &str = "authentication.k8s.io";
 const AUTHORIZATION: &str = "authorization.k8s.io";
@@ -141,7 +141,7 @@ impl VirtualResources {
         }
         set_managed_fields(call, sent.value, &mut value);
         let mut response = respond::object(StatusCode::CREATED, &value, call.format);
-        respond::warn(&mut response, &sent.warnings);
+        respond::add_warning_headers(&mut response, &sent.warnings);
         Ok(response)
     }
 
@@ -173,7 +173,7 @@ fn set_managed_fields(call: &Call, mut object: Value, response: &mut Value) {
     if NON_ECHOING_KINDS.contains(&kind) {
         return;
     }
-    let Some(schema) = schema::builtin(&Resource::definition(group, version, kind)) else { return };
+    let Some(schema) = schema::builtin(&Resource::definition_name(group, version, kind)) else { return };
     defaults::apply(&mut object, schema);
     kinds::rules(group, kind).default(&mut object);
     let writer = Writer {
@@ -197,7 +197,7 @@ fn set_managed_fields(call: &Call, mut object: Value, response: &mut Value) {
 /// # Errors
 /// 415 for an unsupported media type, or the decoder's error.
 fn decode_body(call: &Call, group: &'static str, kind: &'static str) -> Result<Decoded, Status> {
-    let definition = Resource::definition(group, "v1", kind);
+    let definition = Resource::definition_name(group, "v1", kind);
     let schema = schema::builtin(&definition)
         .ok_or_else(|| Status::internal(format_args!("there is no schema called {definition}")))?;
     let format = body_format(call.content_type.as_deref())?;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::registry::services::Reservation;
 use crate::registry::strategy::Strategy;
-use crate::registry::{Registry, StartError, fields, metadata};
+use crate::registry::{Registry, StartError, managed_fields, metadata};
 use crate::request;
 use crate::resources::InternalObject;
 use crate::storage::key::prefix;
@@ -64,7 +64,7 @@ impl Strategy for IpAddressStrategy {
         let Ok(services) = registry.0.lister.list("", "services").await else { return Ok(None) };
         let mut all = services.iter().filter_map(|object| object.value());
         let is_taken = all.any(|service| registry.0.services.addresses_of(&service).contains(&address));
-        Ok((!is_taken).then(|| registry.0.services.free_address(address)))
+        Ok((!is_taken).then(|| registry.0.services.release_on_commit(address)))
     }
 
     /// A new object claims its address, so that no Service gets it.
@@ -79,7 +79,7 @@ impl Strategy for IpAddressStrategy {
             && let Some(address) = new.and_then(|new| meta::name(new).parse::<Ipv4Addr>().ok())
             && let Some(claim) = registry.0.services.claim_key(address)
         {
-            transaction.claim(claim, key_of(address).bytes());
+            transaction.add_put_if_absent(claim, key_of(address).bytes());
         }
         Ok(())
     }
@@ -90,7 +90,7 @@ impl Registry {
     ///
     /// # Errors
     /// 500 if an IPAddress cannot be built, which should not happen.
-    pub(super) fn mirror_addresses(
+    pub(super) fn add_ip_address_writes(
         &self,
         old: Option<&Value>,
         new: Option<&Value>,
@@ -101,11 +101,11 @@ impl Registry {
         };
         let (held, desired) = (of(old), of(new));
         for gone in held.difference(&desired) {
-            transaction.release(key_of(*gone).bytes());
+            transaction.add_delete(key_of(*gone).bytes());
         }
         for made in desired.difference(&held) {
             let Some(service) = new else { continue };
-            transaction.write(key_of(*made).bytes(), self.address_object(*made, service)?);
+            transaction.add_put(key_of(*made).bytes(), self.address_object(*made, service)?);
         }
         Ok(())
     }
@@ -127,11 +127,11 @@ impl Registry {
             },
             "spec": { "parentRef": parent },
         }));
-        fields::track(row, &fields::writer(row, request::MANAGER, ""), None, &mut object)?;
-        let managed_fields = fields::take(&mut object);
-        kinds::create(row.rules, row.internal_schema()?, &mut object);
+        managed_fields::track(row, &managed_fields::writer(row, request::MANAGER, ""), None, &mut object)?;
+        let managed_fields = managed_fields::take(&mut object);
+        kinds::prepare_create(row.rules, row.internal_schema()?, &mut object);
         metadata::init_system_fields(&mut object, "", crate::clock::now());
-        fields::put(&mut object, managed_fields);
+        managed_fields::put(&mut object, managed_fields);
         row.stored.seal(&key_of(address).bytes(), &row.encode(&object)?)
     }
 
@@ -140,7 +140,7 @@ impl Registry {
     ///
     /// # Errors
     /// [`StartError`] if the store fails.
-    pub(super) async fn load_addresses(&self) -> Result<(), StartError> {
+    pub(super) async fn repair_ip_addresses(&self) -> Result<(), StartError> {
         let mut owners: BTreeMap<Ipv4Addr, Value> = BTreeMap::new();
         for service in self.load_cached("", "services").await?.iter().filter_map(|object| object.value()) {
             for address in self.0.services.addresses_of(&service) {
@@ -161,7 +161,7 @@ impl Registry {
             let manager = meta::labels(&value).and_then(|labels| labels.get(MANAGER_LABEL));
             if manager.and_then(Value::as_str) == Some(MANAGER) {
                 let key = key_of(address).bytes();
-                Transaction::default().delete(kv, key, object.revision).await.map_err(store_error)?;
+                Transaction::default().commit_delete(kv, key, object.revision).await.map_err(store_error)?;
             } else if let Some(claim) = self.0.services.claim_key(address) {
                 let owner = key_of(address).bytes();
                 storage::put(kv, claim, 0, owner).await.map_err(store_error)?;
@@ -182,7 +182,7 @@ impl Registry {
     /// Loads a resource's watch cache and returns its objects.
     async fn load_cached(&self, group: &str, plural: &str) -> Result<Vec<Arc<Object>>, StartError> {
         let index = self.resources();
-        let Some(row) = index.find_stored(group, plural) else { return Ok(Vec::new()) };
+        let Some(row) = index.find_storage_version(group, plural) else { return Ok(Vec::new()) };
         let cache = self.0.storage.caches.get_or_load(&row.stored).await;
         let cache = cache.map_err(|source| StartError::Store { what: "addresses", source })?;
         Ok(cache.snapshot(&KeyScope::All, None).objects)

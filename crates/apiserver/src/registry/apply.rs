@@ -10,8 +10,8 @@ use coracle_machinery::decode::{self, FieldValidation};
 use coracle_machinery::managed;
 use serde_json::{Map, Value};
 
-use crate::registry::fields::{self, FieldTracking};
 use crate::registry::guaranteed_update::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
+use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::read::{namespace_of, object_key};
 use crate::registry::{Registry, Reply, bodies, render};
 use crate::request::Call;
@@ -87,15 +87,15 @@ struct ApplyObject<'a> {
 impl ApplyObject<'_> {
     /// Merges the configuration into `stored`. The result is canonical and has its `managedFields`.
     fn merge(&self, stored: Option<&Value>) -> Result<Value, Status> {
-        let writer = fields::writer(self.row, self.manager, self.part.as_str());
+        let writer = managed_fields::writer(self.row, self.manager, self.part.as_str());
         let mut object =
             managed::apply(stored, &self.configuration.value, self.schema, &self.gvk, &writer, self.force)?;
-        let managers = fields::take(&mut object);
+        let managers = managed_fields::take(&mut object);
         // Unknown fields were refused; this drops nulls and makes values canonical.
-        decode::merged(&mut object, self.schema)
+        decode::check_merged(&mut object, self.schema)
             .map_err(|message| managed::conversion_failure(&object, &message))?;
         self.configuration.check_strict()?;
-        fields::put(&mut object, managers);
+        managed_fields::put(&mut object, managers);
         bodies::ensure_namespace(&mut object, self.namespace)?;
         bodies::check_name(&object, self.name)?;
         Ok(object)

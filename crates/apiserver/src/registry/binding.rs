@@ -98,7 +98,7 @@ impl Registry {
         subresource: &Subresource,
         call: &Call,
     ) -> Result<Reply, Status> {
-        let Decoded { value: mut binding, warnings } = bodies::subresource(row, subresource, call)?;
+        let Decoded { value: mut binding, warnings } = bodies::decode_subresource(row, subresource, call)?;
         let namespace = call.info.namespace.as_deref().unwrap_or_default();
         let body_name = meta::name(&binding).to_owned();
         let name = call.info.name.as_deref().unwrap_or(&body_name);
@@ -134,8 +134,8 @@ fn check_target(binding: &Value) -> Result<(), Status> {
     }
     match errors.as_slice() {
         [] => Ok(()),
-        [one] => Err(failure::without_reason(one.as_str())),
-        all => Err(failure::without_reason(format!("[{}]", all.join(", ")))),
+        [one] => Err(failure::internal_without_reason(one.as_str())),
+        all => Err(failure::internal_without_reason(format!("[{}]", all.join(", ")))),
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) fn format(call: &Call) -> Result<Format, Status> {
 ///
 /// # Errors
 /// 415, and 400 for bodies that do not parse, do not fit the schema or are of another kind.
-pub(super) fn object(row: &ResourceRow, call: &Call) -> Result<Decoded, Status> {
+pub(super) fn decode_object(row: &ResourceRow, call: &Call) -> Result<Decoded, Status> {
     let schema = row.schema.get()?;
     let mut decoded = decode::object(&call.body, format(call)?, schema, call.field_validation)?;
     if row.is_custom() {
@@ -54,8 +54,8 @@ fn check_custom_type(row: &ResourceRow, object: &Value) -> Result<(), Status> {
 /// Decodes the body of a subresource that has its own kind.
 ///
 /// # Errors
-/// Same as [`object`].
-pub(super) fn subresource(
+/// Same as [`decode_object`].
+pub(super) fn decode_subresource(
     row: &ResourceRow,
     subresource: &Subresource,
     call: &Call,

@@ -30,13 +30,17 @@ impl Strategy for ComponentStatusStrategy {
         _: Option<&'a Subresource>,
         call: &'a Call,
     ) -> Option<BoxFuture<'a, Result<Reply, Status>>> {
-        Some(Box::pin(registry.components(row, call)))
+        Some(Box::pin(registry.get_component_statuses(row, call)))
     }
 }
 
 impl Registry {
     /// GET of all components, or of one.
-    pub(super) async fn components(&self, row: &ResourceRow, call: &Call) -> Result<Reply, Status> {
+    pub(super) async fn get_component_statuses(
+        &self,
+        row: &ResourceRow,
+        call: &Call,
+    ) -> Result<Reply, Status> {
         let shape = call.format.shape;
         if let Some(name) = call.info.name.as_deref() {
             let all = self.component_statuses().await;
@@ -55,7 +59,11 @@ impl Registry {
     async fn component_statuses(&self) -> Vec<Value> {
         let mut all = Vec::new();
         for (name, lease) in ELECTED {
-            let lease = self.0.lister.lookup("coordination.k8s.io", "leases", "kube-system", lease).await;
+            let lease = self
+                .0
+                .lister
+                .get_cached_or_latest("coordination.k8s.io", "leases", "kube-system", lease)
+                .await;
             let lease = lease.ok().flatten().and_then(|lease| lease.value());
             let has_leader = lease.is_some_and(|lease| is_held(&lease, Timestamp::now()));
             all.push(component(name, (!has_leader).then(|| "nobody leads".to_owned())));

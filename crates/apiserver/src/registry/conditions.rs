@@ -12,7 +12,7 @@ pub(super) fn set_condition(object: &mut Value, mut condition: Value, now: Times
         *conditions = json!([]);
     }
     let Some(list) = conditions.as_array_mut() else { return };
-    condition["lastTransitionTime"] = json!(time::seconds(now));
+    condition["lastTransitionTime"] = json!(time::format_seconds(now));
     match list.iter_mut().find(|other| text(other, "type") == text(&condition, "type")) {
         Some(other) => {
             if text(other, "status") == text(&condition, "status")

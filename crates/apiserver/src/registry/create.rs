@@ -9,8 +9,8 @@ use coracle_machinery::{defaults, kinds};
 use serde_json::{Value, json};
 
 use crate::admission::{AdmissionOutput, Attributes, Operation};
-use crate::registry::fields::{self, FieldTracking};
 use crate::registry::guaranteed_update::ObjectPart;
+use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::rights::WriteRequest;
 use crate::registry::services::Reservation;
 use crate::registry::{Registry, Reply, bodies, custom, metadata, render, strategy};
@@ -32,7 +32,7 @@ impl Registry {
             (true, None) => return Err(Status::method_unknown()),
             (false, Some(_)) => return Err(failure::resource_not_found()),
         };
-        let decoded = bodies::object(row, call)?;
+        let decoded = bodies::decode_object(row, call)?;
         let managers = FieldTracking::Track(&call.field_manager);
         let (body, mut warnings) =
             self.create_object(row, call, namespace, ServedObject(decoded.value), managers).await?;
@@ -62,14 +62,14 @@ impl Registry {
         bodies::ensure_namespace(&mut object, namespace)?;
         let version = meta::resource_version(&object);
         if !matches!(version, "" | "0") && !call.dry_run {
-            return Err(failure::without_reason(
+            return Err(failure::internal_without_reason(
                 "resourceVersion should not be set on objects to be created",
             ));
         }
         let prefix = meta::generate_name(&object).to_owned();
         let generated = meta::name(&object).is_empty() && !prefix.is_empty();
         let mut attempts = if generated { NAME_ATTEMPTS_MAX } else { 1 };
-        let strategy = strategy::of(&row.stored).strategy;
+        let strategy = strategy::settings_of(&row.stored).strategy;
         let may_conflict = strategy.may_conflict() || self.has_quotas(namespace).await?;
         let mut retries = if may_conflict { CONFLICT_RETRIES_MAX } else { 0 };
         loop {
@@ -110,9 +110,9 @@ impl Registry {
         defaults::apply(&mut object, schema);
         row.rules.default(&mut object);
         if let FieldTracking::Track(manager) = managers {
-            fields::track(row, &fields::writer(row, manager, ""), None, &mut object)?;
+            managed_fields::track(row, &managed_fields::writer(row, manager, ""), None, &mut object)?;
         }
-        let managers = fields::take(&mut object);
+        let managers = managed_fields::take(&mut object);
         let (given, prefix) = (meta::name(&object).to_owned(), meta::generate_name(&object).to_owned());
         let options = call.write_options();
         let mut attributes = Attributes {
@@ -137,13 +137,13 @@ impl Registry {
         if given.is_empty() {
             attributes.name = &name;
         }
-        kinds::create(row.rules, schema, &mut object);
+        kinds::prepare_create(row.rules, schema, &mut object);
         metadata::init_system_fields(&mut object, namespace, crate::clock::now());
         row.rules.derive_from_identity(&mut object);
         if row.is_custom() {
             custom::prepare_create(row, &mut object);
         }
-        let strategy = strategy::of(&row.stored).strategy;
+        let strategy = strategy::settings_of(&row.stored).strategy;
         strategy.prepare_for_create(&mut object, &call.user);
         let mut warnings = dedup_owner_references(&mut object);
         let reservation = strategy.reserve(self, None, Some(&mut object.0), call.dry_run).await?;
@@ -173,7 +173,7 @@ impl Registry {
             // The client's status was dropped; restore its defaults, which every read would show.
             defaults::apply(&mut object, schema);
         }
-        fields::put(&mut object, managers);
+        managed_fields::put(&mut object, managers);
         Ok((object, warnings, reservation))
     }
 
@@ -188,7 +188,7 @@ impl Registry {
     ) -> Result<CreateOutcome, Status> {
         let key = row.key(namespace, meta::name(&object))?;
         let stored = row.encode(&object)?;
-        let strategy = strategy::of(&row.stored).strategy;
+        let strategy = strategy::settings_of(&row.stored).strategy;
         let mut transaction = Transaction::default();
         if let Some(reservation) = &reservation {
             reservation.add_to(&mut transaction, &key.bytes());
@@ -204,7 +204,7 @@ impl Registry {
             });
         }
         strategy.extend_transaction(self, None, Some(&object.0), &mut transaction)?;
-        match self.put(row, key.bytes(), 0, &stored, transaction).await? {
+        match self.put_if_unchanged(row, key.bytes(), 0, &stored, transaction).await? {
             TxnOutcome::Committed(revision) => {
                 if let Some(reservation) = reservation {
                     reservation.commit();
@@ -228,7 +228,7 @@ impl Registry {
     }
 
     /// Writes an object with `transaction` if its mod revision is `expected`. Kinds with a TTL get a lease.
-    pub(super) async fn put(
+    pub(super) async fn put_if_unchanged(
         &self,
         row: &ResourceRow,
         key: bytes::Bytes,
@@ -237,17 +237,17 @@ impl Registry {
         transaction: Transaction,
     ) -> Result<TxnOutcome, Status> {
         let (kv, value) = (&*self.0.storage.kv, row.stored.seal(&key, stored)?);
-        if !strategy::of(&row.stored).has_ttl {
-            let written = transaction.put(kv, key, expected, value, 0).await?;
+        if !strategy::settings_of(&row.stored).has_ttl {
+            let written = transaction.commit_put(kv, key, expected, value, 0).await?;
             self.wait_until_cached(row, &written).await;
             return Ok(written);
         }
         let lease = self.0.event_leases.lease(kv).await?;
-        match transaction.clone().put(kv, key.clone(), expected, value.clone(), lease).await {
+        match transaction.clone().commit_put(kv, key.clone(), expected, value.clone(), lease).await {
             Err(StorageError::Store(coracle_store::Error::LeaseNotFound)) => {
                 self.0.event_leases.forget(lease).await;
                 let lease = self.0.event_leases.lease(kv).await?;
-                Ok(transaction.put(kv, key, expected, value, lease).await?)
+                Ok(transaction.commit_put(kv, key, expected, value, lease).await?)
             }
             other => Ok(other?),
         }

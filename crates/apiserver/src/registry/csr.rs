@@ -67,7 +67,7 @@ fn prepare_approval(new: &mut Value, old: &Value) {
 
 /// Fills in missing condition timestamps. An unchanged status keeps its old `lastTransitionTime`.
 fn set_condition_times(new: &mut Value, old: &Value) {
-    let now = time::seconds(crate::clock::now());
+    let now = time::format_seconds(crate::clock::now());
     let conditions = new.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
     for condition in conditions.into_iter().flatten().filter_map(Value::as_object_mut) {
         let absent =

@@ -23,7 +23,7 @@ use crate::registry::conditions::set_condition;
 use crate::registry::delete::DeleteAction;
 use crate::registry::options::DeleteOptions;
 use crate::registry::strategy::Strategy;
-use crate::registry::{Registry, StartError, fields};
+use crate::registry::{Registry, StartError, managed_fields};
 use crate::request::{MANAGER, loopback_user};
 use crate::resources::{ResourceIndex, ResourceRow};
 use crate::storage::{self, Codec as _, KeyScope, ObjectKey, StorageError, Transaction, TxnOutcome};
@@ -59,14 +59,14 @@ impl Strategy for DefinitionStrategy {
             return None;
         }
         hold_for_cleanup(definition, now);
-        meta::set(definition, "deletionTimestamp", time::seconds(now));
+        meta::set(definition, "deletionTimestamp", time::format_seconds(now));
         Some(DeleteAction::Mark(definition.take()))
     }
 }
 
 /// Sets a new custom object's generation, and drops its status if that is a subresource.
 pub(super) fn prepare_create(row: &ResourceRow, object: &mut Value) {
-    if row.has_status()
+    if row.has_status_subresource()
         && let Some(object) = object.as_object_mut()
     {
         object.remove("status");
@@ -76,7 +76,7 @@ pub(super) fn prepare_create(row: &ResourceRow, object: &mut Value) {
 
 /// Preserves the status if it is a subresource, and bumps the generation on a change.
 pub(super) fn prepare_update(row: &ResourceRow, new: &mut Value, old: &Value) {
-    if row.has_status() {
+    if row.has_status_subresource() {
         preserve_field(new, old, "status");
     }
     if generation_fields(new).ne(generation_fields(old)) {
@@ -306,7 +306,12 @@ impl Registry {
         let is_established = accept_names(&mut synced, &index, crate::clock::now());
         if synced != before {
             if let Ok(schema) = row.schema.get() {
-                managed::update(Some(&before), &mut synced, schema, &fields::writer(row, MANAGER, "status"));
+                managed::update(
+                    Some(&before),
+                    &mut synced,
+                    schema,
+                    &managed_fields::writer(row, MANAGER, "status"),
+                );
             }
             definition["metadata"] = synced["metadata"].take();
             definition["status"] = synced["status"].take();
@@ -334,7 +339,7 @@ impl Registry {
     fn replace_rows(&self, definition: &str, rows: Vec<Arc<ResourceRow>>) {
         let index = self.resources();
         for old in index.crd_rows(definition) {
-            let same = rows.iter().any(|new| new.stored.is_same(&old.stored));
+            let same = rows.iter().any(|new| new.stored.has_same_storage(&old.stored));
             if !same {
                 self.0.storage.caches.invalidate(old.stored.path());
             }
@@ -407,7 +412,7 @@ impl Registry {
         let gone = left.is_empty();
         meta::set(&mut definition, "finalizers", if gone { Value::Null } else { json!(left) });
         let outcome = if gone {
-            Transaction::default().delete(kv, key.bytes(), found.mod_revision).await
+            Transaction::default().commit_delete(kv, key.bytes(), found.mod_revision).await
         } else {
             let value = row.stored.seal(&key.bytes(), &row.stored.encode(&definition))?;
             storage::put(kv, key.bytes(), found.mod_revision, value).await
@@ -495,7 +500,7 @@ fn accept_names(definition: &mut Value, index: &ResourceIndex, now: Timestamp) -
     }
     let was_established = condition(definition, "Established") == Some("True");
     let established = conflict.is_none() || was_established;
-    let approval = kinds::api_approval(definition);
+    let approval = kinds::api_approval_condition(definition);
     definition["status"]["acceptedNames"] = accepted;
     let mut set = |kind: &str, value: &str, reason: &str, message: &str| {
         let condition = json!({"type": kind, "status": value, "reason": reason, "message": message});
@@ -548,7 +553,7 @@ mod tests {
         assert!(accept_names(&mut definition, &index, Timestamp::UNIX_EPOCH));
         assert_eq!(condition(&definition, "Established"), Some("True"));
         let rows = rows_of(&definition, false, &Encryption::default(), registry.outbound());
-        assert!(rows[0].has_status() && rows[0].is_storage_version());
+        assert!(rows[0].has_status_subresource() && rows[0].is_storage_version());
 
         let index = index.with_definition("lamps.gold.test", rows);
         assert!(index.find("gold.test", "v1", "lamps").is_some());

@@ -38,7 +38,7 @@ impl Registry {
     pub(super) async fn delete(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
         let key = object_key(row, call)?;
         let options = DeleteOptions::from_call(call)?;
-        let settings = strategy::of(&row.stored);
+        let settings = strategy::settings_of(&row.stored);
         settings.strategy.check_delete(key.name())?;
         let deleted = self.delete_object(row, &key, &call.user, &options).await?;
         let mut warnings = settings.strategy.warnings_on_delete(&options);
@@ -99,9 +99,15 @@ impl Registry {
                             warnings,
                         });
                     }
-                    self.put(row, key.bytes(), current.mod_revision, &next, Transaction::default())
-                        .await?
-                        .into_deleted(next, false)
+                    self.put_if_unchanged(
+                        row,
+                        key.bytes(),
+                        current.mod_revision,
+                        &next,
+                        Transaction::default(),
+                    )
+                    .await?
+                    .into_deleted(next, false)
                 }
                 DeleteAction::Remove(last) => {
                     if options.dry_run {
@@ -114,7 +120,7 @@ impl Registry {
             match outcome {
                 Ok(deleted) => {
                     if !deleted.is_removed {
-                        strategy::of(&row.stored).strategy.after_write(self, key, None).await;
+                        strategy::settings_of(&row.stored).strategy.after_write(self, key, None).await;
                     }
                     return Ok(Deleted { warnings, ..deleted });
                 }
@@ -136,16 +142,16 @@ impl Registry {
     ) -> Result<Result<Deleted, Option<coracle_store::KeyValue>>, Status> {
         let encoded = row.stored.encode(last);
         // Watchers must see the grace period drop to zero before the object is deleted.
-        let strategy = strategy::of(&row.stored).strategy;
+        let strategy = strategy::settings_of(&row.stored).strategy;
         let is_graceful = strategy.grace_period_s(before, &DeleteOptions::default()).is_some();
         let writes_last_state = is_graceful && last != before;
         if writes_last_state {
-            match self.put(row, key.bytes(), expected, &encoded, Transaction::default()).await? {
+            match self.put_if_unchanged(row, key.bytes(), expected, &encoded, Transaction::default()).await? {
                 TxnOutcome::Committed(revision) => expected = revision,
                 TxnOutcome::Conflict(newer) => return Ok(Err(newer)),
             }
         }
-        match self.remove(row, key, expected, before).await? {
+        match self.delete_if_unchanged(row, key, expected, before).await? {
             // A kubelet saw the update and deleted the object first.
             TxnOutcome::Conflict(None) if writes_last_state => {
                 Ok(TxnOutcome::Committed(expected).into_deleted(encoded, true))
@@ -164,7 +170,7 @@ impl Registry {
         options: &DeleteOptions,
     ) -> Result<Vec<String>, Status> {
         let mut options_value = options.to_value();
-        if let Some(seconds) = strategy::of(&row.stored).strategy.grace_period_s(stored, options) {
+        if let Some(seconds) = strategy::settings_of(&row.stored).strategy.grace_period_s(stored, options) {
             options_value["gracePeriodSeconds"] = seconds.into();
         }
         meta::set(stored, "resourceVersion", revision.to_string());

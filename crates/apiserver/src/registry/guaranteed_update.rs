@@ -4,7 +4,7 @@
 //! new object, admit and validate it, then compare and swap. A conflict is retried against the newer object.
 //! Errors and no-ops computed from the cache are confirmed against the store before they are returned.
 
-mod revise;
+mod plan_update;
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use coracle_api::user::UserInfo;
 use coracle_store::KeyValue;
 use serde_json::Value;
 
-use crate::registry::fields::FieldTracking;
+use crate::registry::managed_fields::FieldTracking;
 use crate::registry::services::Reservation;
 use crate::registry::{Registry, strategy};
 use crate::request::{Call, Verb};
@@ -219,7 +219,7 @@ impl Registry {
             UpdateAction::Unchanged => Ok(Ok(current.body.clone())),
             UpdateAction::Write(value, reservation) => {
                 let stored = row.encode(&value)?;
-                let strategy = strategy::of(&row.stored).strategy;
+                let strategy = strategy::settings_of(&row.stored).strategy;
                 let (old, key) = (&current.value.0, target.key.bytes());
                 let mut transaction = Transaction::default();
                 if let Some(reservation) = &reservation {
@@ -237,9 +237,9 @@ impl Registry {
                     return Ok(Ok(stored.with_version(current.revision)));
                 }
                 strategy.extend_transaction(self, Some(old), Some(&value.0), &mut transaction)?;
-                let outcome = self.put(row, key, current.revision, &stored, transaction).await?;
+                let outcome = self.put_if_unchanged(row, key, current.revision, &stored, transaction).await?;
                 if let Some(reservation) = &reservation
-                    && outcome.is_conflict_elsewhere(current.revision)
+                    && outcome.is_conflict_on_other_key(current.revision)
                 {
                     reservation.refresh(&*self.0.storage.kv).await?;
                 }
@@ -260,7 +260,7 @@ impl Registry {
                 if target.dry_run {
                     return Ok(Ok(last.with_version(current.revision)));
                 }
-                match self.remove(row, target.key, current.revision, &current.value).await? {
+                match self.delete_if_unchanged(row, target.key, current.revision, &current.value).await? {
                     TxnOutcome::Conflict(found) => Ok(Err(found)),
                     TxnOutcome::Committed(revision) => Ok(Ok(last.with_version(revision))),
                 }
@@ -269,14 +269,14 @@ impl Registry {
     }
 
     /// Deletes an object if its mod revision is `expected`, and releases its allocations and quota.
-    pub(super) async fn remove(
+    pub(super) async fn delete_if_unchanged(
         &self,
         row: &ResourceRow,
         key: &ObjectKey,
         expected: i64,
         last: &Value,
     ) -> Result<TxnOutcome, Status> {
-        let strategy = strategy::of(&row.stored).strategy;
+        let strategy = strategy::settings_of(&row.stored).strategy;
         let mut transaction = Transaction::default();
         let reservation = strategy.reserve(self, Some(last), None, false).await?;
         if let Some(reservation) = &reservation {
@@ -284,7 +284,7 @@ impl Registry {
         }
         strategy.extend_transaction(self, Some(last), None, &mut transaction)?;
         let _quota_lock = self.charge_quotas(row, Some(last), None, &mut transaction).await?;
-        let outcome = transaction.delete(&*self.0.storage.kv, key.bytes(), expected).await?;
+        let outcome = transaction.commit_delete(&*self.0.storage.kv, key.bytes(), expected).await?;
         self.wait_until_cached(row, &outcome).await;
         if matches!(outcome, TxnOutcome::Committed(_)) {
             if let Some(reservation) = reservation {
@@ -302,7 +302,7 @@ impl Registry {
             .storage
             .caches
             .get_if_ready(target.row.stored.path())
-            .and_then(|c| c.get(target.key.tail()))
+            .and_then(|c| c.get(target.key.suffix()))
         {
             let written = self.0.recent_writes.take(target.key, object.revision);
             let value = written.map_or_else(|| target.row.decode_for_update(object.json()), Ok)?;

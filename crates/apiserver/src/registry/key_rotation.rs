@@ -90,14 +90,14 @@ impl Registry {
             let Some(last) = page.last() else { return Ok(count) };
             from = [&last.key[..], &[0]].concat().into();
             for kv in page {
-                if Stored::key_id(&kv.value) == kind.key_id() {
+                if Stored::key_id(&kv.value) == kind.write_key_id() {
                     continue;
                 }
                 let (stored, _) = kind.decode(&kv)?;
                 let value = kind.seal(&kv.key, &stored)?;
                 // Keep the lease. If it has expired, the key is deleted too, so the write is a conflict.
                 let outcome = Transaction::default()
-                    .put(&*self.0.storage.kv, kv.key, kv.mod_revision, value, kv.lease)
+                    .commit_put(&*self.0.storage.kv, kv.key, kv.mod_revision, value, kv.lease)
                     .await?;
                 count += usize::from(matches!(outcome, TxnOutcome::Committed(_)));
             }

@@ -22,7 +22,7 @@ pub(super) fn init_system_fields(object: &mut Value, namespace: &str, now: Times
         metadata.insert("namespace".to_owned(), namespace.into());
     }
     metadata.insert("uid".to_owned(), uuid::Uuid::new_v4().to_string().into());
-    metadata.insert("creationTimestamp".to_owned(), time::seconds(now).into());
+    metadata.insert("creationTimestamp".to_owned(), time::format_seconds(now).into());
 }
 
 /// Restores the system fields that an update cannot change. A different name or UID, or deletion fields
@@ -77,14 +77,14 @@ pub(super) fn mark_deleting(object: &mut Value, now: Timestamp) {
     }
     let past = meta::deletion_timestamp(object).and_then(time::parse).is_some_and(|at| at <= now);
     if !past {
-        meta::set(object, "deletionTimestamp", time::seconds(now));
+        meta::set(object, "deletionTimestamp", time::format_seconds(now));
     }
     meta::set(object, "deletionGracePeriodSeconds", 0);
 }
 
 /// Sets the deletion timestamp and grace period.
-pub(super) fn mark_graceful(object: &mut Value, at: Timestamp, grace_s: i64) {
-    meta::set(object, "deletionTimestamp", time::seconds(at));
+pub(super) fn mark_deleting_with_grace(object: &mut Value, at: Timestamp, grace_s: i64) {
+    meta::set(object, "deletionTimestamp", time::format_seconds(at));
     meta::set(object, "deletionGracePeriodSeconds", grace_s);
 }
 

@@ -17,10 +17,10 @@ mod csr;
 mod custom;
 mod delete;
 mod event_ttl;
-mod fields;
 mod guaranteed_update;
 mod jobs;
 mod key_rotation;
+mod managed_fields;
 mod metadata;
 mod namespaces;
 mod options;
@@ -242,8 +242,8 @@ impl Registry {
         started
             .map_err(|source| StartError::Store { what: "the start of the watch", source: source.into() })?;
         self.load_custom_resources(shutdown.clone()).await?;
-        self.load_services(shutdown).await?;
-        self.load_addresses().await?;
+        self.start_service_allocators(shutdown).await?;
+        self.repair_ip_addresses().await?;
         // The Node authorizer needs the pod cache, and new quotas may need their initial usage.
         let registry = self.clone();
         tokio::spawn(async move {
@@ -381,11 +381,11 @@ impl Registry {
         subresource: Option<&'a Subresource>,
         call: &'a Call,
     ) -> Option<BoxFuture<'a, Result<Reply, Status>>> {
-        strategy::of(&row.stored).strategy.handle_virtual(self, row, subresource, call)
+        strategy::settings_of(&row.stored).strategy.handle_virtual(self, row, subresource, call)
     }
 }
 
 /// Whether an immediate deletion returns the object instead of a Status.
 pub(crate) fn returns_deleted_object(resource: &Resource) -> bool {
-    strategy::find(&resource.group, &resource.plural).return_deleted_object
+    strategy::find_settings(&resource.group, &resource.plural).return_deleted_object
 }

@@ -27,7 +27,7 @@ impl Strategy for NamespaceStrategy {
         if meta::is_deleting(namespace) {
             return Some(DeleteAction::Unchanged);
         }
-        meta::set(namespace, "deletionTimestamp", time::seconds(now));
+        meta::set(namespace, "deletionTimestamp", time::format_seconds(now));
         set_phase(namespace, "Terminating");
         Some(DeleteAction::Mark(namespace.take()))
     }

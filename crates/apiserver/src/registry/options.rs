@@ -24,10 +24,10 @@ const NOT_OLDER_THAN: &str = "NotOlderThan";
 ///
 /// # Errors
 /// 500 without a reason if it is not a number, as in kube-apiserver.
-pub(super) fn parse_version(text: &str) -> Result<i64, Status> {
+pub(super) fn parse_resource_version(text: &str) -> Result<i64, Status> {
     match text.parse::<u64>() {
         Ok(version) => Ok(i64::try_from(version).unwrap_or(i64::MAX)),
-        Err(_) => Err(failure::without_reason(format!(
+        Err(_) => Err(failure::internal_without_reason(format!(
             "resourceVersion: Invalid value: {text:?}: strconv.ParseUint: parsing {text:?}: invalid syntax"
         ))),
     }
@@ -38,7 +38,7 @@ fn invalid(kind: &str, errors: Vec<FieldError>) -> Status {
 }
 
 /// Defaults watch options: an unset or `0` resourceVersion implies `sendInitialEvents`.
-pub(super) fn default_watch(options: &mut ListOptions) {
+pub(super) fn set_watch_defaults(options: &mut ListOptions) {
     let is_explicit = options.send_initial_events.is_some() || options.resource_version_match.is_some();
     if !is_explicit && matches!(options.resource_version.as_deref(), None | Some("0")) {
         options.send_initial_events = Some(true);
@@ -124,7 +124,7 @@ pub(super) fn resolve_list_version(
     if version.is_empty() {
         return Ok((VersionMatch::MostRecent, None));
     }
-    let at = match (parse_version(version)?, options.resource_version_match.as_deref()) {
+    let at = match (parse_resource_version(version)?, options.resource_version_match.as_deref()) {
         (0, _) => VersionMatch::Any,
         (version, Some(EXACT)) => VersionMatch::Exact(version),
         (version, None) if options.limit > 0 => VersionMatch::Exact(version),
@@ -185,9 +185,11 @@ impl DeleteOptions {
         let format = bodies::format(call)?;
         let schema = schema::builtin(DEFINITION)
             .ok_or_else(|| Status::internal(format!("there is no schema called {DEFINITION}")))?;
-        let body = decode::options(&call.body, format, schema).map_err(failure::without_reason)?;
+        let body = decode::options(&call.body, format, schema).map_err(failure::internal_without_reason)?;
         if !matches!(meta::kind(&body), "" | "DeleteOptions") {
-            return Err(failure::without_reason("decoded object cannot be converted to DeleteOptions"));
+            return Err(failure::internal_without_reason(
+                "decoded object cannot be converted to DeleteOptions",
+            ));
         }
         Self::from_body(&body)
     }
@@ -360,7 +362,7 @@ mod tests {
         ];
         for (query, want) in rows {
             let mut options = parse_query(query);
-            default_watch(&mut options);
+            set_watch_defaults(&mut options);
             assert_eq!(causes(check_watch(&options)), want, "{query}");
         }
     }
@@ -375,7 +377,7 @@ mod tests {
         ];
         for (query, want) in rows {
             let mut options = parse_query(query);
-            default_watch(&mut options);
+            set_watch_defaults(&mut options);
             assert_eq!(options.send_initial_events, want, "{query}");
             assert!(check_watch(&options).is_ok(), "{query}");
         }

@@ -91,9 +91,9 @@ impl PatchType {
         if self == Self::Strategic {
             // A strategic merge patch cannot change `apiVersion` or `kind`.
             meta::set_type(&mut patched, &gvk.api_version(), &gvk.kind);
-            warnings.extend(decode::merged_into(&mut patched, object, schema).map_err(invalid)?);
+            warnings.extend(decode::check_merged_changes(&mut patched, object, schema).map_err(invalid)?);
         } else {
-            warnings.extend(decode::patched(&mut patched, schema).map_err(invalid)?);
+            warnings.extend(decode::check_patched(&mut patched, schema).map_err(invalid)?);
             decode::check_patched_type(&mut patched, gvk).map_err(|status| invalid(status.message))?;
         }
         match validation {

@@ -95,7 +95,7 @@ impl ObjectUpdate for CountDisruption<'_> {
         }
         let mut budget = stored.clone();
         budget["status"]["disruptionsAllowed"] = json!(allowed - 1);
-        budget["status"]["disruptedPods"][self.pod] = json!(time::seconds(self.now));
+        budget["status"]["disruptedPods"][self.pod] = json!(time::format_seconds(self.now));
         if allowed == 1 {
             let exhausted = json!({"type": "DisruptionAllowed", "status": "False", "reason": "InsufficientPods",
                 "message": "", "observedGeneration": status("observedGeneration")});
@@ -169,7 +169,7 @@ impl Registry {
         sub: &Subresource,
         call: &Call,
     ) -> Result<Reply, Status> {
-        let Decoded { value: mut eviction, warnings } = bodies::subresource(row, sub, call)?;
+        let Decoded { value: mut eviction, warnings } = bodies::decode_subresource(row, sub, call)?;
         let key = object_key(row, call)?;
         if meta::name(&eviction) != key.name() {
             return Err(Status::bad_request("name in URL does not match name in Eviction object"));
@@ -220,7 +220,7 @@ impl Registry {
         });
         let Some(budget) = matching.next() else { return Ok(None) };
         if matching.next().is_some() {
-            return Ok(Some(failure::without_reason(
+            return Ok(Some(failure::internal_without_reason(
                 "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
             )));
         }

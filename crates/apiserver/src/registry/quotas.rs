@@ -17,7 +17,7 @@ use serde_json::Value;
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::registry::strategy::Strategy;
-use crate::registry::{Registry, fields};
+use crate::registry::{Registry, managed_fields};
 use crate::request::MANAGER;
 use crate::resources::{InternalObject, ResourceRow, failure};
 use crate::storage::{self, Codec as _, Object, ObjectKey, Transaction, TxnOutcome};
@@ -121,7 +121,7 @@ impl Registry {
             };
             if let Some(status) = status {
                 let (key, value) = self.encode_quota_status(quota, status)?;
-                transaction.replace(key, revision, value);
+                transaction.add_put_if_unchanged(key, revision, value);
             }
         }
         Ok(Some(guard))
@@ -130,7 +130,7 @@ impl Registry {
     /// Reads a quota and its mod revision from the store.
     async fn stored_quota(&self, namespace: &str, name: &str) -> Result<Option<(i64, Value)>, Status> {
         let index = self.resources();
-        let row = index.find_stored("", "resourcequotas").ok_or_else(failure::resource_not_found)?;
+        let row = index.find_storage_version("", "resourcequotas").ok_or_else(failure::resource_not_found)?;
         let key = row.key(namespace, name)?;
         let found = storage::get(&*self.0.storage.kv, key.bytes()).await?;
         let Some(kv) = found else { return Ok(None) };
@@ -145,11 +145,11 @@ impl Registry {
         status: Value,
     ) -> Result<(bytes::Bytes, bytes::Bytes), Status> {
         let index = self.resources();
-        let row = index.find_stored("", "resourcequotas").ok_or_else(failure::resource_not_found)?;
+        let row = index.find_storage_version("", "resourcequotas").ok_or_else(failure::resource_not_found)?;
         let quota = InternalObject(quota);
         let mut next = quota.clone();
         next["status"] = status;
-        fields::track(row, &fields::writer(row, MANAGER, "status"), Some(&quota), &mut next)?;
+        managed_fields::track(row, &managed_fields::writer(row, MANAGER, "status"), Some(&quota), &mut next)?;
         let key = row.key(meta::namespace(&next), meta::name(&next))?.bytes();
         let value = row.stored.seal(&key, &row.encode(&next)?)?;
         Ok((key, value))
@@ -158,7 +158,7 @@ impl Registry {
     /// Recalculates a quota's status from all objects it tracks.
     async fn calculate_usage(&self, quota: &Value) -> Result<Value, Status> {
         let mut objects = Vec::new();
-        for (group, plural) in quota::kinds(quota) {
+        for (group, plural) in quota::counted_resources(quota) {
             let found = self.0.lister.list_latest_in(&group, &plural, meta::namespace(quota)).await?;
             let values = found.iter().filter_map(|object| object.value());
             objects.extend(values.map(|value| (group.clone(), plural.clone(), value)));

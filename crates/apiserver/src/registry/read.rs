@@ -22,7 +22,7 @@ impl Registry {
         }
         let version_match = match call.info.query.non_empty("resourceVersion") {
             None => VersionMatch::MostRecent,
-            Some(text) => match options::parse_version(text)? {
+            Some(text) => match options::parse_resource_version(text)? {
                 0 => VersionMatch::Any,
                 version => VersionMatch::NotOlderThan(version),
             },
@@ -36,7 +36,7 @@ impl Registry {
     /// Waits for the watch cache to reflect a write, if admission reads this kind.
     pub(super) async fn wait_until_cached(&self, row: &ResourceRow, outcome: &TxnOutcome) {
         if let TxnOutcome::Committed(revision) = outcome
-            && strategy::of(&row.stored).is_read_by_admission
+            && strategy::settings_of(&row.stored).is_read_by_admission
         {
             self.0.storage.wait_for_cache(*revision).await;
         }
@@ -66,7 +66,7 @@ impl Registry {
             self.0.storage.list(&row.stored, &selection.stored, version_match, start, storage_limit).await;
         let mut page = match page.map_err(Status::from) {
             Err(status) if status.code == 410 => {
-                return Err(token.as_ref().map_or(status, Continue::expired));
+                return Err(token.as_ref().map_or(status, Continue::expired_status));
             }
             other => other?,
         };
@@ -75,7 +75,7 @@ impl Registry {
             page.remaining = None;
         }
         let last = page.objects.last().filter(|_| page.more);
-        let next = last.map(|last| Continue::after(page.revision, last.tail()).encode());
+        let next = last.map(|last| Continue::after(page.revision, last.key_suffix()).encode());
         let meta = ListMeta { revision: page.revision, continue_token: next, remaining: page.remaining };
         Ok((page.objects, meta))
     }

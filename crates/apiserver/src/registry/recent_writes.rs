@@ -35,7 +35,7 @@ impl RecentWrites {
     ) {
         if stored.json.len() > OBJECT_BYTES_MAX
             || row.is_custom()
-            || strategy::of(&row.stored).is_seldom_rewritten
+            || strategy::settings_of(&row.stored).is_seldom_rewritten
         {
             return;
         }

@@ -324,7 +324,7 @@ fn objects_list(
             out.push(served.json());
         } else {
             out.push(b"{");
-            out.push(served.item());
+            out.push(served.list_item_json());
         }
     }
     out.push(b"]}");

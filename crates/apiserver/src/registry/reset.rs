@@ -14,7 +14,7 @@ use crate::storage::{self, Codec as _, StorageError, TxnOutcome};
 
 impl Registry {
     /// Empties a namespace.
-    pub(crate) async fn reset(&self, namespace: &str) -> Result<(), Status> {
+    pub(crate) async fn reset_namespace(&self, namespace: &str) -> Result<(), Status> {
         if namespace.starts_with("kube-") || namespace.starts_with("coracle-") {
             return Err(Status::bad_request(format!("namespace {namespace} is the cluster's own")));
         }
@@ -46,7 +46,7 @@ impl Registry {
     /// Deletes Services one by one, to release their IPs and ports.
     async fn remove_services(&self, namespace: &str) -> Result<(), Status> {
         let index = self.resources();
-        let Some(row) = index.find_stored("", "services") else { return Ok(()) };
+        let Some(row) = index.find_storage_version("", "services") else { return Ok(()) };
         let services = self.0.lister.list_latest_in("", "services", namespace).await?;
         for service in
             services.iter().filter(|it| preserved_name("", "services", namespace) != Some(it.name()))
@@ -57,7 +57,7 @@ impl Registry {
                 let Some(current) = found.take() else { break };
                 let before = row.stored.decode(&current)?.0.value()?;
                 if let TxnOutcome::Conflict(newer) =
-                    self.remove(row, &key, current.mod_revision, &before).await?
+                    self.delete_if_unchanged(row, &key, current.mod_revision, &before).await?
                 {
                     found = newer;
                 }

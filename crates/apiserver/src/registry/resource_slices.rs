@@ -28,7 +28,7 @@ fn default_time_added(slice: &mut Value, now: Timestamp) {
     let taints = devices.into_iter().flatten().filter_map(|device| device.get_mut("taints")?.as_array_mut());
     for taint in taints.flatten().filter_map(Value::as_object_mut) {
         if taint.get("timeAdded").is_none_or(Value::is_null) {
-            taint.insert("timeAdded".to_owned(), time::seconds(now).into());
+            taint.insert("timeAdded".to_owned(), time::format_seconds(now).into());
         }
     }
 }

@@ -13,8 +13,8 @@ use coracle_machinery::{kinds, managed, patch};
 use serde_json::{Value, json};
 
 use crate::registry::apply::{self, ApplyConfiguration};
-use crate::registry::fields::{self, FieldTracking};
 use crate::registry::guaranteed_update::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
+use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::patch::{PatchType, is_apply};
 use crate::registry::read::{namespace_of, object_key};
 use crate::registry::{Registry, Reply, bodies, render};
@@ -47,7 +47,7 @@ impl SetScale<'_> {
     fn track_ownership(&self, stored: &Value, object: &mut Value) -> Result<(), Status> {
         let own = ["spec".to_owned(), "replicas".to_owned()];
         let path = paths(self.row).map_or(&own[..], |paths| &paths.spec_replicas);
-        let writer = fields::writer(self.row, self.manager, "scale");
+        let writer = managed_fields::writer(self.row, self.manager, "scale");
         match &self.request {
             ScaleWrite::Apply(applied, force) => {
                 let sets_replicas =
@@ -73,7 +73,7 @@ impl ObjectUpdate for SetScale<'_> {
                 let applied = &configuration.value;
                 managed::check_applied(applied, self.schema, &gvk())?;
                 let mut scale = patch::merge(&scale_of(self.row, stored), applied)?;
-                decode::merged(&mut scale, self.schema)
+                decode::check_merged(&mut scale, self.schema)
                     .map_err(|why| managed::conversion_failure(&scale, &why))?;
                 configuration.check_strict()?;
                 UpdatedObject::from(scale)
@@ -141,7 +141,7 @@ impl Registry {
         } else if call.info.verb == Verb::Patch {
             ScaleWrite::Patch(PatchType::from_call(row, call)?, call.body.clone())
         } else {
-            let mut decoded = bodies::subresource(row, subresource, call)?;
+            let mut decoded = bodies::decode_subresource(row, subresource, call)?;
             warnings = decoded.warnings;
             bodies::ensure_namespace(&mut decoded.value, namespace)?;
             bodies::check_name(&decoded.value, key.name())?;

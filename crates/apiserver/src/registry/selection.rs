@@ -25,7 +25,7 @@ impl Selection {
     fn new(row: &ResourceRow, predicate: SelectionPredicate) -> Self {
         let has_own_fields = predicate.fields.terms.iter().any(|term| !term.field.starts_with("metadata."));
         let is_by_name = !has_own_fields && predicate.labels.is_everything();
-        if is_by_name || !row.selects_served(has_own_fields) {
+        if is_by_name || !row.must_select_on_served(has_own_fields) {
             return Self { stored: predicate, served: None };
         }
         Self { stored: SelectionPredicate::everything(predicate.scope.clone()), served: Some(predicate) }
@@ -68,11 +68,11 @@ impl Selection {
     /// When an object cannot be converted to the row's version.
     pub(super) fn event_type(&self, row: &ResourceRow, event: &Event) -> Result<Option<EventType>, Status> {
         let Some(served) = &self.served else {
-            let selects = |object: &Object| self.stored.contains(object) && self.stored.matches(object);
+            let selects = |object: &Object| self.stored.is_in_scope(object) && self.stored.matches(object);
             return Ok(event.type_for(selects));
         };
         let selects = |object: &Option<Arc<Object>>| match object {
-            Some(object) if self.stored.contains(object) => {
+            Some(object) if self.stored.is_in_scope(object) => {
                 row.served(object).map(|converted| served.matches(&converted))
             }
             _ => Ok(false),
@@ -106,7 +106,7 @@ pub(super) fn from_options(
             term.field = row.rules.stored_field(&term.field).into_owned();
         }
     }
-    if name.is_some() && !fields.is_everything() && fields.exact("metadata.name") != name {
+    if name.is_some() && !fields.is_everything() && fields.required_value("metadata.name") != name {
         return Err(Status::bad_request("fieldSelector metadata.name doesn't match requested name"));
     }
     let scope = scope(row, namespace, name, &fields);
@@ -119,7 +119,7 @@ fn check_fields(row: &ResourceRow, fields: &FieldSelector) -> Result<(), Status>
     if fields.is_everything() {
         return Ok(());
     }
-    let own = row.field_names();
+    let own = row.selectable_field_names();
     let is_plain = own.is_empty() && !row.is_custom();
     let has_namespace = is_plain || row.resource.is_namespaced();
     for field in fields.terms.iter().map(|term| term.field.as_str()) {
@@ -142,11 +142,12 @@ fn check_fields(row: &ResourceRow, fields: &FieldSelector) -> Result<(), Status>
 }
 
 fn scope(row: &ResourceRow, namespace: Option<&str>, name: Option<&str>, fields: &FieldSelector) -> KeyScope {
-    let name = name.or_else(|| fields.exact("metadata.name")).filter(|name| !name.is_empty());
+    let name = name.or_else(|| fields.required_value("metadata.name")).filter(|name| !name.is_empty());
     if !row.resource.is_namespaced() {
         return name.map_or(KeyScope::All, |name| KeyScope::Object(name.to_owned()));
     }
-    let namespace = namespace.or_else(|| fields.exact("metadata.namespace")).filter(|ns| !ns.is_empty());
+    let namespace =
+        namespace.or_else(|| fields.required_value("metadata.namespace")).filter(|ns| !ns.is_empty());
     match (namespace, name) {
         (Some(namespace), Some(name)) => KeyScope::Object(format!("{namespace}/{name}")),
         (Some(namespace), None) => KeyScope::Namespace(namespace.to_owned()),

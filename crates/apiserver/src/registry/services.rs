@@ -88,7 +88,7 @@ impl Strategy for ServiceStrategy {
         new: Option<&Value>,
         transaction: &mut Transaction,
     ) -> Result<(), Status> {
-        registry.mirror_addresses(old, new, transaction)
+        registry.add_ip_address_writes(old, new, transaction)
     }
 }
 
@@ -110,10 +110,10 @@ impl Reservation {
     /// Adds the claims to the write of the object at `owner`.
     pub(super) fn add_to(&self, transaction: &mut Transaction, owner: &Bytes) {
         for claim in self.taken.claims() {
-            transaction.claim(claim, owner.clone());
+            transaction.add_put_if_absent(claim, owner.clone());
         }
         for claim in self.freed.claims() {
-            transaction.release(claim);
+            transaction.add_delete(claim);
         }
     }
 
@@ -240,7 +240,7 @@ impl Allocators {
     }
 
     /// Returns a reservation that releases `address` on commit.
-    pub(super) fn free_address(&self, address: Ipv4Addr) -> Reservation {
+    pub(super) fn release_on_commit(&self, address: Ipv4Addr) -> Reservation {
         self.free(Allocation { addresses: BTreeSet::from([address]), ports: BTreeSet::new() })
     }
 
@@ -312,7 +312,10 @@ fn number(object: &Value, name: &str) -> Option<u16> {
 
 impl Registry {
     /// Loads the claims, backfills those of Services stored before claims existed, and starts watching them.
-    pub(super) async fn load_services(&self, shutdown: CancellationToken) -> Result<(), StartError> {
+    pub(super) async fn start_service_allocators(
+        &self,
+        shutdown: CancellationToken,
+    ) -> Result<(), StartError> {
         let store_error = |source| StartError::Store { what: "claims of addresses and ports", source };
         let claimed = self.0.services.refresh(&*self.0.storage.kv).await.map_err(store_error)?;
         let index = self.resources();
@@ -321,11 +324,12 @@ impl Registry {
         let cache = cache.map_err(|source| StartError::Store { what: "Services", source })?;
         let mut missing: Vec<Op> = Vec::new();
         for object in cache.snapshot(&crate::storage::KeyScope::All, None).objects {
-            let service = object
-                .value()
-                .ok_or_else(|| StartError::Object { what: "Service", message: object.tail().to_string() })?;
+            let service = object.value().ok_or_else(|| StartError::Object {
+                what: "Service",
+                message: object.key_suffix().to_string(),
+            })?;
             let allocation = self.0.services.allocation_of(&service);
-            let owner = format!("{}{}", row.stored.prefix(), object.tail());
+            let owner = format!("{}{}", row.stored.prefix(), object.key_suffix());
             let unclaimed = allocation.claims().filter(|claim| !claimed.contains(claim));
             missing.extend(unclaimed.map(|claim| Op::Put(PutRequest::new(claim, owner.clone()))));
             self.0.services.mark_allocated(&allocation);

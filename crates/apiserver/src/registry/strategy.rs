@@ -275,12 +275,12 @@ static KINDS: &[KindSettings] = &[
 ];
 
 /// A kind's settings. The table index is cached, since each write looks it up several times.
-pub(crate) fn of(kind: &StoredKind) -> &'static KindSettings {
+pub(crate) fn settings_of(kind: &StoredKind) -> &'static KindSettings {
     settings_at(*kind.settings_index.get_or_init(|| position(&kind.group, &kind.plural)))
 }
 
 /// The settings of the kind with this resource.
-pub(crate) fn find(group: &str, plural: &str) -> &'static KindSettings {
+pub(crate) fn find_settings(group: &str, plural: &str) -> &'static KindSettings {
     settings_at(position(group, plural))
 }
 

@@ -30,7 +30,7 @@ impl Registry {
         part: ObjectPart,
     ) -> Result<Reply, Status> {
         let key = object_key(row, call)?;
-        let decoded = bodies::object(row, call)?;
+        let decoded = bodies::decode_object(row, call)?;
         let mut object = decoded.value;
         let namespace = namespace_of(row, call).unwrap_or_default();
         bodies::check_name(&object, key.name())?;
@@ -52,7 +52,7 @@ impl Registry {
             Err(status)
                 if status.code == 404
                     && part == ObjectPart::Object
-                    && strategy::of(&row.stored).allow_create_on_update =>
+                    && strategy::settings_of(&row.stored).allow_create_on_update =>
             {
                 call.authorize_create()?;
                 let mut object = replace.0;

@@ -50,7 +50,7 @@ impl Registry {
     /// A watch of a collection or of one object.
     pub(super) async fn watch(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
         let mut options = call.info.list_options()?;
-        options::default_watch(&mut options);
+        options::set_watch_defaults(&mut options);
         options::check_watch(&options)?;
         if !row.resource.is_stored() {
             return Err(Status::method_unknown());
@@ -124,7 +124,7 @@ impl Registry {
 fn watch_start(options: &ListOptions) -> Result<WatchStart, Status> {
     let version = match options.resource_version.as_deref() {
         None | Some("") => None,
-        Some(text) => Some(options::parse_version(text)?),
+        Some(text) => Some(options::parse_resource_version(text)?),
     };
     Ok(match (options.send_initial_events, version) {
         (Some(true), None) | (None, None) => WatchStart::Existing(VersionMatch::MostRecent),
@@ -208,7 +208,7 @@ impl Watch {
 
     /// Takes the initial events from a cache snapshot.
     fn begin_with_cached(&mut self) -> Result<(), Status> {
-        let reached = self.caches.progress();
+        let reached = self.caches.synced_revision();
         let stored = &self.selection.stored;
         let snapshot = self.cache.snapshot(&stored.scope, None);
         let objects = snapshot.objects.into_iter().filter(|object| stored.matches(object)).collect();
@@ -337,7 +337,7 @@ impl Watch {
             return None;
         }
         // Read the revision before checking the queue: all events up to it were queued by then.
-        let reached = self.caches.progress();
+        let reached = self.caches.synced_revision();
         if let Some(event) = self.subscription.as_mut().and_then(Subscription::try_recv) {
             self.backlog.push_back(event);
             self.next_bookmark = now + Duration::from_millis(BOOKMARK_RETRY_MS);

@@ -61,6 +61,6 @@ pub(crate) fn allocation_conflict() -> Status {
 
 /// 500 without a reason, which kube-apiserver returns for non-API errors such as a non-numeric
 /// resourceVersion.
-pub(crate) fn without_reason(message: impl Into<String>) -> Status {
+pub(crate) fn internal_without_reason(message: impl Into<String>) -> Status {
     Status::failure(500, "", message)
 }

@@ -20,7 +20,7 @@ use serde_json::Value;
 use crate::resources::recent::RecentAttributes;
 use crate::resources::schema::{CustomSchema, SchemaRef};
 use crate::resources::{ResourceRow, SelectableFields, outline};
-use crate::storage::envelope::{Stored, write_type};
+use crate::storage::envelope::{Stored, write_type_meta};
 use crate::storage::{Codec, Encryption, EnvelopeError, Keyring, SelectionAttributes, key};
 
 /// Version of the built-in schemas that is written beside objects. Raise it when a default
@@ -90,7 +90,7 @@ impl StoredKind {
     ) -> Self {
         let [a, b, c, d, ..] = *schema.digest();
         let mut json_prefix = Vec::new();
-        write_type(&row.api_version(), &row.kind, &mut json_prefix);
+        write_type_meta(&row.api_version(), &row.kind, &mut json_prefix);
         Self {
             path: key::kind_path(&row.group, &row.plural),
             prefix: key::prefix(&row.group, &row.plural),
@@ -119,7 +119,7 @@ impl StoredKind {
     }
 
     /// The ID of the current write key; 0 for none.
-    pub(crate) fn key_id(&self) -> u32 {
+    pub(crate) fn write_key_id(&self) -> u32 {
         let writer = self.keys.as_ref().and_then(|keys| keys.write_key().ok()?);
         writer.map_or(0, |writer| writer.id())
     }
@@ -143,7 +143,7 @@ impl StoredKind {
     }
 
     /// Whether objects are stored and read in the same way.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_storage(&self, other: &Self) -> bool {
         self.schema_version == other.schema_version
             && self.api_version == other.api_version
             && self.converts_by_rename == other.converts_by_rename
@@ -159,7 +159,7 @@ impl StoredKind {
     }
 
     /// Whether a stored object's JSON is in the current storage version.
-    pub(crate) fn is_current(&self, json: &[u8]) -> bool {
+    pub(crate) fn is_in_storage_version(&self, json: &[u8]) -> bool {
         json.starts_with(&self.json_prefix)
     }
 
@@ -192,7 +192,7 @@ impl Codec for StoredKind {
     /// [`EnvelopeError`].
     fn decode(&self, kv: &KeyValue) -> Result<(Stored, SelectionAttributes), EnvelopeError> {
         let stored = Stored::decode(&kv.value, self.keys.as_deref(), &kv.key)?;
-        let is_current = self.is_current(&stored.json);
+        let is_current = self.is_in_storage_version(&stored.json);
         if !is_current && !self.converts_by_rename {
             let attributes = self.attributes(&stored.value()?);
             return Ok((stored, attributes));
@@ -201,7 +201,7 @@ impl Codec for StoredKind {
             if let Some(attributes) = self.recent.take(&stored.json) {
                 return Ok((stored, attributes));
             }
-            let partial = outline::read(&stored.json, self.field_names, &self.custom_fields);
+            let partial = outline::parse_selectable(&stored.json, self.field_names, &self.custom_fields);
             let attributes = self.attributes(&partial.map_err(|e| EnvelopeError::Json(e.to_string()))?);
             return Ok((stored, attributes));
         }
@@ -303,7 +303,7 @@ impl ResourceIndex {
     }
 
     /// The row of a resource's storage version.
-    pub(crate) fn find_stored(&self, group: &str, plural: &str) -> Option<&Arc<ResourceRow>> {
+    pub(crate) fn find_storage_version(&self, group: &str, plural: &str) -> Option<&Arc<ResourceRow>> {
         self.by_plural
             .get(plural)?
             .iter()

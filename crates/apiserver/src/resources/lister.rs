@@ -30,7 +30,7 @@ impl Lister {
     ///
     /// # Errors
     /// If the storage read fails.
-    pub(crate) async fn lookup(
+    pub(crate) async fn get_cached_or_latest(
         &self,
         group: &str,
         plural: &str,
@@ -38,9 +38,9 @@ impl Lister {
         name: &str,
     ) -> Result<Option<Arc<Object>>, Status> {
         let index = self.resources();
-        let Some(row) = index.find_stored(group, plural) else { return Ok(None) };
+        let Some(row) = index.find_storage_version(group, plural) else { return Ok(None) };
         let Ok(key) = row.key(namespace, name) else { return Ok(None) };
-        if let Some(object) = self.storage.caches.get_or_load(&row.stored).await?.get(key.tail()) {
+        if let Some(object) = self.storage.caches.get_or_load(&row.stored).await?.get(key.suffix()) {
             return Ok(Some(object));
         }
         // Boxed, since most lookups hit the cache.
@@ -60,7 +60,7 @@ impl Lister {
     ) -> Result<Arc<Object>, Status> {
         let missing = || Status::not_found(group, plural, name);
         let index = self.resources();
-        let row = index.find_stored(group, plural).ok_or_else(missing)?;
+        let row = index.find_storage_version(group, plural).ok_or_else(missing)?;
         let key = row.key(namespace, name)?;
         self.storage.get(&row.stored, &key, VersionMatch::MostRecent).await?.ok_or_else(missing)
     }
@@ -98,7 +98,7 @@ impl Lister {
         namespace: &str,
     ) -> Result<Vec<Arc<Object>>, Status> {
         let index = self.resources();
-        let Some(row) = index.find_stored(group, plural) else { return Ok(Vec::new()) };
+        let Some(row) = index.find_storage_version(group, plural) else { return Ok(Vec::new()) };
         self.list_latest(row, KeyScope::Namespace(namespace.to_owned())).await
     }
 
@@ -127,7 +127,7 @@ impl Lister {
         scope: &KeyScope,
     ) -> Result<Vec<Arc<Object>>, Status> {
         let index = self.resources();
-        let Some(row) = index.find_stored(group, plural) else { return Ok(Vec::new()) };
+        let Some(row) = index.find_storage_version(group, plural) else { return Ok(Vec::new()) };
         Ok(self.storage.caches.get_or_load(&row.stored).await?.snapshot(scope, None).objects)
     }
 }

@@ -16,7 +16,7 @@ use crate::resources::SelectableFields;
 ///
 /// # Errors
 /// If the JSON is invalid.
-pub(super) fn read(
+pub(super) fn parse_selectable(
     json: &[u8],
     names: &[&str],
     custom: &SelectableFields,
@@ -173,10 +173,10 @@ mod tests {
             "spec": {"nodeName": "n", "hostNetwork": true},
             "status": {"podIPs": [{"ip": "10.0.0.1"}]},
         });
-        assert_eq!(read(text.as_bytes(), &["status.podIPs"], &none).unwrap(), seen);
+        assert_eq!(parse_selectable(text.as_bytes(), &["status.podIPs"], &none).unwrap(), seen);
         let version = json!({"selectableFields": [{"jsonPath": ".spec.deep.a"}]});
         let custom = SelectableFields::of_version(&version);
-        assert_eq!(read(text.as_bytes(), &[], &custom).unwrap()["spec"], object["spec"]);
-        assert!(read(b"{\"a\":", &[], &none).is_err());
+        assert_eq!(parse_selectable(text.as_bytes(), &[], &custom).unwrap()["spec"], object["spec"]);
+        assert!(parse_selectable(b"{\"a\":", &[], &none).is_err());
     }
 }

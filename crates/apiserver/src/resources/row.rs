@@ -127,7 +127,7 @@ impl ResourceRow {
 
     /// The fields that field selectors may name, besides `metadata.name` and
     /// `metadata.namespace`.
-    pub(crate) fn field_names(&self) -> Vec<&str> {
+    pub(crate) fn selectable_field_names(&self) -> Vec<&str> {
         match &self.custom {
             Some(custom) => custom.fields.names().collect(),
             None => self.rules.field_names().to_vec(),
@@ -136,7 +136,7 @@ impl ResourceRow {
 
     /// Whether selectors must run on the served form. Selectable fields are per version (`has_own_fields`
     /// means that the selector uses one), and conversion webhooks may change labels.
-    pub(crate) fn selects_served(&self, has_own_fields: bool) -> bool {
+    pub(crate) fn must_select_on_served(&self, has_own_fields: bool) -> bool {
         self.is_custom() && self.converter.is_some() && (has_own_fields || !self.stored.converts_by_rename)
     }
 
@@ -162,7 +162,7 @@ impl ResourceRow {
     }
 
     /// Whether status is written through a subresource of its own.
-    pub(crate) fn has_status(&self) -> bool {
+    pub(crate) fn has_status_subresource(&self) -> bool {
         self.resource.subresource("status").is_some()
     }
 
@@ -378,7 +378,7 @@ impl ResourceRow {
                 }
                 served.body()
             }
-            (_, _, Some(old)) => version.served(old)?.body_at(event.revision),
+            (_, _, Some(old)) => version.served(old)?.body_with_revision(event.revision),
             _ => return Ok(None),
         };
         Ok(if is_protobuf { protobuf_frame_of(ty, &body) } else { Some(frame_of(ty, &body)) })

@@ -40,16 +40,16 @@ struct ServedObjects {
 
 impl ServedObjects {
     fn insert(&mut self, key: Key, served: Arc<Object>) {
-        if served.cost() > CACHE_BYTES_MAX || self.by_key.contains_key(&key) {
+        if served.size_bytes() > CACHE_BYTES_MAX || self.by_key.contains_key(&key) {
             return;
         }
-        self.bytes += served.cost();
+        self.bytes += served.size_bytes();
         self.by_key.insert(key.clone(), served);
         self.order.push_back(key);
         while self.bytes > CACHE_BYTES_MAX {
             let Some(oldest) = self.order.pop_front() else { break };
             if let Some(evicted) = self.by_key.remove(&oldest) {
-                self.bytes = self.bytes.saturating_sub(evicted.cost());
+                self.bytes = self.bytes.saturating_sub(evicted.size_bytes());
             }
         }
     }
@@ -96,7 +96,7 @@ impl VersionConverter {
                 batch.iter().map(|object| serde_json::from_slice(object.json())).collect();
             let output = self.conversion.all_to_served(stored.map_err(Status::internal)?)?;
             for (object, output) in batch.iter().zip(&output) {
-                let (tail, change) = (object.tail().clone(), object.frame_type());
+                let (tail, change) = (object.key_suffix().clone(), object.frame_type());
                 let (json, attributes) = (Stored::from_value(output, 0), self.fields.attributes(output));
                 let served = Arc::new(Object::new(tail, change, &json, object.revision, attributes));
                 self.cache.lock().insert(key_of(object), served.clone());
@@ -118,7 +118,7 @@ impl VersionConverter {
 }
 
 fn key_of(object: &Object) -> Key {
-    (object.tail().clone(), object.revision)
+    (object.key_suffix().clone(), object.revision)
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ impl RequiredObject {
         let path = ResourcePath::v1(self.group, self.plural);
         match meta::namespace(&self.value) {
             "" => path,
-            namespace => path.within(namespace),
+            namespace => path.in_namespace(namespace),
         }
     }
 

@@ -40,22 +40,22 @@ impl Readiness {
     }
 
     /// Records that the watch caches are running.
-    pub(crate) fn registry_started(&self) {
+    pub(crate) fn mark_registry_started(&self) {
         self.0.registry.store(true, Ordering::Release);
     }
 
     /// Records that the default objects exist.
-    pub(crate) fn bootstrapped(&self) {
+    pub(crate) fn mark_bootstrapped(&self) {
         self.0.bootstrap.store(true, Ordering::Release);
     }
 
     /// Records that roles and bindings are loaded, the last step of startup.
-    pub(crate) fn authorizer_synced(&self) {
+    pub(crate) fn mark_authorizer_synced(&self) {
         self.0.ready.send_replace(true);
     }
 
     /// Cancelled when shutdown begins; ends watches and other streams.
-    pub(crate) fn stopping(&self) -> CancellationToken {
+    pub(crate) fn shutdown_token(&self) -> CancellationToken {
         self.0.stopping.clone()
     }
 

@@ -28,7 +28,7 @@ impl Extension for NamespaceReset {
             if method != Method::POST {
                 return Err(Status::method_unknown());
             }
-            self.0.reset(meta::text(&body, "namespace")).await?;
+            self.0.reset_namespace(meta::text(&body, "namespace")).await?;
             Ok((StatusCode::OK, json!({})))
         })
     }

@@ -121,7 +121,7 @@ impl Router {
                 config.limits.requests_in_flight,
                 config.limits.request_timeout / QUEUE_WAIT_DIVISOR,
             ),
-            stopping: readiness.stopping(),
+            stopping: readiness.shutdown_token(),
             config,
             registry,
             kv,
@@ -161,7 +161,7 @@ impl Router {
         &self.0.aggregation
     }
 
-    pub(crate) fn flow(&self) -> &FlowControl {
+    pub(crate) fn flow_control(&self) -> &FlowControl {
         &self.0.flow
     }
 }
@@ -249,7 +249,7 @@ impl HandlerChain {
         let index = self.registry.resources();
         let row = index.find(&info.group, &info.version, &info.plural);
         if let Some(row) = row.filter(|row| !row.resource.deprecation.is_empty()) {
-            respond::warn(response, &[&*row.resource.deprecation]);
+            respond::add_warning_headers(response, &[&*row.resource.deprecation]);
         }
     }
 
@@ -288,7 +288,7 @@ impl HandlerChain {
             self.authorize_request(&user, info).await?;
             let running =
                 self.metrics.track_long_running(info.verb.as_str(), &info.group, self.known_plural(info));
-            let response = self.dispatch_restricted(parts, info, user, body).await?;
+            let response = self.dispatch_with_node_restrictions(parts, info, user, body).await?;
             let completion = context.map(|context| context.completion_guard(response.status()));
             let response = self.until_stopped(response, (running, completion));
             return Ok(websocket::upgrade_if_requested(parts, info, response).await);
@@ -296,7 +296,7 @@ impl HandlerChain {
         let _seat = self.acquire_seat(&user, info).await?;
         let _running = self.metrics.track_in_flight(info.verb.is_write());
         self.authorize_request(&user, info).await?;
-        let handled = self.dispatch_restricted(parts, info, user, body);
+        let handled = self.dispatch_with_node_restrictions(parts, info, user, body);
         match tokio::time::timeout(timeout, handled).await {
             Ok(answer) => answer,
             Err(_) => Err(Status::timeout("request did not complete within the allotted timeout", 0)),
@@ -311,7 +311,7 @@ impl HandlerChain {
         let max = self.config.limits.request_timeout;
         let requested = match info.query.non_empty("timeout").filter(|_| !is_long_running(info)) {
             None => Duration::ZERO,
-            Some(text) => coracle_api::time::duration(text).map_err(|error| {
+            Some(text) => coracle_api::time::parse_duration(text).map_err(|error| {
                 Status::bad_request(format!("invalid timeout specified in the request URL - {error}"))
             })?,
         };

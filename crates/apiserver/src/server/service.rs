@@ -150,7 +150,7 @@ impl Service {
             tokio::spawn(compaction::run(kv.clone(), interval, running.clone()));
         }
 
-        let stopping = handle.readiness.stopping();
+        let stopping = handle.readiness.shutdown_token();
         let serving =
             listener::serve(listener, config.tls.clone(), handle.router.clone(), &config, &stopping);
         let mounted = async {
@@ -179,17 +179,17 @@ async fn start(
     running: &CancellationToken,
 ) -> Result<(), Error> {
     registry.start(running.clone()).await.map_err(Error::Registry)?;
-    handle.readiness.registry_started();
+    handle.readiness.mark_registry_started();
     let store_error = |source: coracle_store::Error| {
         Error::Registry(registry::StartError::Store { what: "the masters", source: source.into() })
     };
     let masters = master.all(kv).await.map_err(store_error)?;
     bootstrap::run(config, registry, &masters).await?;
-    handle.readiness.bootstrapped();
-    handle.router.flow().start(registry, running);
+    handle.readiness.mark_bootstrapped();
+    handle.router.flow_control().start(registry, running);
     handle.router.aggregation().start(registry, running).await;
     RbacInformer::start(handle.router.authorizer().index(), registry, running).synced().await;
-    handle.readiness.authorizer_synced();
+    handle.readiness.mark_authorizer_synced();
     Ok(())
 }
 
@@ -214,7 +214,7 @@ impl Handle {
 
     /// The uplinks that nodes have dialled to this server.
     #[must_use]
-    pub fn hub(&self) -> &coracle_uplink::Hub {
+    pub fn uplink_hub(&self) -> &coracle_uplink::Hub {
         &self.config.kubelets.hub
     }
 
@@ -235,7 +235,7 @@ impl Handle {
     pub fn serve_on(&self, listener: TcpListener, tls: Arc<rustls::ServerConfig>) -> BoxFuture<'static, ()> {
         let Self { config, router, readiness, .. } = self.clone();
         Box::pin(async move {
-            let stopping = readiness.stopping();
+            let stopping = readiness.shutdown_token();
             if stopping.run_until_cancelled(readiness.ready()).await.is_some() {
                 listener::serve(listener, tls, router, &config, &stopping).await;
             }

@@ -11,7 +11,7 @@ use http::{HeaderMap, Response, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::endpoints::negotiate::accepted;
+use crate::endpoints::negotiate::accept_clauses;
 use crate::endpoints::respond;
 use crate::request::{Encoding, ObjectFormat, Query};
 use crate::server::config::Config;
@@ -60,7 +60,7 @@ impl Page {
             folders.join(" "),
         );
         let fields = json!({
-            "startTime": time::seconds(started),
+            "startTime": time::format_seconds(started),
             "uptimeSeconds": up_s,
             "goVersion": "none",
             "binaryVersion": binary,
@@ -113,7 +113,7 @@ impl Page {
                     let warning = format!(
                         "This version of the {page} endpoint is deprecated. Please use a newer version."
                     );
-                    respond::warn(&mut response, &[warning]);
+                    respond::add_warning_headers(&mut response, &[warning]);
                 }
                 Ok(response)
             }
@@ -123,7 +123,7 @@ impl Page {
 
 /// The first supported format in `Accept` order.
 fn negotiate_format(headers: &HeaderMap, kind: &str) -> Option<PageFormat> {
-    let clauses = accepted(headers);
+    let clauses = accept_clauses(headers);
     if clauses.is_empty() {
         return Some(PageFormat::Text);
     }

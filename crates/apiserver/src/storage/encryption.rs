@@ -247,7 +247,7 @@ impl Key {
             Err(source) => return Err(EncryptionError::Secret { name, source }),
         };
         match SealingKey::new(method, &secret) {
-            Ok(key) => Ok((method.id(&secret), Arc::new(key))),
+            Ok(key) => Ok((method.key_id(&secret), Arc::new(key))),
             Err(source) => Err(EncryptionError::Key { name, source }),
         }
     }

@@ -153,7 +153,7 @@ impl Stored {
 /// of `metadata`.
 fn write_object(value: &Value, out: &mut Vec<u8>) -> usize {
     let text = |key: &str| value.get(key).and_then(Value::as_str).unwrap_or_default();
-    write_type(text("apiVersion"), text("kind"), out);
+    write_type_meta(text("apiVersion"), text("kind"), out);
     out.extend_from_slice(b",\"metadata\":{");
     let splice_at = out.len();
     for (key, field) in value.get("metadata").and_then(Value::as_object).into_iter().flatten() {
@@ -177,7 +177,7 @@ fn write_object(value: &Value, out: &mut Vec<u8>) -> usize {
 }
 
 /// Writes the `kind` and `apiVersion` prefix of a stored object.
-pub(crate) fn write_type(api_version: &str, kind: &str, out: &mut Vec<u8>) {
+pub(crate) fn write_type_meta(api_version: &str, kind: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"{\"kind\":");
     write_json(kind, out);
     out.extend_from_slice(b",\"apiVersion\":");

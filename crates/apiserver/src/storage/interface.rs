@@ -82,7 +82,7 @@ impl Storage {
     ) -> Result<Option<Arc<Object>>, StorageError> {
         let cache = self.caches.get_or_load(kind).await?;
         if self.choose_source(&cache, at).await? == ReadSource::Cache {
-            return Ok(cache.get(key.tail()));
+            return Ok(cache.get(key.suffix()));
         }
         let found = transaction::get(&*self.kv, key.bytes()).await?;
         Ok(found.and_then(|kv| cache.decode(&kv)).map(Arc::new))
@@ -101,7 +101,7 @@ impl Storage {
         limit: Option<usize>,
     ) -> Result<Page, StorageError> {
         let cache = self.caches.get_or_load(kind).await?;
-        let at_least = self.caches.progress();
+        let at_least = self.caches.synced_revision();
         let source = match at {
             VersionMatch::Any => return Ok(list_from_cache(&cache, predicate, start, limit, at_least)),
             _ => self.choose_source(&cache, at).await?,
@@ -109,7 +109,7 @@ impl Storage {
         match (at, source) {
             (VersionMatch::Exact(version), source) => {
                 // The kind has not changed since, so the cache holds exactly that state.
-                if source == ReadSource::Cache && cache.changed_at() <= version {
+                if source == ReadSource::Cache && cache.last_changed_revision() <= version {
                     let page = list_from_cache(&cache, predicate, start, limit, version);
                     if page.revision == version {
                         return Ok(page);
@@ -118,7 +118,7 @@ impl Storage {
                 self.list_from_store(&cache, predicate, version, start, limit).await
             }
             (_, ReadSource::Cache) => {
-                Ok(list_from_cache(&cache, predicate, start, limit, self.caches.progress()))
+                Ok(list_from_cache(&cache, predicate, start, limit, self.caches.synced_revision()))
             }
             (_, ReadSource::Store) => self.list_from_store(&cache, predicate, 0, start, limit).await,
         }
@@ -140,7 +140,7 @@ impl Storage {
             }
             VersionMatch::MostRecent => {
                 let revision = self.caches.store_revision().await?;
-                let is_fresh = cache.changed_at() >= revision
+                let is_fresh = cache.last_changed_revision() >= revision
                     || self.caches.wait_for_revision(revision, FRESH_WAIT).await;
                 Ok(if is_fresh { ReadSource::Cache } else { ReadSource::Store })
             }
@@ -156,7 +156,9 @@ impl Storage {
         cache: &KindCache,
         version: i64,
     ) -> Result<ReadSource, StorageError> {
-        if cache.changed_at() >= version || self.caches.wait_for_revision(version, FUTURE_WAIT).await {
+        if cache.last_changed_revision() >= version
+            || self.caches.wait_for_revision(version, FUTURE_WAIT).await
+        {
             return Ok(ReadSource::Cache);
         }
         let current = self.caches.store_revision().await?;
@@ -199,7 +201,7 @@ impl Storage {
             let response = self.kv.range(request).await.map_err(|error| match error {
                 Error::FutureRevision => StorageError::TooLargeResourceVersion {
                     requested: revision,
-                    current: self.caches.progress(),
+                    current: self.caches.synced_revision(),
                 },
                 other => other.into(),
             })?;
@@ -207,7 +209,7 @@ impl Storage {
                 page.revision = response.revision;
             }
             let total = page.objects.len() + usize::try_from(response.count).unwrap_or_default();
-            let next = response.kvs.last().map(|kv| key::after(&kv.key));
+            let next = response.kvs.last().map(|kv| key::successor(&kv.key));
             for object in response.kvs.iter().filter_map(|kv| cache.decode(kv)) {
                 // Any remaining object, matching or not, means another page.
                 if page.objects.len() == limit {
@@ -259,7 +261,7 @@ fn store_range(prefix: &str, scope: &KeyScope, start: Option<&str>) -> Option<(B
         KeyScope::Object(tail) => {
             let only = Bytes::from(format!("{prefix}{tail}"));
             let reached = start.is_none_or(|start| start <= tail.as_str());
-            return reached.then(|| (only.clone(), key::after(&only)));
+            return reached.then(|| (only.clone(), key::successor(&only)));
         }
     };
     let KeyRange::Range(first, end) = KeyRange::prefix(first) else { return None };

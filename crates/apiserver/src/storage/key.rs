@@ -46,7 +46,7 @@ impl ObjectKey {
     }
 
     /// `<namespace>/<name>` or `<name>`.
-    pub(crate) fn tail(&self) -> &str {
+    pub(crate) fn suffix(&self) -> &str {
         self.text(self.tail_at)
     }
 
@@ -79,7 +79,7 @@ pub(crate) fn kind_path(group: &str, plural: &str) -> String {
 }
 
 /// The key right after `key`.
-pub(crate) fn after(key: &[u8]) -> Bytes {
+pub(crate) fn successor(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
     next.push(0);
@@ -94,10 +94,10 @@ mod tests {
     fn keys_are_made_and_taken_apart() {
         let pod = ObjectKey::new(&prefix("", "pods"), "a", "p");
         assert_eq!(pod.bytes(), "/coracle/registry/core/pods/a/p");
-        assert_eq!((pod.tail(), pod.name()), ("a/p", "p"));
+        assert_eq!((pod.suffix(), pod.name()), ("a/p", "p"));
         assert_eq!(split(&pod.bytes()), Some(("core/pods", "a/p")));
         let node = ObjectKey::new(&prefix("", "nodes"), "", "n");
-        assert_eq!((node.tail(), node.name()), ("n", "n"));
+        assert_eq!((node.suffix(), node.name()), ("n", "n"));
         assert_eq!(split(b"/coracle/registry/apps/deployments/"), None);
         assert_eq!(split(b"/other/x/y/z"), None);
         assert_eq!(kind_path("apps", "deployments"), "apps/deployments");

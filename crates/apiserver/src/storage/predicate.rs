@@ -42,7 +42,7 @@ impl SelectionPredicate {
 
     /// The narrowest watcher scope that covers this predicate.
     pub(crate) fn watcher_scope(&self) -> WatcherScope {
-        match (&self.scope, self.fields.exact(INDEXED_FIELD)) {
+        match (&self.scope, self.fields.required_value(INDEXED_FIELD)) {
             (KeyScope::Object(tail), _) => WatcherScope::Object(tail.as_str().into()),
             (_, Some(value)) => WatcherScope::Field(value.into()),
             (KeyScope::Namespace(namespace), None) => WatcherScope::Namespace(namespace.as_str().into()),
@@ -51,11 +51,11 @@ impl SelectionPredicate {
     }
 
     /// Whether an object is in the scope.
-    pub(crate) fn contains(&self, object: &Object) -> bool {
+    pub(crate) fn is_in_scope(&self, object: &Object) -> bool {
         match &self.scope {
             KeyScope::All => true,
             KeyScope::Namespace(namespace) => object.namespace() == namespace,
-            KeyScope::Object(tail) => **object.tail() == **tail,
+            KeyScope::Object(tail) => **object.key_suffix() == **tail,
         }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) enum TxnOutcome {
 
 impl TxnOutcome {
     /// Whether the object was as expected, and only another condition did not hold.
-    pub(crate) fn is_conflict_elsewhere(&self, expected: i64) -> bool {
+    pub(crate) fn is_conflict_on_other_key(&self, expected: i64) -> bool {
         match self {
             Self::Committed(_) => false,
             Self::Conflict(found) => found.as_ref().map_or(0, |kv| kv.mod_revision) == expected,
@@ -37,23 +37,23 @@ pub(crate) struct Transaction {
 
 impl Transaction {
     /// Adds a put that requires the key to be absent.
-    pub(crate) fn claim(&mut self, key: Bytes, value: Bytes) {
-        self.replace(key, 0, value);
+    pub(crate) fn add_put_if_absent(&mut self, key: Bytes, value: Bytes) {
+        self.add_put_if_unchanged(key, 0, value);
     }
 
     /// Adds a put that requires the key's mod revision to be `revision`.
-    pub(crate) fn replace(&mut self, key: Bytes, revision: i64, value: Bytes) {
+    pub(crate) fn add_put_if_unchanged(&mut self, key: Bytes, revision: i64, value: Bytes) {
         self.compare.push(unchanged_since(key.clone(), revision));
-        self.write(key, value);
+        self.add_put(key, value);
     }
 
     /// Adds an unconditional put.
-    pub(crate) fn write(&mut self, key: Bytes, value: Bytes) {
+    pub(crate) fn add_put(&mut self, key: Bytes, value: Bytes) {
         self.success.push(Op::Put(PutRequest::new(key, value)));
     }
 
     /// Adds an unconditional delete.
-    pub(crate) fn release(&mut self, key: Bytes) {
+    pub(crate) fn add_delete(&mut self, key: Bytes) {
         self.success.push(Op::Delete(DeleteRequest { range: KeyRange::Key(key), prev_kv: false }));
     }
 
@@ -62,7 +62,7 @@ impl Transaction {
     ///
     /// # Errors
     /// The store's error, if the transaction fails.
-    pub(crate) async fn put(
+    pub(crate) async fn commit_put(
         self,
         kv: &dyn Kv,
         key: Bytes,
@@ -78,7 +78,7 @@ impl Transaction {
     ///
     /// # Errors
     /// The store's error, if the transaction fails.
-    pub(crate) async fn delete(
+    pub(crate) async fn commit_delete(
         self,
         kv: &dyn Kv,
         key: Bytes,
@@ -140,5 +140,5 @@ pub(crate) async fn put(
     expected: i64,
     value: Bytes,
 ) -> Result<TxnOutcome, StorageError> {
-    Transaction::default().put(kv, key, expected, value, 0).await
+    Transaction::default().commit_put(kv, key, expected, value, 0).await
 }

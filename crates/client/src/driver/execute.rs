@@ -2,7 +2,7 @@
 //!
 //! A controller must not plan again from a cache that lacks its own writes, or it would create duplicates.
 //! The [`Executor`] records an expectation for each write (the new resourceVersion, or the deleted UID), and
-//! [`Executor::observed`] waits until the informers satisfy them.
+//! [`Executor::wait_until_observed`] waits until the informers satisfy them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -134,14 +134,14 @@ impl Executor {
         self.recorder = self.recorder.clone().with_clock(clock);
     }
 
-    /// An executor that tracks no informers: [`Self::observed`] returns at once.
+    /// An executor that tracks no informers: [`Self::wait_until_observed`] returns at once.
     #[must_use]
     pub fn new(client: kube::Client, recorder: Recorder) -> Self {
         Executor { client, recorder, metrics: Arc::default(), observers: HashMap::new() }
     }
 
     /// Uses `informer` to observe writes of its kind. It must cover every object that is written.
-    pub fn track<K: Object>(&mut self, informer: &Informer<K>) {
+    pub fn observe_writes_with<K: Object>(&mut self, informer: &Informer<K>) {
         let resource = informer.resource();
         let kind = (resource.group.clone(), resource.kind.clone());
         self.observers.insert(kind, Arc::new(informer.clone()));
@@ -211,7 +211,7 @@ impl Executor {
         };
         match result {
             Ok(response) => {
-                self.metrics.wrote();
+                self.metrics.record_write();
                 let name = if response.metadata.name.is_empty() || response.kind == "Status" {
                     write.name()
                 } else {
@@ -239,7 +239,7 @@ impl Executor {
     }
 
     /// Waits until the tracked informers have observed every write of `outcome`, or until a timeout.
-    pub async fn observed(&self, outcome: &Outcome) {
+    pub async fn wait_until_observed(&self, outcome: &Outcome) {
         let deadline = Instant::now() + EXPECTATIONS_TIMEOUT;
         for expectation in &outcome.expectations {
             let kind = match expectation {

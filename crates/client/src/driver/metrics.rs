@@ -18,7 +18,7 @@ pub struct Metrics {
 
 impl Metrics {
     /// Records one reconcile that lasted `took`.
-    pub(super) fn reconciled(&self, took: Duration, failed: bool, conflicted: bool) {
+    pub(super) fn record_reconcile(&self, took: Duration, failed: bool, conflicted: bool) {
         self.reconciles.fetch_add(1, Ordering::Relaxed);
         self.failures.fetch_add(u64::from(failed), Ordering::Relaxed);
         self.conflicts.fetch_add(u64::from(conflicted), Ordering::Relaxed);
@@ -27,12 +27,12 @@ impl Metrics {
     }
 
     /// Records a reconcile that panicked.
-    pub(super) fn panicked(&self) {
+    pub(super) fn record_panic(&self) {
         self.panics.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Records one successful write.
-    pub(super) fn wrote(&self) {
+    pub(super) fn record_write(&self) {
         self.writes.fetch_add(1, Ordering::Relaxed);
     }
 

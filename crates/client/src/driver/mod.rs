@@ -148,7 +148,7 @@ impl<C: Controller> Driver<C> {
         informer: &Informer<K>,
         map: impl Fn(&Change<K>, &Queue<C::Key>) + Send + 'static,
     ) -> Self {
-        self = self.reads(informer);
+        self = self.depends_on(informer);
         let queue = self.queue.clone();
         let informer = informer.clone();
         self.sources.push(Box::pin(async move {
@@ -163,8 +163,8 @@ impl<C: Controller> Driver<C> {
     /// Waits for an informer to sync before the first reconcile and uses it to observe writes, without adding
     /// an event handler.
     #[must_use]
-    pub fn reads<K: Object>(mut self, informer: &Informer<K>) -> Self {
-        self.executor.track(informer);
+    pub fn depends_on<K: Object>(mut self, informer: &Informer<K>) -> Self {
+        self.executor.observe_writes_with(informer);
         let informer = informer.clone();
         self.synced.push(Box::pin(async move { informer.synced().await }));
         self
@@ -343,15 +343,15 @@ impl<'a> Attempt<'a> {
         let why = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
         let Self { controller, key, .. } = self;
         tracing::error!(controller, %key, why, "panicked over this object, trying again");
-        self.executor.metrics().panicked();
+        self.executor.metrics().record_panic();
         ReconcileResult { is_done: false, requeue_after: None }
     }
 
     fn snapshot_failed(&self, error: &SnapshotError) -> ReconcileResult {
         let Self { controller, key, .. } = self;
-        let error = crate::chain(error);
+        let error = crate::error_chain(error);
         tracing::warn!(controller, %key, %error, "no snapshot, trying again");
-        self.executor.metrics().reconciled(self.started_at.elapsed(), true, false);
+        self.executor.metrics().record_reconcile(self.started_at.elapsed(), true, false);
         ReconcileResult { is_done: false, requeue_after: None }
     }
 
@@ -367,10 +367,14 @@ impl<'a> Attempt<'a> {
     async fn finish(&self, outcome: Outcome, shutdown: &CancellationToken) -> bool {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = self.executor.observed(&outcome) => {}
+            () = self.executor.wait_until_observed(&outcome) => {}
         }
         let conflict = outcome.failure.as_ref().is_some_and(Failure::is_conflict);
-        self.executor.metrics().reconciled(self.started_at.elapsed(), outcome.failure.is_some(), conflict);
+        self.executor.metrics().record_reconcile(
+            self.started_at.elapsed(),
+            outcome.failure.is_some(),
+            conflict,
+        );
         let Some(error) = outcome.failure else { return true };
         let Self { controller, key, .. } = self;
         if conflict {

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use raw::OwnershipMetadata;
 use raw::RawObject;
-use store::{Filter, Store, decode, typed};
+use store::{Filter, Store, decode, downcast_filtered};
 pub use subscription::{Change, Subscription};
 
 /// Back-off after a watch's first failure; doubles with each consecutive one.
@@ -244,7 +244,7 @@ impl<K: Object> Informer<K> {
     /// The object with this name.
     #[must_use]
     pub fn get(&self, namespace: Option<&str>, name: &str) -> Option<Arc<K>> {
-        typed(self.store.get(namespace.unwrap_or_default(), name)?, &self.filter)
+        downcast_filtered(self.store.get(namespace.unwrap_or_default(), name)?, &self.filter)
     }
 
     /// The object with this key.
@@ -325,7 +325,7 @@ impl<K: Object> Informer<K> {
     }
 
     fn all_typed(&self, erased: Vec<store::ErasedObject>) -> Vec<Arc<K>> {
-        erased.into_iter().filter_map(|erased| typed(erased, &self.filter)).collect()
+        erased.into_iter().filter_map(|erased| downcast_filtered(erased, &self.filter)).collect()
     }
 }
 

@@ -44,7 +44,7 @@ impl<K: Object> AnyObject for K {
 pub(super) type Filter<K> = Arc<dyn Fn(&K) -> bool + Send + Sync>;
 
 /// Downcasts an object and applies `filter`. The downcast never fails in an informer of `K`.
-pub(super) fn typed<K: Object>(erased: ErasedObject, filter: &Filter<K>) -> Option<Arc<K>> {
+pub(super) fn downcast_filtered<K: Object>(erased: ErasedObject, filter: &Filter<K>) -> Option<Arc<K>> {
     let any: Arc<dyn Any + Send + Sync> = erased;
     any.downcast::<K>().ok().filter(|object| filter(object))
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::store::{ErasedObject, Filter, typed};
+use super::store::{ErasedObject, Filter, downcast_filtered};
 use super::{Object, ObjectKey};
 
 /// How an object changed since it was last delivered to this subscriber.
@@ -129,7 +129,7 @@ impl<K: Object> Subscription<K> {
     fn pop(&self) -> Result<Change<K>, bool> {
         loop {
             let (old, new) = self.pending.pop()?;
-            let seen = |erased: Option<ErasedObject>| typed(erased?, &self.filter);
+            let seen = |erased: Option<ErasedObject>| downcast_filtered(erased?, &self.filter);
             match (seen(old), seen(new)) {
                 (Some(old), Some(new)) => return Ok(Change::Updated { old, new }),
                 (Some(old), None) => return Ok(Change::Deleted(old)),

@@ -21,13 +21,13 @@ async fn has(maps: &Informer<ConfigMap>, count: usize) {
 async fn lists_that_break_off_are_begun_less_and_less_often() {
     let api = FakeApi::default();
     api.put("configmaps", map("a", json!({})));
-    api.break_lists(true);
+    api.set_lists_expire(true);
     let stop = CancellationToken::new();
     let maps = Informers::new(api.client("informers"), stop.clone()).get::<ConfigMap>();
     tokio::time::sleep(Duration::from_secs(300)).await;
-    assert!((5..40).contains(&api.watches()), "{} lists in five minutes", api.watches());
+    assert!((5..40).contains(&api.watch_count()), "{} lists in five minutes", api.watch_count());
     assert!(!maps.has_synced());
-    api.break_lists(false);
+    api.set_lists_expire(false);
     tokio::time::timeout(Duration::from_secs(60), maps.synced()).await.unwrap();
     stop.cancel();
 }

@@ -42,7 +42,7 @@ fn spawn_candidate(api: &FakeApi, identity: &'static str, log: &EventLog) -> Can
                 Ok::<_, Error>(())
             }
         };
-        elector.run_always(shutdown, work).await
+        elector.run_every_term(shutdown, work).await
     });
     stop
 }
@@ -92,6 +92,6 @@ async fn work_that_fails_ends_the_candidate_with_its_error() {
     let api = FakeApi::default();
     let mut elector = Elector::new(api.client("a"), "default", "lease", "a", Durations::default());
     let failing = |_| async { Err(Error::Durations) };
-    let ended = elector.run_always(CancellationToken::new(), failing).await;
+    let ended = elector.run_every_term(CancellationToken::new(), failing).await;
     assert!(matches!(ended, Err(Error::Durations)));
 }

@@ -68,13 +68,13 @@ impl History {
         parts: &Parts,
     ) -> HandlerResult {
         let mut view = View::authorized(&*api, user, parts).await?;
-        let first = stream::iter([view.header()]);
+        let first = stream::iter([view.encode_header()]);
         let lines = match number(parts, "range")? {
             Some(range_s) => {
                 let absent =
                     || Status::failure(404, "NotFound", "no Prometheus: see --console-prometheus-url");
                 let samples = self.prometheus.as_ref().ok_or_else(absent)?.samples(&view, range_s).await?;
-                let lines = stream::iter(samples).map(move |sample| view.line(&sample));
+                let lines = stream::iter(samples).map(move |sample| view.encode_sample(&sample));
                 lines.chain(stream::iter([SYNCED.to_owned()])).boxed()
             }
             None => stream_samples(self.subscribe(&api)?, view, number(parts, "since")?.unwrap_or(0)),
@@ -119,7 +119,7 @@ impl History {
                 Ok(sample) => ring.send_modify(|ring| ring.push(sample)),
                 Err(status) => tracing::debug!(why = status.message, "the history misses a sample"),
             }
-            let period = ring.borrow().period().max(sampler.period());
+            let period = ring.borrow().sampling_interval().max(sampler.interval_min());
             tokio::time::sleep_until(started_at + period).await;
             // Check under the lock, so that nobody subscribes to an abandoned ring.
             let mut current = self.ring.lock();
@@ -137,9 +137,11 @@ impl History {
 fn stream_samples(ring: watch::Receiver<Ring>, view: View, since: i64) -> BoxStream<'static, String> {
     let next = |(mut ring, mut view, since, is_synced): (watch::Receiver<Ring>, View, i64, bool)| async move {
         loop {
-            let sample = ring.borrow_and_update().after(since);
+            let sample = ring.borrow_and_update().first_after(since);
             match sample {
-                Some(sample) => return Some((view.line(&sample), (ring, view, sample.time, is_synced))),
+                Some(sample) => {
+                    return Some((view.encode_sample(&sample), (ring, view, sample.time, is_synced)));
+                }
                 None if !is_synced => return Some((SYNCED.to_owned(), (ring, view, since, true))),
                 None => ring.changed().await.ok()?,
             }
@@ -165,6 +167,6 @@ async fn send(mut socket: WebSocket, mut lines: BoxStream<'static, String>) {
 }
 
 fn number(parts: &Parts, name: &str) -> Result<Option<i64>, Status> {
-    let number = wire::parameter(parts, name).map(|text| text.parse()).transpose();
+    let number = wire::query_parameter(parts, name).map(|text| text.parse()).transpose();
     number.map_err(|_| Status::bad_request(format!("{name} must be a whole number of seconds")))
 }

@@ -30,14 +30,14 @@ impl Ring {
         sample.time = sample.time.max(self.samples.back().map_or(0, |last| last.time + 1));
         for series in &mut sample.series {
             let (interned, last) = self.series.entry(series.fingerprint).or_insert_with(|| {
-                self.series_bytes += series.bytes();
+                self.series_bytes += series.size_bytes();
                 (Arc::clone(series), 0)
             });
             (*series, *last) = (Arc::clone(interned), sample.time);
         }
         sample.series.shrink_to_fit();
         sample.values.shrink_to_fit();
-        self.sample_bytes += sample.bytes();
+        self.sample_bytes += sample.size_bytes();
         let start = sample.time - SPAN_S;
         self.samples.push_back(Arc::new(sample));
         // Always keep the newest sample, even if oversized: streams have yet to send it.
@@ -47,14 +47,14 @@ impl Ring {
     }
 
     /// The first sample after `time`.
-    pub(super) fn after(&self, time: i64) -> Option<Arc<Sample>> {
+    pub(super) fn first_after(&self, time: i64) -> Option<Arc<Sample>> {
         self.samples.get(self.samples.partition_point(|sample| sample.time <= time)).cloned()
     }
 
     /// The sampling interval at which an hour of samples of the latest size fits in memory.
-    pub(super) fn period(&self) -> Duration {
+    pub(super) fn sampling_interval(&self) -> Duration {
         let budget = BYTES_MAX.saturating_sub(self.series_bytes).max(1);
-        let sample = self.samples.back().map_or(0, |sample| sample.bytes());
+        let sample = self.samples.back().map_or(0, |sample| sample.size_bytes());
         let seconds = (sample as u64 * SPAN_S.unsigned_abs()).div_ceil(budget as u64);
         Duration::from_secs(seconds).clamp(PERIOD_MIN, PERIOD_MAX)
     }
@@ -65,11 +65,11 @@ impl Ring {
 
     fn drop_oldest(&mut self) {
         let Some(oldest) = self.samples.pop_front() else { return };
-        self.sample_bytes -= oldest.bytes();
+        self.sample_bytes -= oldest.size_bytes();
         for series in &oldest.series {
             if self.series.get(&series.fingerprint).is_some_and(|(_, last)| *last == oldest.time) {
                 self.series.remove(&series.fingerprint);
-                self.series_bytes -= series.bytes();
+                self.series_bytes -= series.size_bytes();
             }
         }
     }
@@ -90,18 +90,18 @@ mod tests {
             }
             ring.push(sample);
             assert!(ring.bytes() <= BYTES_MAX);
-            (time, first) = (time + ring.period().as_secs() as i64, first + churn);
+            (time, first) = (time + ring.sampling_interval().as_secs() as i64, first + churn);
         }
-        time - ring.after(0).unwrap().time
+        time - ring.first_after(0).unwrap().time
     }
 
     #[test]
     fn an_hour_fits_and_larger_clusters_are_sampled_less_often() {
         let (mut small, mut large) = (Ring::default(), Ring::default());
         assert!((SPAN_S..SPAN_S + 10).contains(&span_s(&mut small, 10, 1)));
-        assert_eq!((small.period(), small.series.len()), (PERIOD_MIN, small.samples.len() + 9));
+        assert_eq!((small.sampling_interval(), small.series.len()), (PERIOD_MIN, small.samples.len() + 9));
         assert!(span_s(&mut large, 5000, 0) > SPAN_S * 9 / 10);
-        assert!(large.period() > 10 * PERIOD_MIN);
+        assert!(large.sampling_interval() > 10 * PERIOD_MIN);
     }
 
     #[test]

@@ -54,7 +54,7 @@ impl Histogram {
     }
 
     /// Returns requests, errors, p50, p95 and p99.
-    pub(super) fn values(&self) -> [f64; 5] {
+    pub(super) fn rates_and_percentiles(&self) -> [f64; 5] {
         let [p50, p95, p99] = QUANTILES.map(|quantile| self.quantile(quantile));
         [self.total(), self.errors, p50, p95, p99]
     }
@@ -98,11 +98,14 @@ mod tests {
     fn nodes_add_up_and_a_restart_is_no_negative_rate() {
         let mut rate = Histogram::default();
         rate.add_rate(Some(&counted(100, 0, 7)), &counted(100, 0, 7), 2.0);
-        assert!(rate.values()[0] == 0.0 && rate.values()[2].is_nan());
+        assert!(rate.rates_and_percentiles()[0] == 0.0 && rate.rates_and_percentiles()[2].is_nan());
         rate.add_rate(Some(&counted(10, 0, 0)), &counted(90, 0, 0), 2.0);
         rate.add_rate(Some(&counted(5000, 0, 50)), &counted(0, 58, 2), 1.0);
-        let close =
-            rate.values().iter().zip([100.0, 2.0, 1.172, 1.948, 2.0]).all(|(a, b)| (a - b).abs() < 0.001);
-        assert!(close, "{:?}", rate.values());
+        let close = rate
+            .rates_and_percentiles()
+            .iter()
+            .zip([100.0, 2.0, 1.172, 1.948, 2.0])
+            .all(|(a, b)| (a - b).abs() < 0.001);
+        assert!(close, "{:?}", rate.rates_and_percentiles());
     }
 }

@@ -79,7 +79,7 @@ impl Stats {
 
 impl Sampler {
     /// The minimum sampling interval for the current number of nodes.
-    pub(super) fn period(&self) -> Duration {
+    pub(super) fn interval_min(&self) -> Duration {
         (PERIOD_PER_NODE * self.nodes).min(PERIOD_MAX)
     }
 
@@ -116,7 +116,7 @@ impl Sampler {
             sample.add(Series::new(SeriesKind::Namespace, &namespace, &namespace), &values);
         }
         for (route, rate) in rates {
-            sample.add(route, &rate.values());
+            sample.add(route, &rate.rates_and_percentiles());
         }
         sample.time = now_s();
         Ok(sample)

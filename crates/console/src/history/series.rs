@@ -58,7 +58,7 @@ impl Series {
     }
 
     /// Approximate memory use, including reference counts and its hash table entry.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         let labels = [&self.namespace, &self.name, &self.route_kind, &self.service];
         size_of::<Self>() + 48 + labels.iter().map(|label| label.len().next_multiple_of(8)).sum::<usize>()
     }
@@ -93,7 +93,7 @@ impl Sample {
     }
 
     /// Approximate memory use, excluding the shared series.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         size_of::<Self>() + 32 + size_of_val(&self.series[..]) + size_of_val(&self.values[..])
     }
 }

@@ -33,7 +33,9 @@ impl View {
         parts: &Parts,
     ) -> Result<Self, Status> {
         let named = |key| {
-            wire::parameter(parts, key).map(|text| wire::valid_name(&text).map(str::to_owned)).transpose()
+            wire::query_parameter(parts, key)
+                .map(|text| wire::valid_name(&text).map(str::to_owned))
+                .transpose()
         };
         let (namespace, name) = (named("namespace")?, named("name")?);
         let pods = match &namespace {
@@ -42,7 +44,9 @@ impl View {
         };
         let nodes = format!("{METRICS}/nodes");
         let (mut kinds, mut denial) = (Vec::new(), None);
-        for word in wire::parameter(parts, "kinds").unwrap_or("node,namespace,pod,route".into()).split(',') {
+        for word in
+            wire::query_parameter(parts, "kinds").unwrap_or("node,namespace,pod,route".into()).split(',')
+        {
             let (kind, path) = match word {
                 "node" => (SeriesKind::Node, &nodes),
                 "namespace" => (SeriesKind::Namespace, &pods),
@@ -64,12 +68,12 @@ impl View {
     }
 
     /// The first line.
-    pub(super) fn header(&self) -> String {
+    pub(super) fn encode_header(&self) -> String {
         format!("{}\n", json!({"kinds": self.kinds}))
     }
 
     /// Encodes a sample as one line. Formatted by hand, since an hour has a quarter of a million points.
-    pub(super) fn line(&mut self, sample: &Sample) -> String {
+    pub(super) fn encode_sample(&mut self, sample: &Sample) -> String {
         let (mut introduced, mut points) = (Vec::new(), String::new());
         for (series, values) in sample.points() {
             if !self.matches(series) {
@@ -113,7 +117,7 @@ mod tests {
         sample.add(Series::new(SeriesKind::Pod, "own", "p"), &[0.25]);
         let (kinds, namespace) = (vec![SeriesKind::Pod], Some("own".to_owned()));
         let mut view = View { kinds, namespace, name: None, ids: HashMap::new() };
-        let mut line = || serde_json::from_str::<serde_json::Value>(&view.line(&sample)).unwrap();
+        let mut line = || serde_json::from_str::<serde_json::Value>(&view.encode_sample(&sample)).unwrap();
         let series = json!([{"id": 0, "kind": "pod", "namespace": "own", "name": "p"}]);
         assert_eq!(line(), json!({"time": 7, "series": series, "points": [[0, 0.25, null]]}));
         assert_eq!(line(), json!({"time": 7, "series": [], "points": [[0, 0.25, null]]}));

@@ -7,9 +7,9 @@ use std::time::Duration;
 use coracle_acme::certificate::SigningRequest;
 use coracle_acme::{Account, Challenge, ChallengeType, Transport};
 use coracle_client::driver::Executor;
-use coracle_client::{Informers, api_message, chain};
+use coracle_client::{Informers, api_message, error_chain};
 use coracle_plan::action::Plan;
-use coracle_plan::gateway::issuance::{Issued, Ledger, Request, account_name};
+use coracle_plan::gateway::issuance::{Issued, Ledger, Request, account_secret_name};
 use coracle_plan::gateway::nodes::GatewayNode;
 use coracle_plan::gateway::{NAMESPACE, challenges, copies};
 use futures::future::join_all;
@@ -76,32 +76,32 @@ impl AcmeIssuer {
             let message = format!("too many {}; the next order is at {}", hold.cause, hold.until);
             return Err(Delay { reason: "OrderDelayed", message, until: Some(hold.until) });
         }
-        let failures = ledger.begin(&request.hosts, is_renewal, Timestamp::now());
+        let failures = ledger.record_order(&request.hosts, is_renewal, Timestamp::now());
         self.save(&mut account, &ledger).await.map_err(Delay::failed)?;
 
         let outcome = self.order(&key_pem, request, failures).await;
         match &outcome {
-            Ok(_) => ledger.succeed(Timestamp::now()),
+            Ok(_) => ledger.record_success(Timestamp::now()),
             Err(OrderError::Acme(coracle_acme::Error::Refused { retry_after: Some(delay), .. })) => {
-                ledger.fail(delay.as_secs(), Timestamp::now());
+                ledger.record_failure(delay.as_secs(), Timestamp::now());
             }
-            Err(_) => ledger.fail(0, Timestamp::now()),
+            Err(_) => ledger.record_failure(0, Timestamp::now()),
         }
         if let Err(error) = self.save(&mut account, &ledger).await {
             tracing::warn!(%error, "the end of an ACME order was not recorded");
         }
         // The ledger imposes the real back-off on the next attempt.
-        outcome.map_err(|error| Delay::failed(chain(&error)))
+        outcome.map_err(|error| Delay::failed(error_chain(&error)))
     }
 
     /// Loads the account's Secret, creating it for the first order.
     async fn load_account(&self) -> Result<Secret, String> {
-        let name = account_name(&self.config.directory);
+        let name = account_secret_name(&self.config.directory);
         let accounts = Api::<Secret>::namespaced(self.client.clone(), ACCOUNT_NAMESPACE);
         if let Some(account) = accounts.get_opt(&name).await.map_err(|error| api_message(&error))? {
             return Ok(account);
         }
-        let key = ByteString(Account::generate_key().map_err(|error| chain(&error))?.into_bytes());
+        let key = ByteString(Account::generate_key().map_err(|error| error_chain(&error))?.into_bytes());
         let mut account = Secret { data: Some([(ACCOUNT_KEY.to_owned(), key)].into()), ..Secret::default() };
         account.metadata.name = Some(name);
         accounts.create(&PostParams::default(), &account).await.map_err(|error| api_message(&error))
@@ -110,8 +110,9 @@ impl AcmeIssuer {
     async fn save(&self, account: &mut Secret, ledger: &Ledger) -> Result<(), String> {
         account.data.get_or_insert_default().insert(LEDGER.to_owned(), ByteString(ledger.to_json()));
         let accounts = Api::<Secret>::namespaced(self.client.clone(), ACCOUNT_NAMESPACE);
-        let saved =
-            accounts.replace(&account_name(&self.config.directory), &PostParams::default(), account).await;
+        let saved = accounts
+            .replace(&account_secret_name(&self.config.directory), &PostParams::default(), account)
+            .await;
         *account = saved.map_err(|error| api_message(&error))?;
         Ok(())
     }
@@ -122,7 +123,8 @@ impl AcmeIssuer {
         let AcmeConfig { directory, email, ca_pem, .. } = &self.config;
         let (transport, hosts) = (Transport::new(ca_pem)?, request.hosts.iter().cloned().collect::<Vec<_>>());
         let signing_request = SigningRequest::new(&hosts)?;
-        let account = Account::open(transport.clone(), directory, key_pem, email.as_deref()).await?;
+        let account =
+            Account::find_or_register(transport.clone(), directory, key_pem, email.as_deref()).await?;
         let mut order = account.order(&hosts).await?;
         let mut preferred = [ChallengeType::Http01, ChallengeType::TlsAlpn01];
         preferred.rotate_left(failures as usize % 2);
@@ -203,7 +205,7 @@ impl AcmeIssuer {
             {
                 tracing::warn!(
                     host = challenge.host,
-                    error = chain(&error),
+                    error = error_chain(&error),
                     "an ACME challenge stays in the DNS"
                 );
             }

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_acme::certificate::inspect;
+use coracle_acme::certificate::names_and_validity;
 use coracle_client::driver::Executor;
 use coracle_client::events::{Recorder, Type};
 use coracle_client::gateway_api::changes;
@@ -109,7 +109,7 @@ impl IssuerLoop {
             for request in self.requests() {
                 let secrets = secrets.get_or_insert_with(|| {
                     let secrets = self.informers.get::<Secret>();
-                    self.executor.track(&secrets);
+                    self.executor.observe_writes_with(&secrets);
                     wakes.push(changes(&secrets, is_relevant));
                     secrets
                 });
@@ -150,8 +150,8 @@ impl IssuerLoop {
         let secret = secrets.get_key(&key);
         let authority = self.backend.authority().filter(|_| request.issuer.is_ok());
         let inspect = match self.clock.offset().is_zero() {
-            true => inspect,
-            false => cluster::inspect_ahead,
+            true => names_and_validity,
+            false => cluster::inspect_with_advanced_clock,
         };
         let (reason, message, until) =
             match request.decide(authority, secret.as_deref(), inspect, self.clock.now()) {
@@ -195,8 +195,8 @@ impl IssuerLoop {
             (None, Backend::Cluster(None) | Backend::Acme(None)) => return Ok(()),
         };
         let outcome =
-            self.executor.apply(vec![Action::Write(request.store(authority, secret, &issued))]).await;
-        self.executor.observed(&outcome).await;
+            self.executor.apply(vec![Action::Write(request.write_secret(authority, secret, &issued))]).await;
+        self.executor.wait_until_observed(&outcome).await;
         let Some(failure) = outcome.failure else { return Ok(()) };
         self.unsaved.insert(key.clone(), (request.clone(), issued));
         Err(Delay::failed(failure.message()))

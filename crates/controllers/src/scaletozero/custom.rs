@@ -122,7 +122,7 @@ impl CustomKinds {
     }
 
     /// Returns whether some kind has not synced yet; if so, the Service is requeued when one does.
-    pub(super) fn defer(&self, service: &ObjectKey) -> bool {
+    pub(super) fn defer_until_synced(&self, service: &ObjectKey) -> bool {
         let mut state = self.state.lock();
         let is_listed = |definition: &Definition| {
             state.watched.get(object::name(&definition.metadata)).is_some_and(|watched| watched.is_listed)

@@ -122,7 +122,7 @@ impl Workloads {
 
     /// The workloads whose pods a Service selects, ordered by kind and name.
     pub(super) fn selected_by(&self, service: &Service) -> Vec<Workload> {
-        let Some(bucket) = selectors::selector_bucket(service) else { return Vec::new() };
+        let Some(bucket) = selectors::selector_index_key(service) else { return Vec::new() };
         let kinds = self.kinds.read();
         let candidates = kinds.values().flat_map(|source| source.with_pod_label(&bucket));
         candidates.filter(|workload| selectors::selects(service, &workload.pod_labels)).collect()
@@ -135,7 +135,7 @@ impl Workloads {
 }
 
 fn buckets(workload: &Workload) -> Vec<String> {
-    selectors::label_buckets(namespace(workload), &workload.pod_labels).collect()
+    selectors::label_index_keys(namespace(workload), &workload.pod_labels).collect()
 }
 
 fn namespace(workload: &Workload) -> &str {

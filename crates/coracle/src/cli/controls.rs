@@ -115,5 +115,5 @@ fn duration(text: &str) -> Result<Duration, String> {
     if text.starts_with('-') {
         return Err("it must not be negative".to_owned());
     }
-    coracle_api::time::duration(text)
+    coracle_api::time::parse_duration(text)
 }

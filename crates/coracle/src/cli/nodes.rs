@@ -117,13 +117,13 @@ pub struct NodeArgs {
     #[arg(long, value_name = "LIST", default_value = "")]
     pub eviction_soft: Thresholds,
     /// How long the machine may have less than --eviction-soft says.
-    #[arg(long, value_name = "DURATION", default_value = "1m30s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1m30s", value_parser = parse_duration)]
     pub eviction_soft_grace_period: Duration,
     /// How long pods that end for --eviction-soft have.
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     pub eviction_max_pod_grace_period: u32,
     /// How long the node's conditions say so after it has passed.
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     pub eviction_pressure_transition_period: Duration,
     /// What pods do not get of the machine, since Coracle needs it, as cpu=100m,memory=200Mi.
     #[arg(long, value_name = "LIST", default_value = "")]
@@ -132,10 +132,10 @@ pub struct NodeArgs {
     #[arg(long, value_name = "LIST", default_value = "")]
     pub system_reserved: Reserved,
     /// How long pods have to end when this program is told to; 0 leaves them for the next start.
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration)]
     pub shutdown_grace_period: Duration,
     /// How much of that is for critical pods, which end last.
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration)]
     pub shutdown_grace_period_critical_pods: Duration,
     /// Size from which a container's log is rotated.
     #[arg(long, value_name = "QUANTITY", default_value = "10Mi", value_parser = bytes)]
@@ -211,7 +211,7 @@ impl ImageGcArgs {
 }
 
 /// Parses a duration such as `30s` or `1m30s`.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     let parsed = text.parse::<jiff::SignedDuration>().map_err(|e| e.to_string())?;
     Duration::try_from(parsed).map_err(|_| format!("{text:?} is less than nothing"))
 }

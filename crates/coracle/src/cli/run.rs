@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use super::nodes::duration;
+use super::nodes::parse_duration;
 
 /// `coracle run`.
 #[derive(Debug, Args)]
@@ -46,7 +46,7 @@ pub struct RunArgs {
     #[arg(long)]
     pub watch: bool,
     /// How long to wait for the application to answer.
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     pub timeout: Duration,
     /// Which cluster.
     #[command(flatten)]
@@ -98,6 +98,6 @@ fn variable(text: &str) -> Result<(String, String), String> {
 }
 
 fn idle_time(text: &str) -> Result<Duration, String> {
-    duration(text)
+    parse_duration(text)
         .and_then(|time| if time.as_secs() > 0 { Ok(time) } else { Err("it must be 1s or more".to_owned()) })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args};
 
 use super::ClusterArgs;
-use super::nodes::duration;
+use super::nodes::parse_duration;
 
 /// `coracle upgrade`.
 #[derive(Debug, Args)]
@@ -43,13 +43,13 @@ pub struct UpgradeArgs {
     #[arg(long, value_name = "NUMBER", default_value = "10")]
     pub wave_size: NonZeroUsize,
     /// How long the new program must run after it has reported in, before it is kept.
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub min_ready: Duration,
     /// How long it has for that from its start; then the machine returns to the old one by itself.
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
     pub timeout: Duration,
     /// How long to wait for one wave, downloads included.
-    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = parse_duration)]
     pub wait: Duration,
     /// Which cluster.
     #[command(flatten)]

@@ -16,17 +16,17 @@ pub(super) async fn run(command: ControlCommand) -> Result<()> {
         ControlCommand::Clock { cluster, advance } => {
             let controls = connect(cluster).await?;
             let now = match advance {
-                Some(by) => controls.advance(by).await?,
+                Some(by) => controls.advance_clock(by).await?,
                 None => controls.now().await?,
             };
-            println!("{}", coracle_api::time::seconds(now));
+            println!("{}", coracle_api::time::format_seconds(now));
             Ok(())
         }
     }
 }
 
 async fn connect(cluster: TargetCluster) -> Result<Controls> {
-    let path = crate::kubeconfig::explicit(cluster.kubeconfig.as_deref());
+    let path = crate::kubeconfig::explicit_path(cluster.kubeconfig.as_deref());
     let path = path.context("name the cluster with --kubeconfig or KUBECONFIG")?;
     Ok(Controls::new(coracle_client::remote(path, &user_agent("controls")).await?))
 }

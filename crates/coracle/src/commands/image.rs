@@ -206,7 +206,7 @@ async fn with_progress<T>(progress: &Progress, transfer: impl Future<Output = T>
                 return done;
             }
             Err(_) if is_terminal => {
-                let (done, total) = progress.bytes();
+                let (done, total) = progress.done_and_total_bytes();
                 eprint!("\r\x1b[K{:.1} of {:.1} MB", done as f64 / 1e6, total as f64 / 1e6);
                 let _ = std::io::stderr().flush();
             }

@@ -70,15 +70,15 @@ pub fn run(command: Command) -> Result<()> {
             install::run(&arguments)
         }
         Command::Agent(AgentCommand { agent: arguments, .. }) => {
-            run_upgradable(&arguments.dir.data_dir.clone(), |launch| nodes::agent(arguments, launch))
+            run_upgradable(&arguments.dir.data_dir.clone(), |launch| nodes::run_agent(arguments, launch))
         }
-        Command::Kubelet(arguments) => block_on(nodes::kubelet(arguments)),
-        Command::ControllerManager(arguments) => block_on(standalone::controller_manager(arguments)),
-        Command::Scheduler(arguments) => block_on(standalone::scheduler(arguments)),
-        Command::Proxy(arguments) => block_on(standalone::proxy(arguments)),
-        Command::Gateway(arguments) => block_on(standalone::gateway(arguments)),
+        Command::Kubelet(arguments) => block_on(nodes::run_kubelet(arguments)),
+        Command::ControllerManager(arguments) => block_on(standalone::run_controller_manager(arguments)),
+        Command::Scheduler(arguments) => block_on(standalone::run_scheduler(arguments)),
+        Command::Proxy(arguments) => block_on(standalone::run_proxy(arguments)),
+        Command::Gateway(arguments) => block_on(standalone::run_gateway(arguments)),
         Command::Runtime(arguments) => block_on(runtime::run(arguments)),
-        Command::Kubeconfig(arguments) => nodes::kubeconfig(&arguments),
+        Command::Kubeconfig(arguments) => nodes::run_kubeconfig(&arguments),
         Command::Certs(arguments) => block_on(certs::run(arguments)),
         Command::Upgrade(arguments) => block_on(upgrade::run(arguments)),
         Command::Secrets(arguments) => secrets::run(&arguments),
@@ -134,7 +134,7 @@ fn run_upgradable<F: Future<Output = Result<()>>>(
 ) -> Result<()> {
     let launch = crate::upgrade::launch(data_dir)?;
     block_on(task(launch.clone()))?;
-    launch.finish()
+    launch.restart_if_requested()
 }
 
 /// Runs `task` on the control plane's runtime; guests have their own threads.

@@ -28,7 +28,7 @@ use crate::upgrade::{Launch, watch_node_upgrades};
 /// Shorter disconnections are not logged: they occur at startup and when switching masters.
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 
-pub(super) async fn agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
+pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
     let endpoint = arguments.container_runtime_endpoint.as_deref().map(unix_path).transpose()?;
     let dir = DataDir::open(&arguments.dir.data_dir)?;
     let node_name = arguments.node_name.unwrap_or_else(crate::host_name);
@@ -59,7 +59,7 @@ pub(super) async fn agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
     run(dir, node_name, worker, &membership, &arguments.node, Some(launch)).await
 }
 
-pub(super) async fn kubelet(arguments: cli::StandaloneKubelet) -> Result<()> {
+pub(super) async fn run_kubelet(arguments: cli::StandaloneKubelet) -> Result<()> {
     let endpoint = unix_path(&arguments.container_runtime_endpoint)?;
     let dir = DataDir::open(&arguments.dir.data_dir)?;
     let node_name = arguments.node_name.unwrap_or_else(crate::host_name);
@@ -92,22 +92,22 @@ async fn run(
     let grace = settings.shutdown_grace;
     let mut renewals = Renewals::default();
     let identity = membership.identity(&mut renewals)?;
-    let tls = tls::client_as(Some(&identity.client), &membership.ca_pem)?;
+    let tls = tls::rotating_client(Some(&identity.client), &membership.ca_pem)?;
     let stop = CancellationToken::new();
     let ports =
         if runtime_endpoint.is_some() { &[Port::Kubelet][..] } else { &[Port::Kubelet, Port::Network] };
-    let uplink = reach.dial(&node_name, &membership.servers, &tls, ports, &stop);
+    let uplink = reach.start_uplink(&node_name, &membership.servers, &tls, ports, &stop);
     if let Some(uplink) = &uplink {
         tokio::spawn(stop.clone().run_until_cancelled_owned(log_reconnects(uplink.clone())));
     }
     let servers = uplink.clone().map_or_else(|| membership.servers.clone(), ApiServers::via_uplink);
-    let node = coracle_client::remote_over(&servers, tls, None, &user_agent("kubelet"))?;
+    let node = coracle_client::remote_with_tls(&servers, tls, None, &user_agent("kubelet"))?;
     if compiles_on_master {
         let master =
             crate::compiling::MasterCompiler { client: node.clone(), ca_pem: membership.ca_pem.clone() };
         coracle_runtime::remote::use_compiler(master);
     }
-    let proxy = proxy_client(&servers, membership, &identity)?;
+    let proxy = kube_proxy_client(&servers, membership, &identity)?;
     let proxy_informers = Informers::new(proxy.clone(), stop.clone());
     let directory = uplink.clone().map(|uplink| {
         proxy_informers.restrict::<Node>(&format!("metadata.name={node_name}"));
@@ -144,7 +144,7 @@ async fn run(
     let upgraded = async { Some(watch_node_upgrades(launch.as_ref()?, own_node, &name, ready).await) };
     let result = tokio::select! {
         Some(staged) = upgraded => staged,
-        error = agent.failed() => Err(error),
+        error = agent.wait_for_failure() => Err(error),
         signalled = shutdown_signal() => signalled,
     };
     agent.stop(stop_deadline() + grace).await;
@@ -155,9 +155,9 @@ async fn run(
 /// Logs when the uplink reconnects, to mark the end of an outage's warnings.
 async fn log_reconnects(uplink: Uplink) {
     loop {
-        uplink.until_connected(false).await;
+        uplink.wait_for_connection_state(false).await;
         let lost_at = Instant::now();
-        uplink.until_connected(true).await;
+        uplink.wait_for_connection_state(true).await;
         if lost_at.elapsed() > OUTAGE_MIN {
             let seconds = lost_at.elapsed().as_secs();
             tracing::warn!(master = uplink.master(), seconds, "the uplink is back");
@@ -166,17 +166,17 @@ async fn log_reconnects(uplink: Uplink) {
 }
 
 /// Returns a client that impersonates `system:kube-proxy`, for cluster-wide reads that a node may not make.
-pub(super) fn proxy_client(
+pub(super) fn kube_proxy_client(
     servers: &ApiServers,
     membership: &Membership,
     identity: &NodeIdentity,
 ) -> Result<kube::Client> {
-    let tls = tls::client_as(Some(&identity.client), &membership.ca_pem)?;
+    let tls = tls::rotating_client(Some(&identity.client), &membership.ca_pem)?;
     let agent = user_agent("proxy");
-    Ok(coracle_client::remote_as(servers, tls, "system:kube-proxy", &agent)?)
+    Ok(coracle_client::remote_impersonating(servers, tls, "system:kube-proxy", &agent)?)
 }
 
-pub(super) fn kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {
+pub(super) fn run_kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {
     let path = arguments.dir.data_dir.join("kubeconfig");
     let text = std::fs::read_to_string(&path)
         .with_context(|| format!("no cluster has run on {}", arguments.dir.data_dir.display()))?;

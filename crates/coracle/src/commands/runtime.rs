@@ -15,7 +15,7 @@ use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::nodes::{membership_from_kubeconfig, proxy_client};
+use super::nodes::{kube_proxy_client, membership_from_kubeconfig};
 use super::standalone::until_stopped;
 use crate::agent::{JoinedCluster, RuntimeConfig};
 use crate::api_servers;
@@ -42,9 +42,9 @@ pub(super) async fn run(arguments: StandaloneRuntime) -> Result<()> {
         Some(kubeconfig) => {
             let membership = membership_from_kubeconfig(kubeconfig, &pki_dir, &node_name, &[])?;
             let identity = membership.identity(&mut renewals)?;
-            let tls = tls::client_as(Some(&identity.client), &membership.ca_pem)?;
+            let tls = tls::rotating_client(Some(&identity.client), &membership.ca_pem)?;
             let reach = Reachability::UplinkAndPort(arguments.node_ip);
-            let uplink = reach.dial(&node_name, &membership.servers, &tls, &[Port::Network], &stop);
+            let uplink = reach.start_uplink(&node_name, &membership.servers, &tls, &[Port::Network], &stop);
             Some((membership, identity, uplink))
         }
         None => None,
@@ -74,11 +74,11 @@ pub(super) async fn run(arguments: StandaloneRuntime) -> Result<()> {
     }
     let socket = runtime.socket();
     if let (Some((membership, identity, _)), Some(address)) = (&joined, fabric.tunnel_address()) {
-        let tls = tls::client_as(Some(&identity.client), &membership.ca_pem)?;
-        let client = coracle_client::remote_over(&membership.servers, tls, None, &user_agent("runtime"))?;
+        let tls = tls::rotating_client(Some(&identity.client), &membership.ca_pem)?;
+        let client = coracle_client::remote_with_tls(&membership.servers, tls, None, &user_agent("runtime"))?;
         tasks.spawn("tunnel address", advertise_tunnel_address(client, node_name, address, stop.clone()));
         let informers =
-            Informers::new(proxy_client(&membership.servers, membership, identity)?, stop.clone());
+            Informers::new(kube_proxy_client(&membership.servers, membership, identity)?, stop.clone());
         let servers = membership.servers.clone();
         tasks.spawn("list of masters", api_servers::watch(servers, informers, pki_dir, stop.clone()));
         tasks.spawn("renewals", renewals.run(stop.clone()));

@@ -61,13 +61,13 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
     if let Some(address) = server.registry_address() {
         println!("images: {address}");
     }
-    if let Some(line) = server.console_line() {
+    if let Some(line) = server.console_banner() {
         println!("{line}");
     }
     let upgraded = watch_master_upgrades(&launch, server.admin_client(), &name);
     let result = tokio::select! {
         staged = upgraded => staged,
-        error = server.failed() => Err(error),
+        error = server.wait_for_failure() => Err(error),
         signalled = stop => signalled,
     };
     server.stop(stop_deadline()).await;

@@ -13,7 +13,7 @@ use crate::cli::{Remote, StandaloneControllerManager, StandaloneGateway, Standal
 use crate::server::{controllers_config, legacy_token_signer, user_agent};
 use crate::tasks::{Tasks, stop_deadline};
 
-pub(super) async fn controller_manager(arguments: StandaloneControllerManager) -> Result<()> {
+pub(super) async fn run_controller_manager(arguments: StandaloneControllerManager) -> Result<()> {
     let StandaloneControllerManager { remote, service_account_private_key_file: key, controllers, acme } =
         arguments;
     let client = coracle_client::remote(&remote.kubeconfig, &user_agent("controller-manager")).await?;
@@ -31,7 +31,7 @@ pub(super) async fn controller_manager(arguments: StandaloneControllerManager) -
     .await
 }
 
-pub(super) async fn scheduler(arguments: Remote) -> Result<()> {
+pub(super) async fn run_scheduler(arguments: Remote) -> Result<()> {
     let client = coracle_client::remote(&arguments.kubeconfig, &user_agent("scheduler")).await?;
     run_with_leader_election("kube-scheduler", client, |client, informers, stop| {
         coracle_scheduler::Service::new(coracle_scheduler::Config::default(), client, informers).run(stop)
@@ -39,7 +39,7 @@ pub(super) async fn scheduler(arguments: Remote) -> Result<()> {
     .await
 }
 
-pub(super) async fn proxy(arguments: StandaloneProxy) -> Result<()> {
+pub(super) async fn run_proxy(arguments: StandaloneProxy) -> Result<()> {
     let client = coracle_client::remote(&arguments.remote.kubeconfig, &user_agent("proxy")).await?;
     let config = coracle_proxy::Config {
         node_name: arguments.node_name.unwrap_or_else(crate::host_name),
@@ -54,7 +54,7 @@ pub(super) async fn proxy(arguments: StandaloneProxy) -> Result<()> {
     until_stopped(tasks, stop).await
 }
 
-pub(super) async fn gateway(arguments: StandaloneGateway) -> Result<()> {
+pub(super) async fn run_gateway(arguments: StandaloneGateway) -> Result<()> {
     let client = coracle_client::remote(&arguments.remote.kubeconfig, &user_agent("gateway")).await?;
     let config = coracle_gateway::Config {
         node_name: arguments.node_name.unwrap_or_else(crate::host_name),
@@ -114,7 +114,7 @@ pub(super) async fn until_stopped(mut tasks: Tasks, stop: CancellationToken) -> 
         shutdown = shutdown_signal() => shutdown,
     };
     stop.cancel();
-    tasks.finish(stop_deadline()).await;
+    tasks.join_or_abort(stop_deadline()).await;
     result
 }
 

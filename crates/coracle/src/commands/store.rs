@@ -42,7 +42,7 @@ async fn serve(data_dir: &Path, arguments: StoreRun) -> Result<()> {
     config.auto_compaction = auto_compaction(&arguments)?;
     let store = Embedded::open(config).await.context("the store cannot be opened")?;
     let mut renewals = Renewals::default();
-    let server = match crate::etcd::server(&store, &pki, arguments.etcd_listen, &mut renewals).await {
+    let server = match crate::etcd::bind_server(&store, &pki, arguments.etcd_listen, &mut renewals).await {
         Ok(server) => server,
         Err(error) => {
             store.shutdown().await;
@@ -60,7 +60,7 @@ async fn serve(data_dir: &Path, arguments: StoreRun) -> Result<()> {
         signalled = shutdown_signal() => signalled,
     };
     stop.cancel();
-    tasks.finish(stop_deadline()).await;
+    tasks.join_or_abort(stop_deadline()).await;
     store.shutdown().await;
     result
 }
@@ -172,7 +172,7 @@ fn write_credential(data_dir: &Path, out: &Path) -> Result<()> {
     }
     tls::install();
     let pki = Pki::load_or_create(Some(&pki_dir))?;
-    let credential = crate::etcd::credential(&pki)?;
+    let credential = crate::etcd::issue_client_credential(&pki)?;
     create_private_dir(out)?;
     for (name, text) in [
         ("ca.crt", pki.peer_ca_pem()),

@@ -92,7 +92,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     };
     let served = tokio::select! {
         applied = apply_and_report(&client, &documents, node_ports, arguments.output, &ready) => applied,
-        error = cluster.failed() => Err(error),
+        error = cluster.wait_for_failure() => Err(error),
         told = stop => told,
     };
     cluster.stop().await;
@@ -121,7 +121,7 @@ fn ready_text(cluster: &Cluster, progress: Progress) -> String {
     let text = format!("ready in {elapsed_ms} ms\nkubeconfig: {kubeconfig}\nexport KUBECONFIG={kubeconfig}");
     let first = cluster.servers().first();
     let images = first.and_then(Server::registry_address).map(|address| format!("images: {address}"));
-    let lines = [Some(text), images, first.and_then(Server::console_line)];
+    let lines = [Some(text), images, first.and_then(Server::console_banner)];
     lines.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use coracle_images::{Digest, Store};
-use coracle_pki::code::Compiled;
+use coracle_pki::code::CompiledCode;
 use coracle_runtime::remote::RemoteCompiler;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -74,8 +74,11 @@ impl MasterCompiler {
 
     fn verify(&self, response: Response<Vec<u8>>, module: Digest, target: &str) -> Result<Vec<u8>> {
         let signature = hex::decode(response.headers().get(SIGNATURE).context("the code is not signed")?)?;
-        let compiled = Compiled { module: module.as_bytes(), target, code: response.body() };
-        ensure!(compiled.is_signed(&signature, &self.ca_pem), "the code is not signed by this cluster");
+        let compiled = CompiledCode { module: module.as_bytes(), target, code: response.body() };
+        ensure!(
+            compiled.is_signature_valid(&signature, &self.ca_pem),
+            "the code is not signed by this cluster"
+        );
         tracing::info!(%module, "a master has compiled this");
         Ok(response.into_body())
     }
@@ -91,7 +94,7 @@ mod tests {
     async fn code_is_taken_only_with_the_signature_of_the_cluster() {
         let (own, other) = (Pki::load_or_create(None).unwrap(), Pki::load_or_create(None).unwrap());
         let (images, module) = (Store::open(None).unwrap(), Digest::of(b"module"));
-        let compiled = Compiled { module: module.as_bytes(), target: "t", code: b"code" };
+        let compiled = CompiledCode { module: module.as_bytes(), target: "t", code: b"code" };
         for (signer, is_taken) in [(&own, true), (&other, false)] {
             let signature = hex::encode(compiled.sign(signer).unwrap());
             let server = tower::service_fn(move |_| {

@@ -10,7 +10,7 @@ use axum::response::IntoResponse as _;
 use coracle_apiserver::config::{Access, Mount};
 use coracle_images::{CodeCache, Digest};
 use coracle_pki::Pki;
-use coracle_pki::code::Compiled;
+use coracle_pki::code::CompiledCode;
 use coracle_runtime::remote::ForeignTarget;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
@@ -169,7 +169,7 @@ impl Inner {
             let Some(code) = self.cache()?.get(&compilation.module, compilation.target.key()) else {
                 return Ok(StatusCode::NOT_FOUND.into_response());
             };
-            let compiled = Compiled {
+            let compiled = CompiledCode {
                 module: compilation.module.as_bytes(),
                 target: &compilation.target_name,
                 code: &code,

@@ -56,7 +56,7 @@ impl TestTools {
         let clock = Clock::movable();
         if let Some(snapshot) = &origin {
             clock.advance(snapshot.clock_offset())?;
-            snapshot.restore_code(files.images.code())?;
+            snapshot.restore_code(files.images.code_cache())?;
         }
         Ok(Self {
             clock,
@@ -118,7 +118,7 @@ impl TestTools {
         if text.starts_with('-') {
             return Err(Status::bad_request("a clock only moves forward"));
         }
-        let by = coracle_api::time::duration(text).map_err(Status::bad_request)?;
+        let by = coracle_api::time::parse_duration(text).map_err(Status::bad_request)?;
         self.clock.advance(by).map_err(|error| Status::bad_request(error.to_string()))?;
         Ok(Time { now: self.clock.now() })
     }
@@ -148,8 +148,12 @@ impl Extension for Endpoint {
                 (CLOCK, Method::GET) => json!(Time { now: tools.clock.now() }),
                 (CLOCK, Method::POST) => json!(tools.advance(&body)?),
                 (SNAPSHOT, Method::POST) => {
-                    let taken =
-                        snapshot::take(&*self.kv, self.pki.keys(), tools.clock.offset(), tools.files.clone());
+                    let taken = snapshot::take(
+                        &*self.kv,
+                        self.pki.export_keys(),
+                        tools.clock.offset(),
+                        tools.files.clone(),
+                    );
                     let path = taken.await.map_err(|error| Status::internal(format_args!("{error:#}")))?;
                     serde_json::to_value(SnapshotLocation { path }).map_err(Status::internal)?
                 }

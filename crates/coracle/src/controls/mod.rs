@@ -118,7 +118,7 @@ impl Controls {
     ///
     /// # Errors
     /// If the total offset would exceed five years.
-    pub async fn advance(&self, by: Duration) -> Result<Timestamp> {
+    pub async fn advance_clock(&self, by: Duration) -> Result<Timestamp> {
         let body = json!({"advance": format!("{}ms", by.as_millis())});
         Ok(self.call::<Time>(Method::POST, CLOCK, body).await?.now)
     }

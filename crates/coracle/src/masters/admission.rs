@@ -87,7 +87,7 @@ impl MembershipApi {
             }
         };
         tracing::info!(name = request.name, address = request.peer_address, "a master joins");
-        Ok(JoinResponse { member_id: format!("{id:x}"), keys: self.pki.keys() })
+        Ok(JoinResponse { member_id: format!("{id:x}"), keys: self.pki.export_keys() })
     }
 }
 

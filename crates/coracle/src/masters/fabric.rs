@@ -20,7 +20,7 @@ const PREFIX: &str = "/coracle/fabric/";
 ///
 /// # Errors
 /// If the store fails, or every address is claimed.
-pub(crate) async fn claim(kv: &dyn Kv, owner: &str) -> Result<Ipv4Addr> {
+pub(crate) async fn claim_address(kv: &dyn Kv, owner: &str) -> Result<Ipv4Addr> {
     let what = "the master's address in the cluster's network";
     let found = kv.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await.context(what)?;
     let mine = found.kvs.iter().find(|claim| claim.value == owner.as_bytes());
@@ -58,10 +58,10 @@ mod tests {
     #[tokio::test]
     async fn masters_keep_addresses_of_their_own() {
         let store = Embedded::open(EmbeddedConfig::default()).await.unwrap();
-        let first = claim(&*store, "a").await.unwrap();
+        let first = claim_address(&*store, "a").await.unwrap();
         assert_eq!(first, Ipv4Addr::new(10, 127, 255, 1));
-        assert_eq!(claim(&*store, "b").await.unwrap(), Ipv4Addr::new(10, 127, 255, 2));
-        assert_eq!(claim(&*store, "a").await.unwrap(), first);
+        assert_eq!(claim_address(&*store, "b").await.unwrap(), Ipv4Addr::new(10, 127, 255, 2));
+        assert_eq!(claim_address(&*store, "a").await.unwrap(), first);
         store.shutdown().await;
     }
 }

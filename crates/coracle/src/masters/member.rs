@@ -25,7 +25,7 @@ pub(crate) async fn wait_until_voter(store: &Embedded, peer_address: &str, progr
         match store.ready(QUORUM_WAIT).await {
             Ok(()) => break,
             Err(Error::NoLeader | Error::LeaderChanged | Error::Timeout) => {
-                progress.done("waiting for a majority of the masters");
+                progress.report_phase("waiting for a majority of the masters");
             }
             Err(error) => return Err(error).context("this master cannot take part"),
         }
@@ -40,7 +40,7 @@ pub(crate) async fn wait_until_voter(store: &Embedded, peer_address: &str, progr
 }
 
 async fn promote(store: &Embedded, progress: Progress) -> Result<()> {
-    let state = store.progress();
+    let state = store.watch_member_progress();
     for round in 0_u32.. {
         let current = *state.borrow();
         match current.role {
@@ -70,10 +70,10 @@ fn report_catch_up(current: &coracle_store::Progress, progress: Progress) {
     if let Some(share) =
         percent(current.snapshot_bytes, current.snapshot_bytes_total).filter(|share| *share < 100)
     {
-        progress.done(&format!("catching up: {share}% of a snapshot"));
+        progress.report_phase(&format!("catching up: {share}% of a snapshot"));
     } else if let Some(share) = percent(current.applied, current.committed) {
-        progress.done(&format!("catching up: {share}% of the log"));
+        progress.report_phase(&format!("catching up: {share}% of the log"));
     } else {
-        progress.done("waiting for the leader");
+        progress.report_phase("waiting for the leader");
     }
 }

@@ -102,7 +102,7 @@ impl Membership {
             (Peering::Join(_, join_target), None) => {
                 let request = JoinRequest { name: name.to_owned(), peer_address: address };
                 let response = join(join_target, &request).await?;
-                progress.done("admitted by a master");
+                progress.report_phase("admitted by a master");
                 let member_id =
                     u64::from_str_radix(&response.member_id, 16).context("the member id is none")?;
                 let pki = match &pki_dir {
@@ -126,7 +126,7 @@ impl Membership {
     }
 
     /// The stable owner name used in this master's persistent claims.
-    pub(crate) fn owner(&self) -> String {
+    pub(crate) fn claim_owner(&self) -> String {
         format!("{:x}", self.record.as_ref().map_or(MemberRecord::FIRST_MEMBER, |record| record.member_id))
     }
 }

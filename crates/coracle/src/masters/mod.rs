@@ -18,7 +18,7 @@ pub use join::JoinTarget;
 pub use membership::{PeerAddress, Peering};
 pub use token::JoinToken;
 
-pub(crate) use fabric::claim as claim_fabric_ip;
+pub(crate) use fabric::claim_address as claim_fabric_ip;
 pub(crate) use join::connect;
 pub(crate) use member::wait_until_voter;
 pub(crate) use membership::Membership;

@@ -66,8 +66,8 @@ impl PeerListener {
             usage: Usage::Both,
         };
         let identity = renewals.issue_with(pki, move |pki| Ok(pki.issue_peer(&request)?))?;
-        let server = Arc::new(tls::mutual_server_as(&identity, pki.peer_ca_pem())?);
-        let client = Arc::new(tls::client_as(Some(&identity), pki.peer_ca_pem())?);
+        let server = Arc::new(tls::rotating_mutual_server(&identity, pki.peer_ca_pem())?);
+        let client = Arc::new(tls::rotating_client(Some(&identity), pki.peer_ca_pem())?);
         let listener =
             tokio::net::TcpListener::from_std(self.listener).context("cannot listen for other masters")?;
         Ok(PeerConfig::new(address, Arc::new(TlsPeerNet::new(listener, server, client))))

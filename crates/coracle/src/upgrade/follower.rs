@@ -159,7 +159,7 @@ impl Upgrader<'_> {
         tokio::time::sleep(Duration::from_secs(trial.terms.min_ready_seconds)).await;
         let releases = &self.launch.releases;
         let state = releases.update(|state| {
-            state.confirm();
+            state.confirm_trial();
             Ok(state.clone())
         })?;
         releases.prune(&state);
@@ -192,7 +192,7 @@ impl Upgrader<'_> {
                 // If the disk is full, the order is retried at the next start. The outcome is reported either
                 // way.
                 let _ = releases.update(|state| {
-                    state.record(&order.id, error.clone());
+                    state.record_outcome(&order.id, error.clone());
                     Ok(())
                 });
                 error

@@ -63,13 +63,13 @@ pub(crate) fn launch(data_dir: &Path) -> Result<Launch> {
 }
 
 impl Launch {
-    /// Makes [`Launch::finish`] start the next binary.
+    /// Makes [`Launch::restart_if_requested`] start the next binary.
     pub(super) fn request_restart(&self) {
         self.wants_restart.store(true, Ordering::Relaxed);
     }
 
     /// Call after shutdown. Does not return if a restart was requested.
-    pub(crate) fn finish(self) -> Result<()> {
+    pub(crate) fn restart_if_requested(self) -> Result<()> {
         if !self.wants_restart.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -95,7 +95,7 @@ impl Launch {
         }
         let state = self.releases.load()?;
         let Some(digest) = &state.current.digest else { return Ok(()) };
-        let program = self.releases.program(digest);
+        let program = self.releases.program_path(digest);
         Err(self.command(&program).exec()).with_context(|| format!("cannot start {}", program.display()))
     }
 
@@ -127,7 +127,8 @@ impl Launch {
     /// requests a restart.
     fn supervise(&self, trial: &Trial) -> Result<()> {
         let digest = trial.program.digest.as_deref();
-        let program = digest.map_or_else(|| self.installed.clone(), |digest| self.releases.program(digest));
+        let program =
+            digest.map_or_else(|| self.installed.clone(), |digest| self.releases.program_path(digest));
         tracing::warn!(version = trial.program.version, "trying another program");
         let is_on_trial = || self.releases.load().map(|state| state.outcome(&trial.order).is_none());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -160,7 +161,7 @@ impl Launch {
                 trial.program.version, state.current.version
             );
             tracing::error!("{error}");
-            state.record(&trial.order, Some(error));
+            state.record_outcome(&trial.order, Some(error));
             self.releases.prune(state);
             Ok(())
         })

@@ -44,15 +44,15 @@ impl std::str::FromStr for Version {
 
 impl Version {
     /// Whether this is of a later minor or major version.
-    pub(crate) fn is_ahead_of(&self, other: &Self) -> bool {
+    pub(crate) fn is_later_minor_than(&self, other: &Self) -> bool {
         self.series() > other.series()
     }
 
     /// Whether this is more than one minor version ahead. `N.0` counts as one ahead of any `(N-1).x`.
-    pub(crate) fn is_far_ahead_of(&self, other: &Self) -> bool {
+    pub(crate) fn skips_minor_from(&self, other: &Self) -> bool {
         let [major, minor] = other.series();
         let next = [[major, minor.saturating_add(1)], [major.saturating_add(1), 0]];
-        self.is_ahead_of(other) && !next.contains(&self.series())
+        self.is_later_minor_than(other) && !next.contains(&self.series())
     }
 
     fn series(&self) -> [u64; 2] {
@@ -68,14 +68,14 @@ pub(crate) fn check_upgrade_path(running: &str, requested: &str) -> Result<()> {
         "{requested} is older than {running}, which runs; `coracle upgrade --rollback` goes back"
     );
     ensure!(
-        !to.is_far_ahead_of(&from),
+        !to.skips_minor_from(&from),
         "{requested} is more than one minor version ahead of {running}, which runs"
     );
     Ok(())
 }
 
 /// Parses the tarball entries of a `SHA256SUMS` without verifying its signature.
-pub(crate) fn tarballs(checksums: &[u8]) -> Vec<Tarball> {
+pub(crate) fn parse_tarballs(checksums: &[u8]) -> Vec<Tarball> {
     let tarball = |line: &str| {
         let (hex, name) = line.split_once("  ")?;
         let stem =
@@ -99,7 +99,7 @@ pub(crate) fn verified_tarball(data_dir: &Path, checksums: &[u8], signature: &st
     let is_signed =
         trusted_keys(data_dir)?.iter().any(|key| key.verify(checksums, &signature, false).is_ok());
     ensure!(is_signed, "{CHECKSUMS} is not signed by a key that this machine trusts");
-    let (all, targets) = (tarballs(checksums), compatible_targets(cfg!(feature = "agent-only")));
+    let (all, targets) = (parse_tarballs(checksums), compatible_targets(cfg!(feature = "agent-only")));
     let own = targets.iter().find_map(|target| all.iter().find(|one| one.target == *target));
     own.cloned().with_context(|| format!("the release has no program for {}", targets.join(" or ")))
 }
@@ -200,7 +200,7 @@ mod tests {
         let hex = Digest::of(b"").to_hex();
         let names =
             ["coracle-0.2.0-rc.1-aarch64-apple-darwin.tar.gz", "install.sh", "coracle-1-x86_64-/../x.tar.gz"];
-        let found = tarballs(names.map(|name| format!("{hex}  {name}\n")).concat().as_bytes());
+        let found = parse_tarballs(names.map(|name| format!("{hex}  {name}\n")).concat().as_bytes());
         let found: Vec<_> = found.iter().map(|one| (one.version.as_str(), one.target.as_str())).collect();
         assert_eq!(found, [("0.2.0-rc.1", "aarch64-apple-darwin")]);
     }

@@ -38,7 +38,7 @@ pub(crate) async fn install(
 ) -> Result<()> {
     let digest = tarball.digest.to_hex();
     create_private_dir(&releases.path(&digest))?;
-    let path = releases.program(&digest);
+    let path = releases.program_path(&digest);
     let unpacked = (tarball.clone(), file.to_owned(), path.clone());
     tokio::task::spawn_blocking(move || release::unpack(&unpacked.0, &unpacked.1, &unpacked.2)).await??;
     let program = describe(&path).await.context("the new program does not run on this machine")?;

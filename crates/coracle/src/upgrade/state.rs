@@ -80,17 +80,17 @@ impl State {
         self.outcomes.iter().find(|one| one.order == order)
     }
 
-    pub(crate) fn record(&mut self, order: &str, error: Option<String>) {
+    pub(crate) fn record_outcome(&mut self, order: &str, error: Option<String>) {
         self.outcomes.push(Outcome { order: order.to_owned(), error });
         self.outcomes.drain(..self.outcomes.len().saturating_sub(OUTCOMES_MAX));
     }
 
     /// Makes the program on trial the current one.
-    pub(crate) fn confirm(&mut self) {
+    pub(crate) fn confirm_trial(&mut self) {
         let Some(trial) = self.trial.take() else { return };
         let before = std::mem::replace(&mut self.current, trial.program);
         self.previous = (!trial.is_rollback).then_some(before);
-        self.record(&trial.order, None);
+        self.record_outcome(&trial.order, None);
     }
 }
 
@@ -114,7 +114,7 @@ impl Releases {
     }
 
     /// The path of the binary from the tarball with this digest.
-    pub(crate) fn program(&self, digest: &str) -> PathBuf {
+    pub(crate) fn program_path(&self, digest: &str) -> PathBuf {
         self.path(digest).join("coracle")
     }
 

@@ -53,7 +53,7 @@ impl Environment {
         let shown = serving
             .issue(&CertRequest { cn: "localhost".into(), org: None, sans, usage: Usage::Server })
             .unwrap();
-        let (signer_certificate, signer_key) = accounts.keys().ca;
+        let (signer_certificate, signer_key) = accounts.export_keys().ca;
         for (name, text) in [
             ("apiserver.crt", shown.cert_pem),
             ("apiserver.key", shown.key_pem),

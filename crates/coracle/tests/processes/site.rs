@@ -77,8 +77,8 @@ impl Site {
         let servers = coracle_client::ApiServers::new(&[self.url()]).unwrap();
         let tls = tls::client(credential, &ca_pem).unwrap();
         match as_user {
-            Some(user) => coracle_client::remote_as(&servers, tls, user, "test").unwrap(),
-            None => coracle_client::remote_over(&servers, tls, None, "test").unwrap(),
+            Some(user) => coracle_client::remote_impersonating(&servers, tls, user, "test").unwrap(),
+            None => coracle_client::remote_with_tls(&servers, tls, None, "test").unwrap(),
         }
     }
 

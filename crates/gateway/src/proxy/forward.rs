@@ -157,7 +157,7 @@ impl<'a> Forwarder<'a> {
                         attempts.failures.refused.push(endpoint);
                         continue;
                     };
-                    if let Some((key, shared)) = pool_key.zip(sender.share()) {
+                    if let Some((key, shared)) = pool_key.zip(sender.clone_if_multiplexed()) {
                         pool.put(key, shared);
                     }
                     sender
@@ -289,7 +289,7 @@ pub(crate) async fn connect_stream(
     connection: &Connection,
     upstream: &Upstream,
 ) -> Result<(BoxIo, Option<InFlight>), Refusal> {
-    let load = upstream.begin_load(&connection.shared.reporter, "", "");
+    let load = upstream.track_request(&connection.shared.reporter, "", "");
     let forwarder = Forwarder::with_defaults(connection, upstream, load.is_some());
     let mut attempts = Attempts::default();
     loop {
@@ -307,7 +307,7 @@ pub(super) fn mirror(connection: &Arc<Connection>, upstream: Arc<Upstream>, requ
     let connection = Arc::clone(connection);
     tokio::spawn(timeout(MIRROR_TIMEOUT, async move {
         let _permit = permit;
-        let load = upstream.begin_load(
+        let load = upstream.track_request(
             &connection.shared.reporter,
             request.uri().path(),
             user_agent(request.headers()),

@@ -108,7 +108,7 @@ pub(super) fn to_http1(head: &mut Parts, needs_chunks: bool, default_host: &str)
 }
 
 /// The endpoint id in the client's session cookie.
-pub(super) fn session(headers: &HeaderMap, cookie: &CookieAffinity) -> Option<u64> {
+pub(super) fn affinity_endpoint(headers: &HeaderMap, cookie: &CookieAffinity) -> Option<u64> {
     let mut pairs =
         headers.get_all(COOKIE).iter().filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(';'));
     pairs.find_map(|pair| {
@@ -116,7 +116,7 @@ pub(super) fn session(headers: &HeaderMap, cookie: &CookieAffinity) -> Option<u6
     })
 }
 
-pub(super) fn set_session(headers: &mut HeaderMap, cookie: &CookieAffinity, endpoint: u64) {
+pub(super) fn set_affinity_cookie(headers: &mut HeaderMap, cookie: &CookieAffinity, endpoint: u64) {
     if let Ok(value) = format!("{}={endpoint:016x}{}", cookie.name, cookie.attributes).parse() {
         headers.append(SET_COOKIE, value);
     }

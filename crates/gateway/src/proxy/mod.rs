@@ -79,7 +79,7 @@ async fn serve(
     // A long exchange must not keep a replaced routing table alive.
     drop(router);
 
-    exchange.load = upstream.begin_load(
+    exchange.load = upstream.track_request(
         &connection.shared.reporter,
         original_uri.path(),
         headers::user_agent(&head.headers),
@@ -89,7 +89,7 @@ async fn serve(
         let copy = upstream_request(head.clone(), body.mirror(), &mirror)?;
         forward::mirror(&connection, mirror, copy);
     }
-    let session = rule.affinity.as_ref().and_then(|cookie| headers::session(&head.headers, cookie));
+    let session = rule.affinity.as_ref().and_then(|cookie| headers::affinity_endpoint(&head.headers, cookie));
     let forward = Forwarder {
         connection: &connection,
         upstream,
@@ -101,7 +101,7 @@ async fn serve(
     let UpstreamResponse { mut response, lease } =
         forward.send(upstream_request(head, body, upstream)?, exchange.deadline).await?;
     if let Some(cookie) = rule.affinity.as_ref().filter(|_| session != Some(lease.endpoint.id)) {
-        headers::set_session(response.headers_mut(), cookie, lease.endpoint.id);
+        headers::set_affinity_cookie(response.headers_mut(), cookie, lease.endpoint.id);
     }
     exchange.set_lease(lease);
     let version = response.version();

@@ -38,7 +38,7 @@ impl Cors {
         }
     }
 
-    /// The response to a preflight request, which [`Self::allow`] completes. For a disallowed origin it
+    /// The response to a preflight request, which [`Self::set_response_headers`] completes. For a disallowed origin it
     /// grants nothing.
     pub(super) fn preflight(&self, request: &Parts) -> Option<Response<Bytes>> {
         let origin = request.headers.get(ORIGIN).filter(|_| request.method == Method::OPTIONS)?;
@@ -63,7 +63,7 @@ impl Cors {
     }
 
     /// Sets the CORS response headers if `origin` is allowed.
-    pub(super) fn allow(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) {
+    pub(super) fn set_response_headers(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) {
         headers.append(VARY, HeaderValue::from_static("Origin"));
         headers.remove(ACCESS_CONTROL_ALLOW_ORIGIN);
         headers.remove(ACCESS_CONTROL_ALLOW_CREDENTIALS);

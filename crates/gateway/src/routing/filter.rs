@@ -121,7 +121,7 @@ impl Filter {
     pub(crate) fn on_response(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) {
         match self {
             Self::ResponseHeaders(changes) => changes.apply(headers),
-            Self::Cors(cors) => cors.allow(headers, origin),
+            Self::Cors(cors) => cors.set_response_headers(headers, origin),
             _ => {}
         }
     }

@@ -95,11 +95,13 @@ impl Terminator {
         name: &str,
         certificates: &Certificates,
     ) -> Option<Arc<CertifiedKey>> {
-        let mut own =
-            tls.iter().flat_map(|tls| &tls.certificates).filter_map(|reference| certificates.key(reference));
+        let mut own = tls
+            .iter()
+            .flat_map(|tls| &tls.certificates)
+            .filter_map(|reference| certificates.certified_key(reference));
         let valid = own.clone().find(|key| is_valid_for(key, name));
         let found = valid
-            .or_else(|| router.ingress_certificates(name).find_map(|it| certificates.key(it)))
+            .or_else(|| router.ingress_certificates(name).find_map(|it| certificates.certified_key(it)))
             .or_else(|| own.next());
         found.or_else(|| router.has_ingresses().then(|| self.self_signed.get_or_init(self_signed).clone())?)
     }
@@ -115,7 +117,7 @@ impl Terminator {
         let verified = tls.filter(|tls| !tls.client_authorities.is_empty());
         let builder = match verified {
             Some(tls) => {
-                let roots = Arc::new(certificates.authorities(&tls.client_authorities));
+                let roots = Arc::new(certificates.root_store(&tls.client_authorities));
                 let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build()?;
                 builder.with_client_cert_verifier(if tls.allows_unverified_clients {
                     Arc::new(AcceptAnyClientCert(verifier))
@@ -171,7 +173,7 @@ fn is_valid_for(key: &CertifiedKey, name: &str) -> bool {
 fn self_signed() -> Option<Arc<CertifiedKey>> {
     let made = rcgen::generate_simple_self_signed([SELF_SIGNED_NAME.to_owned()]).ok()?;
     let credential = Credential { cert_pem: made.cert.pem(), key_pem: made.signing_key.serialize_pem() };
-    coracle_pki::tls::certified(&credential).ok().map(Arc::new)
+    coracle_pki::tls::to_certified_key(&credential).ok().map(Arc::new)
 }
 
 /// Requests a client certificate, but accepts any or none.

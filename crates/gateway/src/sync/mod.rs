@@ -131,7 +131,7 @@ impl Sync {
             node_ip: config.node_ip,
             recorder: Recorder::new(clients.client.clone(), COMPONENT, &config.node_name),
             gateway_api: None,
-            gateway_api_changes: gateway_api::follow(clients.client.clone(), informers.clone()),
+            gateway_api_changes: gateway_api::watch_when_used(clients.client.clone(), informers.clone()),
             informers,
             shared,
             ingresses,
@@ -147,7 +147,8 @@ impl Sync {
     /// Returns when an informer has ended.
     async fn run(mut self, server: &mut Server) -> Option<()> {
         let (mut ingresses, mut classes) = (self.ingresses.subscribe(), self.classes.subscribe());
-        let mut namespace = self.informers.get::<Namespace>().filtered(copies::is_readable).subscribe();
+        let mut namespace =
+            self.informers.get::<Namespace>().filtered(copies::is_readable_by_gateways).subscribe();
         self.load_secrets().await;
         let (mut is_stale, mut next_build) = (true, Instant::now());
         let (mut next_open, mut open_backoff) = (Instant::now(), PORT_RETRY_MIN);
@@ -155,7 +156,7 @@ impl Sync {
             tokio::select! {
                 change = ingresses.next() => is_stale |= changes_routes(&change?),
                 change = classes.next() => is_stale |= change.map(|_| true)?,
-                changes_table = self.services.next() => is_stale |= changes_table?,
+                changes_table = self.services.apply_next_change() => is_stale |= changes_table?,
                 api = self.gateway_api_changes.next() => (self.gateway_api, is_stale) = (Some(api?), true),
                 change = namespace.next(), if self.secrets.is_none() => {
                     self.secrets = Some(change.map(|_| self.informers.get_in(NAMESPACE).subscribe())?);
@@ -181,7 +182,7 @@ impl Sync {
     /// Runs before ports open; otherwise the first clients after a restart would get a self-signed
     /// certificate.
     async fn load_secrets(&mut self) {
-        let namespaces = self.informers.get::<Namespace>().filtered(copies::is_readable);
+        let namespaces = self.informers.get::<Namespace>().filtered(copies::is_readable_by_gateways);
         let load = async {
             namespaces.synced().await;
             let secrets =
@@ -220,8 +221,8 @@ impl Sync {
         };
         let objects = api.objects();
         let translation = Translation::new(&objects, api, &|reference, purpose| match purpose {
-            Purpose::Identity => Some(certificates.key(reference).is_some()),
-            Purpose::Authority => Some(!certificates.authorities(std::slice::from_ref(reference)).is_empty()),
+            Purpose::Identity => Some(certificates.certified_key(reference).is_some()),
+            Purpose::Authority => Some(!certificates.root_store(std::slice::from_ref(reference)).is_empty()),
         });
         translation.listeners(self.node_ip)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use coracle_client::{Change, Informer, Informers, ObjectKey, Subscription};
 use coracle_plan::gateway::table::ServicePort;
 use coracle_plan::scale_to_zero::Activation;
-use coracle_plan::services::{SERVICE_NAME, service_of_slice, service_routing, slice_bucket};
+use coracle_plan::services::{SERVICE_NAME, service_of_slice, service_routing, slice_index_keys};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -37,7 +37,7 @@ impl Services {
             slices: informers.get(),
             policies: informers.get(),
         };
-        stores.slices.add_index(SERVICE_NAME, slice_bucket);
+        stores.slices.add_index(SERVICE_NAME, slice_index_keys);
         tokio::join!(stores.services.synced(), stores.slices.synced(), stores.policies.synced());
         Self {
             upstreams: Upstreams::default(),
@@ -62,7 +62,7 @@ impl Services {
 
     /// Applies the next change and returns whether it may affect the table; `None` when an informer has
     /// ended. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Option<bool> {
+    pub(super) async fn apply_next_change(&mut self) -> Option<bool> {
         let refresh = |upstream: Arc<Upstream>| upstream.set_endpoints(self.stores.endpoints(&upstream.port));
         tokio::select! {
             change = self.services.next() => {

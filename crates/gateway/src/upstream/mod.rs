@@ -107,7 +107,12 @@ impl Upstream {
 
     /// Counts a request as load, which wakes the Service and keeps it awake; `None` where it does not scale to zero, or
     /// ignores such requests.
-    pub(crate) fn begin_load(&self, reporter: &Reporter, path: &str, user_agent: &str) -> Option<InFlight> {
+    pub(crate) fn track_request(
+        &self,
+        reporter: &Reporter,
+        path: &str,
+        user_agent: &str,
+    ) -> Option<InFlight> {
         self.endpoints
             .load()
             .activation
@@ -116,7 +121,7 @@ impl Upstream {
         Some(
             self.gauge
                 .get_or_init(|| reporter.gauge(ObjectKey::new(&*self.port.namespace, &*self.port.name)))
-                .begin(),
+                .begin_request(),
         )
     }
 

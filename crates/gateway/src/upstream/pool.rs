@@ -70,7 +70,7 @@ impl Pool {
         let mut state = self.state.lock();
         let idle = state.idle.get_mut(&key)?;
         let index = idle.iter().rposition(|it| it.sender.is_ready())?;
-        if let Some(shared) = idle[index].sender.share() {
+        if let Some(shared) = idle[index].sender.clone_if_multiplexed() {
             idle[index].is_stale = false;
             return Some(shared);
         }
@@ -144,7 +144,7 @@ impl Sender {
     }
 
     /// Clones the handle if the connection is multiplexed (HTTP/2).
-    pub(crate) fn share(&self) -> Option<Self> {
+    pub(crate) fn clone_if_multiplexed(&self) -> Option<Self> {
         match self {
             Self::Http1(_) => None,
             Self::Http2(sender, users) => Some(Self::Http2(sender.clone(), Arc::clone(users))),

@@ -44,7 +44,7 @@ impl Connector {
 
 fn config(tls: &BackendTls, is_http2: bool, certificates: &Certificates) -> io::Result<ClientConfig> {
     let roots = match &tls.trust {
-        Trust::Authorities(references) => Some(certificates.authorities(references)),
+        Trust::Authorities(references) => Some(certificates.root_store(references)),
         Trust::System => Some(coracle_pki::tls::system_roots()),
         Trust::Unverified => None,
     };
@@ -57,7 +57,7 @@ fn config(tls: &BackendTls, is_http2: bool, certificates: &Certificates) -> io::
     let mut config = match &tls.client_certificate {
         Some(reference) => {
             let key = certificates
-                .key(reference)
+                .certified_key(reference)
                 .ok_or_else(|| io::Error::other(format!("{reference} is missing")))?;
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
         }

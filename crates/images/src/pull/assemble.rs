@@ -33,7 +33,7 @@ pub(crate) async fn assemble(
     let Document::Image(manifest) = Document::parse(&body)? else {
         return Err(FormatError::EmptyIndex.into());
     };
-    blobs::sweep(&inner.store.ingest_dir()?);
+    blobs::remove_stale_downloads(&inner.store.ingest_dir()?);
     let size = check_sizes(&manifest)? + body.len() as u64;
     fetcher.progress.add_total(manifest.blobs().map(|blob| blob.size).sum());
     fetcher.fetch(&manifest.config).await?;

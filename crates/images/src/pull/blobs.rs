@@ -66,8 +66,8 @@ impl Fetcher<'_> {
         let lock = self.inner.blob_locks.for_digest(descriptor.digest);
         let _guard = lock.lock().await;
         let complete = ingest.join(descriptor.digest.to_hex());
-        if store.blob(&descriptor.digest).is_some() || complete.exists() {
-            self.progress.add(descriptor.size);
+        if store.existing_blob_path(&descriptor.digest).is_some() || complete.exists() {
+            self.progress.add_done(descriptor.size);
             return Ok(());
         }
         let Some(session) = self.session else {
@@ -99,7 +99,7 @@ impl Fetcher<'_> {
             .map_err(|error| PullError::Aborted(error.to_string()))?
             .map_err(DiskError::new("read", path))?;
         let mut file = tokio::fs::File::from_std(file);
-        self.progress.add(received);
+        self.progress.add_done(received);
         let mut attempts = 0;
         while received < descriptor.size {
             let before = received;
@@ -153,7 +153,7 @@ async fn receive(
             .is_none_or(|range| range.trim_start_matches("bytes ").starts_with(&format!("{received}-")));
     if *received > 0 && !is_resumed {
         // The server did not honour the range: start over.
-        progress.subtract_bytes(*received);
+        progress.subtract_done(*received);
         (*received, *hasher) = (0, Hasher::default());
         file.set_len(0).await.map_err(DiskError::new("write", path))?;
         file.seek(SeekFrom::Start(0)).await.map_err(DiskError::new("write", path))?;
@@ -177,7 +177,7 @@ async fn receive(
         }
         hasher.update(&data);
         file.write_all(&data).await.map_err(DiskError::new("write", path))?;
-        progress.add(data.len() as u64);
+        progress.add_done(data.len() as u64);
     }
 }
 
@@ -198,7 +198,7 @@ pub(crate) async fn download_to(
 /// Opens a fetched blob in the ingest directory or the store, where a concurrent pull may have moved it.
 pub(crate) fn open(inner: &Inner, digest: &Digest) -> Result<(File, PathBuf), PullError> {
     let fetched = inner.store.ingest_dir()?.join(digest.to_hex());
-    let candidates = [Some(fetched.clone()), inner.store.blob(digest), Some(fetched)];
+    let candidates = [Some(fetched.clone()), inner.store.existing_blob_path(digest), Some(fetched)];
     let opened =
         candidates.into_iter().flatten().find_map(|path| File::open(&path).ok().map(|file| (file, path)));
     opened.ok_or(PullError::Removed)
@@ -238,7 +238,7 @@ fn hash_partial(mut file: File) -> std::io::Result<(File, Hasher, u64)> {
 }
 
 /// Deletes old leftovers of interrupted pulls.
-pub(crate) fn sweep(ingest: &Path) {
+pub(crate) fn remove_stale_downloads(ingest: &Path) {
     for entry in fs::read_dir(ingest).into_iter().flatten().flatten() {
         let age = entry.metadata().and_then(|meta| meta.modified()).ok().and_then(|at| at.elapsed().ok());
         if age.is_none_or(|age| age < LEFTOVER_AGE_MAX) {

@@ -91,7 +91,7 @@ pub struct Progress {
 impl Progress {
     /// Returns the completed and total bytes; the total is 0 until known.
     #[must_use]
-    pub fn bytes(&self) -> (u64, u64) {
+    pub fn done_and_total_bytes(&self) -> (u64, u64) {
         (self.done.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed))
     }
 
@@ -99,12 +99,12 @@ impl Progress {
         self.total.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn add(&self, bytes: u64) {
+    pub(crate) fn add_done(&self, bytes: u64) {
         self.done.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Rolls back progress for bytes that must be downloaded again.
-    pub(crate) fn subtract_bytes(&self, bytes: u64) {
+    pub(crate) fn subtract_done(&self, bytes: u64) {
         self.done.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
@@ -344,7 +344,7 @@ async fn pull_from(
         let chosen = form::select_manifest(&index)?;
         (body, id) = session.manifest(&chosen.digest.to_string()).await?;
     }
-    let names = names(name, top_digest, id);
+    let names = references_to_store(name, top_digest, id);
     if let Some(existing) = store.resolve(&id.to_string())
         && let Some(record) = store.record(&id)
     {
@@ -357,7 +357,7 @@ async fn pull_from(
 }
 
 /// The references to store an image under: its tag, and its manifest and index digests.
-pub(crate) fn names(name: &Reference, top_digest: Digest, id: Digest) -> Vec<Reference> {
+pub(crate) fn references_to_store(name: &Reference, top_digest: Digest, id: Digest) -> Vec<Reference> {
     let mut names = vec![name.with_digest(id), name.with_digest(top_digest)];
     names.dedup();
     if name.digest().is_none() {

@@ -163,7 +163,7 @@ impl Store {
     }
 
     /// The path of a blob, if it is in the store.
-    pub(crate) fn blob(&self, digest: &Digest) -> Option<PathBuf> {
+    pub(crate) fn existing_blob_path(&self, digest: &Digest) -> Option<PathBuf> {
         Some(blob_path(&self.inner.existing_dir()?, digest)).filter(|path| path.exists())
     }
 
@@ -218,7 +218,7 @@ impl Store {
         let replaced: Vec<Entry> = names.into_iter().filter_map(|name| known.insert(name, entry)).collect();
         self.inner.save(&mut loaded)?;
         for old in replaced {
-            self.inner.release(&mut loaded, &old)?;
+            self.inner.delete_unshared_content(&mut loaded, &old)?;
         }
         self.by_digest(&loaded.images, id).ok_or(CommitError::MissingBlob(id))
     }
@@ -263,7 +263,11 @@ impl Inner {
     }
 
     /// Deletes an unreferenced image's content, except what other images share.
-    pub(super) fn release(&self, loaded: &mut Loaded, image: &Entry) -> Result<(), DiskError> {
+    pub(super) fn delete_unshared_content(
+        &self,
+        loaded: &mut Loaded,
+        image: &Entry,
+    ) -> Result<(), DiskError> {
         let id = image.digest;
         if loaded.images.values().any(|entry| entry.digest == id) {
             return Ok(());

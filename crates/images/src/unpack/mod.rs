@@ -240,11 +240,16 @@ impl Unpacker {
                     fs::set_permissions(&target, Permissions::from_mode(mode | OWNER_DIRECTORY_BITS))
                 }),
                 TreeEntry::File(index) => link_or_copy(&self.content_path(*index), &target),
-                TreeEntry::Link(to) => symlink(OsStr::from_bytes(&tree::confine_target(path, to)), &target),
+                TreeEntry::Link(to) => {
+                    symlink(OsStr::from_bytes(&tree::confine_symlink_target(path, to)), &target)
+                }
             };
             written.map_err(DiskError::new("write", &target))?;
-            let resolved =
-                if matches!(node, TreeEntry::Link(_)) { self.tree.follow(path) } else { Some(node) };
+            let resolved = if matches!(node, TreeEntry::Link(_)) {
+                self.tree.resolve_symlinks(path)
+            } else {
+                Some(node)
+            };
             if let Some(TreeEntry::File(index)) = resolved
                 && let (Some(digest), Ok(path)) = (self.contents[*index], std::str::from_utf8(path))
             {

@@ -117,7 +117,7 @@ impl Tree {
     }
 
     /// Returns the entry at `name`, following all symlinks; `None` if it is dangling.
-    pub(super) fn follow(&self, name: &[u8]) -> Option<&TreeEntry> {
+    pub(super) fn resolve_symlinks(&self, name: &[u8]) -> Option<&TreeEntry> {
         let path = self.walk(split(name).ok()?).ok()?;
         self.entries.get(&path).map(|entry| &entry.node)
     }
@@ -207,7 +207,7 @@ impl Tree {
 
 /// Rewrites a symlink target to be relative and lexically within the root, so that it works wherever the
 /// image is unpacked. A target that already qualifies is unchanged.
-pub(super) fn confine_target(path: &[u8], target: &[u8]) -> Vec<u8> {
+pub(super) fn confine_symlink_target(path: &[u8], target: &[u8]) -> Vec<u8> {
     let depth = path.iter().filter(|b| **b == b'/').count();
     let mut escapes = target.starts_with(b"/");
     let (mut up, mut parts): (usize, Vec<&[u8]>) = (if escapes { depth } else { 0 }, Vec::new());
@@ -262,7 +262,7 @@ mod tests {
         assert_eq!(tree.put(b"etc/x/y", TreeEntry::File(0)), Err(PathError::NotADirectory));
         assert_eq!(tree.hard_link(b"h", b"nowhere"), Err(PathError::NoTarget));
         tree.hard_link(b"h", b"out/x").unwrap();
-        assert_eq!(tree.follow(b"h"), Some(&TreeEntry::File(0)));
+        assert_eq!(tree.resolve_symlinks(b"h"), Some(&TreeEntry::File(0)));
         assert_eq!(tree.put(&b"a/".repeat(200), TreeEntry::Directory(0o755)), Err(PathError::TooLong));
     }
 
@@ -297,7 +297,7 @@ mod tests {
             ("a/b/c", "x/../../../..", "../.."),
             ("a", "../../x", "x"),
         ] {
-            let found = confine_target(path.as_bytes(), target.as_bytes());
+            let found = confine_symlink_target(path.as_bytes(), target.as_bytes());
             assert_eq!(String::from_utf8_lossy(&found), written, "{path} -> {target}");
         }
     }

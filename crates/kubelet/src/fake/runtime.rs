@@ -223,8 +223,10 @@ impl FakeRuntime {
         };
         let clock = &self.0.clock;
         self.with_container(id, |container| {
-            let age = container.started_at.map(|at| clock.now().duration_since(clock.at(at)).unsigned_abs());
-            i32::from(!container.stage.passes(probe, age.unwrap_or_default()))
+            let age = container
+                .started_at
+                .map(|at| clock.now().duration_since(clock.convert_system_time(at)).unsigned_abs());
+            i32::from(!container.stage.probe_succeeds(probe, age.unwrap_or_default()))
         })
     }
 
@@ -286,7 +288,7 @@ impl FakeRuntime {
     }
 
     fn stage(&self, pod: &Pod, container: &str, attempt: u32) -> Result<Stage> {
-        let own = object::annotation(&pod.metadata, STAGES).map(fake_spec::stages).transpose();
+        let own = object::annotation(&pod.metadata, STAGES).map(fake_spec::parse_stages).transpose();
         let own = own.map_err(|error| Status::invalid_argument(format!("annotation {STAGES}: {error}")))?;
         Ok(stage::select(own.iter().flatten().chain(&*self.0.stages), pod, container, attempt))
     }
@@ -322,7 +324,7 @@ impl Container {
 
     fn exits_at(&self, clock: &Clock) -> Option<Timestamp> {
         let after = self.stage.exit_after.filter(|_| self.termination.is_none())?;
-        clock.at(self.started_at?).checked_add(after).ok()
+        clock.convert_system_time(self.started_at?).checked_add(after).ok()
     }
 
     fn exit(&mut self, code: i32, reason: Option<String>) {

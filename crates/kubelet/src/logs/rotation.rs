@@ -71,7 +71,7 @@ fn rotate(path: &Path, policy: Policy) -> io::Result<PathBuf> {
         .filter(|name| name.starts_with(&prefix))
         .collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let cleanup = log_rotation::clean_up(&names, policy);
+    let cleanup = log_rotation::plan_cleanup(&names, policy);
     for name in cleanup.remove {
         fs::remove_file(dir.join(name))?;
     }

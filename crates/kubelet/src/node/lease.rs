@@ -58,7 +58,7 @@ pub(super) async fn renew_loop(client: Client, config: Arc<Config>, mut uid: wat
         let due = async {
             tokio::time::sleep(delay).await;
             if let Some(uplink) = &config.uplink {
-                Box::pin(uplink.until_connected(false)).await;
+                Box::pin(uplink.wait_for_connection_state(false)).await;
             }
         };
         is_claimed = tokio::select! {

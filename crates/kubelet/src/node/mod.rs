@@ -89,7 +89,7 @@ impl NodeReporter {
         let work = async {
             let mut state = Box::<State>::default();
             Box::pin(self.register(&mut state)).await;
-            if self.config.has_machine() {
+            if self.config.is_real_node() {
                 self.events.node_event(Type::Normal, "Starting", "Starting kubelet.");
             }
             // A task of its own, so that a heartbeat polls nothing else of the kubelet.
@@ -138,7 +138,7 @@ impl NodeReporter {
     async fn try_register(&self, state: &mut State) -> Result<Node, kube::Error> {
         let config = &self.config;
         // A fake node has its own pod CIDR, so it registers as Ready, saving a write and its events.
-        let health = if config.has_machine() { Health::starting() } else { self.check_runtime(state).await };
+        let health = if config.is_real_node() { Health::starting() } else { self.check_runtime(state).await };
         let mut node = object::node(config);
         let conditions = (&health, Pressures::default());
         let status =
@@ -165,7 +165,7 @@ impl NodeReporter {
     async fn status_loop(&self, nodes: Informer<Node>, mut state: Box<State>) {
         let mut changes = nodes.subscribe();
         // A fake runtime never fails.
-        let period = if self.config.has_machine() { CHECK_PERIOD } else { REPORT_PERIOD };
+        let period = if self.config.is_real_node() { CHECK_PERIOD } else { REPORT_PERIOD };
         let mut delay = Duration::ZERO;
         let mut pressures = self.state.pressures.subscribe();
         let mut shutting_down = self.state.shutting_down.subscribe();
@@ -273,7 +273,7 @@ impl NodeReporter {
         let spec = state.node.as_ref().and_then(|node| node.spec.as_ref());
         let cidr = match &state.node {
             Some(_) => spec.and_then(|s| s.pod_cidr.clone()).filter(|c| !c.is_empty()),
-            None if state.standalone => checkpoint::pod_cidr(&self.config),
+            None if state.standalone => checkpoint::load_pod_cidr(&self.config),
             None => None,
         };
         if let Some(cidr) = cidr

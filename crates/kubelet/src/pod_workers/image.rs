@@ -15,7 +15,7 @@ use coracle_plan::kubelet::sources::SourceRef;
 use k8s_openapi::api::core::v1::{PodSpec, Secret};
 
 use super::PodWorkers;
-use super::act::SyncContext;
+use super::execute::SyncContext;
 use super::start::{StartError, find_specs};
 use super::worker::PodState;
 use crate::convert;
@@ -148,13 +148,13 @@ async fn may_use(
     (image, id): (&str, &str),
 ) -> bool {
     let pulls = &workers.config.image_pulls;
-    if pulls.admits(id, image, &[]) {
+    if pulls.may_use_cached(id, image, &[]) {
         return true;
     }
     let secrets = fetch_pull_secrets(workers, entry, state, container).await;
     let mut presented = secrets.unavailable.clone();
     presented.extend(secrets.logins(image).iter().map(|(login, secret)| HashedCredential::of(secret, login)));
-    pulls.admits(id, image, &presented)
+    pulls.may_use_cached(id, image, &presented)
 }
 
 /// Tries each login in turn, or pulls anonymously if there are none. Records which one succeeded.
@@ -168,7 +168,7 @@ async fn pull(
 ) -> Result<(String, Duration), CallError> {
     let (pulls, name) = (&workers.config.image_pulls, image.image.as_str());
     if !logins.is_empty() {
-        pulls.update(|pulls| pulls.begin(name));
+        pulls.update(|pulls| pulls.record_intent(name));
     }
     let mut logins = logins.into_iter();
     loop {
@@ -178,12 +178,12 @@ async fn pull(
         let config = convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, 0);
         match workers.runtime.pull_image(image.clone(), presented, config).await {
             Ok((id, took)) => {
-                pulls.update(|pulls| pulls.succeed(name, &id, credential));
+                pulls.update(|pulls| pulls.record_success(name, &id, credential));
                 return Ok((id, took));
             }
             Err(error) if logins.as_slice().is_empty() => {
                 if credential.is_some() {
-                    pulls.update(|pulls| pulls.fail(name));
+                    pulls.update(|pulls| pulls.record_failure(name));
                 }
                 return Err(error);
             }

@@ -3,7 +3,7 @@
 //!
 //! A worker's task then exits; its state is kept for the pod's next task.
 
-mod act;
+mod execute;
 mod image;
 mod mount;
 mod refresh;

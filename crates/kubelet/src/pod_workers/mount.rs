@@ -32,7 +32,7 @@ pub(super) async fn set_up(
     state: &PodState,
 ) -> Result<(), VolumesError> {
     let Some(spec) = state.pod.spec.as_ref() else { return Ok(()) };
-    if spec.volumes.as_ref().is_none_or(Vec::is_empty) || !workers.config.has_machine() {
+    if spec.volumes.as_ref().is_none_or(Vec::is_empty) || !workers.config.is_real_node() {
         return Ok(());
     }
     let fetched = match workers.node.is_standalone() {
@@ -72,7 +72,7 @@ async fn volume_sources(
     }
     for volume in spec.volumes.iter().flatten() {
         let Some(claim) = volume_claim_name(&state.pod, volume) else { continue };
-        if volumes::has_claim(&workers.config, &entry.id.uid, volume) {
+        if volumes::is_claim_set_up(&workers.config, &entry.id.uid, volume) {
             continue;
         }
         let found = workers.objects.bound_volume(&entry.id, &claim).await?;

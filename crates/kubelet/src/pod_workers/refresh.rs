@@ -55,7 +55,7 @@ pub(super) async fn refresh_container(
     };
     let record = match workers.runtime.container_status(id).await {
         Ok(status) => {
-            let mut record = convert::record(&status, &sandbox, &state.clock);
+            let mut record = convert::container_record(&status, &sandbox, &state.clock);
             let before = at.map(|at| &state.containers[at]);
             match before.filter(|before| before.state == ContainerPhase::Exited) {
                 // Keep the earlier message: the files of a terminated pod may be gone.
@@ -78,7 +78,7 @@ pub(super) async fn refresh_container(
 
 /// Appends an exited container's termination message to its record.
 async fn add_termination_message(workers: &PodWorkers, state: &PodState, record: &mut ContainerRecord) {
-    if record.state != ContainerPhase::Exited || !workers.config.has_machine() {
+    if record.state != ContainerPhase::Exited || !workers.config.is_real_node() {
         return;
     }
     let Some((id, container)) = PodId::of(&state.pod).zip(state.container(&record.name)) else { return };

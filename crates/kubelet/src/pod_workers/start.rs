@@ -12,7 +12,7 @@ use coracle_plan::kubelet::{ContainerPhase, Sandbox, Stop, reason};
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::PodWorkers;
-use super::act::SyncContext;
+use super::execute::SyncContext;
 use super::refresh::refresh_container;
 use super::stop::stop_containers;
 use super::worker::PodState;
@@ -64,15 +64,15 @@ pub(super) async fn create(
     let sandbox = ready_sandbox(state)?;
     let environment = make_environment(workers, entry, state, sandbox, container, attempt).await?;
     let (mut mounts, mut managed_files) = (Vec::new(), Vec::new());
-    if workers.config.has_machine() {
+    if workers.config.is_real_node() {
         let input =
             MountInput { uid: &entry.id.uid, environment: &environment, images: &sync_context.volumes };
         mounts = volumes::mounts(&workers.config, spec, container, &input).map_err(config_error)?;
-        let message = termination_message::mount(&workers.config, &entry.id.uid, container, attempt);
+        let message = termination_message::create_mount(&workers.config, &entry.id.uid, container, attempt);
         managed_files.extend(message.map_err(config_error)?);
         let facts = workers.node.facts();
         let addresses = sandbox.pod_ips(Some(spec), &facts);
-        let hosts = hosts_file::mount(&workers.config, &entry.id, &state.pod, container, addresses);
+        let hosts = hosts_file::write_and_mount(&workers.config, &entry.id, &state.pod, container, addresses);
         managed_files.extend(hosts.map_err(config_error)?);
     }
     let expanded = |list: &Option<Vec<String>>| {
@@ -144,7 +144,7 @@ pub(super) async fn start(
     let exited =
         state.containers.iter().filter(|c| c.name == name && c.id != id && c.state == ContainerPhase::Exited);
     let previous_end = exited.filter_map(|c| c.finished_at).max();
-    state.memory.started(name, previous_end, state.clock.now());
+    state.memory.record_start(name, previous_end, state.clock.now());
     let resources = state.container(name).and_then(|container| container.resources.clone());
     state.memory.applied.insert(id.clone(), resources.unwrap_or_default());
     state.memory.pod_applied = state.pod.spec.as_ref().and_then(|spec| spec.resources.clone());
@@ -212,14 +212,14 @@ async fn make_environment(
     let since = if bypass_cache { tokio::time::Instant::now() } else { state.since };
     let (config, uid, name) = (&workers.config, &entry.id.uid, &container.name);
     if let Some(saved) =
-        workers.node.is_standalone().then(|| checkpoint::environment(config, uid, name)).flatten()
+        workers.node.is_standalone().then(|| checkpoint::load_environment(config, uid, name)).flatten()
     {
         return Ok(saved);
     }
     let mut sources = match workers.objects.fetch(&entry.id, &objects, since).await {
         Ok(sources) => sources,
         Err(error) => {
-            let saved = checkpoint::environment(config, uid, name).filter(|_| error.is_outage());
+            let saved = checkpoint::load_environment(config, uid, name).filter(|_| error.is_outage());
             return saved.ok_or_else(|| config_error(error.to_string()));
         }
     };

@@ -109,7 +109,7 @@ impl ReportedStatus {
         let response = send_patch(workers, &entry.id, patch);
         let error = match with_timeout(WRITE_TIMEOUT, response).await {
             Ok((stored, json)) => {
-                let should_checkpoint = workers.config.has_machine()
+                let should_checkpoint = workers.config.is_real_node()
                     && !is_static(pod)
                     && !stored.is_terminal_or_deleted(desired.phase.as_deref());
                 let is_first = self.newest(pod).start_time.is_none();

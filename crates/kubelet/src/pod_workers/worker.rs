@@ -13,7 +13,7 @@ use coracle_plan::kubelet::sources::{has_dynamic_volumes, refresh_after_s};
 use coracle_plan::kubelet::static_pod::is_static;
 use coracle_plan::kubelet::{
     Action, ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, GRACE_DEFAULT_S, Plan, PodSyncState,
-    PodView, Sandbox, Volumes, containers, ephemeral, field_path, plan, reason, resize,
+    PodView, Sandbox, Volumes, containers, ephemeral_containers, field_path, plan, reason, resize,
 };
 use coracle_plan::scheduler::resources::Resources;
 use jiff::Timestamp;
@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use tokio::time::Instant;
 
 use super::status::ReportedStatus;
-use super::{PodWorkers, act, refresh};
+use super::{PodWorkers, execute, refresh};
 use crate::logs::files;
 use crate::pods::{ObservedPod, PodEntry, PodUpdate, RuntimePod};
 use crate::probes::ProbeKey;
@@ -74,7 +74,7 @@ impl Worker {
         let pod = Arc::clone(&entry.observed().pod);
         let memory = PodSyncState { first_seen: Some(entry.first_seen), ..PodSyncState::default() };
         let state = PodState {
-            ephemeral: pod.spec.as_ref().map(ephemeral).unwrap_or_default(),
+            ephemeral: pod.spec.as_ref().map(ephemeral_containers).unwrap_or_default(),
             clock,
             deleted: false,
             since: entry.since,
@@ -122,7 +122,7 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
 
 /// Removes the logs of a deleted pod.
 async fn remove_logs(workers: &PodWorkers, entry: &PodEntry) {
-    if !workers.config.has_machine() {
+    if !workers.config.is_real_node() {
         return;
     }
     let dir = entry.id.log_dir(&workers.config.log_dir);
@@ -205,7 +205,7 @@ async fn execute_plan(
         && let Some(status) = &next.status
         && let Err(error) = written.write(workers, entry, &state.pod, status.clone()).await
     {
-        state.delete_failed(error.to_string());
+        state.record_delete_failure(error.to_string());
         return true;
     }
     // Updates that came before now are in the inbox, and `take_update` will hand them out.
@@ -217,7 +217,7 @@ async fn execute_plan(
     // causes itself.
     let interruptible = !next.actions.contains(&Action::DeletePod);
     let outcome = {
-        let mut task = Box::pin(act::execute(workers, entry, state, &next.actions));
+        let mut task = Box::pin(execute::execute(workers, entry, state, &next.actions));
         tokio::select! {
             biased;
             done = &mut task => Some(done),
@@ -295,7 +295,7 @@ fn schedule_probes(workers: &PodWorkers, entry: &PodEntry, state: &PodState) {
             let Some(probe) = kind.of(container) else { continue };
             let first = Timing::of(probe).next_run(record.started_at.unwrap_or(record.created_at), None);
             let key = ProbeKey { uid: entry.id.uid.clone(), container_id: record.id.clone(), kind };
-            workers.prober.ensure(key, state.clock.until(first));
+            workers.prober.ensure_scheduled(key, state.clock.until(first));
         }
     }
 }
@@ -307,7 +307,7 @@ impl PodState {
             if is_edited(&self.pod, &pod) && pod.spec.as_ref().is_some_and(has_dynamic_volumes) {
                 self.refresh_at = self.refresh_at.map(|_| self.clock.now());
             }
-            self.ephemeral = pod.spec.as_ref().map(ephemeral).unwrap_or_default();
+            self.ephemeral = pod.spec.as_ref().map(ephemeral_containers).unwrap_or_default();
             self.pod = pod;
         }
         self.deleted |= update.deleted;
@@ -389,7 +389,7 @@ impl PodState {
     }
 
     /// Records a failure to delete the Pod object.
-    pub(super) fn delete_failed(&mut self, message: String) {
+    pub(super) fn record_delete_failure(&mut self, message: String) {
         let previous = match &self.memory.delete {
             ApiDelete::Failed(failure) => Some(failure),
             _ => None,

@@ -55,7 +55,7 @@ impl Allocations {
     }
 
     /// The total requests and the number of all pods except `uid`.
-    pub(super) fn others(&self, uid: &str) -> (Resources, usize) {
+    pub(super) fn usage_of_others(&self, uid: &str) -> (Resources, usize) {
         let own = self.by_pod.get(uid);
         let mut sum = self.sum.clone();
         own.into_iter().for_each(|own| sum.subtract(own));
@@ -74,11 +74,11 @@ mod tests {
         ledger.set("a", Some(cpu(100)));
         ledger.set("b", Some(cpu(20)));
         ledger.set("b", Some(cpu(30)));
-        assert_eq!(ledger.others("a"), (cpu(30), 1));
-        assert_eq!(ledger.others("new"), (cpu(130), 2));
+        assert_eq!(ledger.usage_of_others("a"), (cpu(30), 1));
+        assert_eq!(ledger.usage_of_others("new"), (cpu(130), 2));
         ledger.reject("b");
         ledger.set("b", Some(cpu(30)));
-        assert_eq!(ledger.others("new"), (cpu(100), 1));
+        assert_eq!(ledger.usage_of_others("new"), (cpu(100), 1));
         let port = HostPort { ip: String::new(), protocol: "TCP".to_owned(), port: 80 };
         ledger.set_ports("a", vec![port.clone()]);
         ledger.set_ports("b", vec![port.clone()]);
@@ -86,6 +86,6 @@ mod tests {
         assert_eq!(ledger.ports_of_others("a").count(), 0);
         ledger.forget("a");
         assert_eq!(ledger.ports_of_others("new").count(), 0);
-        assert_eq!(ledger.others("new"), (cpu(0), 0));
+        assert_eq!(ledger.usage_of_others("new"), (cpu(0), 0));
     }
 }

@@ -72,7 +72,7 @@ pub(crate) struct ObservedPod {
 
 impl ObservedPod {
     /// The current result of a container's probe, if it has one.
-    pub(crate) fn verdict(&self, container_id: &str, kind: ProbeKind) -> Option<bool> {
+    pub(crate) fn probe_result(&self, container_id: &str, kind: ProbeKind) -> Option<bool> {
         self.probes.get(container_id)?.verdict(kind)
     }
 }
@@ -179,7 +179,7 @@ impl PodManager {
         let mut allocations = self.allocations.lock();
         let rejection = requests.as_ref().filter(|_| is_new && !has_started).and_then(|requested| {
             let facts = self.node.facts();
-            let (others, pods) = allocations.others(&id.uid);
+            let (others, pods) = allocations.usage_of_others(&id.uid);
             let pods_max = usize::try_from(self.config.pods_max).unwrap_or(usize::MAX);
             let insufficient = if priority < CRITICAL_PRIORITY {
                 admission::resource_rejection(requested, &others, pods, pods_max, &facts)
@@ -240,7 +240,7 @@ impl PodManager {
     }
 
     /// Requests removal of a terminated pod's containers and sandboxes.
-    pub(crate) fn prune(&self, uid: &str) {
+    pub(crate) fn request_container_removal(&self, uid: &str) {
         if let Some(entry) = self.get(uid) {
             self.update(&entry, false, |update| update.prune = true);
         }
@@ -248,7 +248,7 @@ impl PodManager {
 
     /// The total requests of the node's other pods.
     pub(crate) fn requests_of_others(&self, uid: &str) -> Resources {
-        self.allocations.lock().others(uid).0
+        self.allocations.lock().usage_of_others(uid).0
     }
 
     /// Requests eviction of a pod.

@@ -276,7 +276,7 @@ mod tests {
         let credential = pki.issue(&request).unwrap();
         let identity = coracle_pki::tls::Identity::new(&credential).unwrap();
         let terms = coracle_pki::tls::TlsPolicy::default();
-        let tls = coracle_pki::tls::server_as(&identity, None, &terms).unwrap();
+        let tls = coracle_pki::tls::rotating_server(&identity, None, &terms).unwrap();
         let (near, far) = tokio::io::duplex(4096);
         let server = tokio::spawn(tokio_rustls::TlsAcceptor::from(Arc::new(tls)).accept(far));
         let client = connect_tls(Box::new(near), "10.0.0.1").await;

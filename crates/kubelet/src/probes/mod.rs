@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use coracle_client::events::Type;
 use coracle_clock::Clock;
-use coracle_plan::kubelet::probe::{ProbeKind, Timing, timeout_message, warm_up_ms};
+use coracle_plan::kubelet::probe::{ProbeKind, Timing, timeout_message, warm_up_retry_delay_ms};
 use coracle_plan::kubelet::{ContainerKind, ContainerPhase, containers, field_path};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Probe};
@@ -90,7 +90,7 @@ impl Prober {
     }
 
     /// Schedules a probe's first run, unless it is already active.
-    pub(crate) fn ensure(&self, key: ProbeKey, first: Duration) {
+    pub(crate) fn ensure_scheduled(&self, key: ProbeKey, first: Duration) {
         if let Entry::Vacant(slot) = self.active.lock().entry(key.clone()) {
             slot.insert(None);
             self.timers.set(key, first);
@@ -138,7 +138,7 @@ impl Prober {
     }
 
     /// Renders the probe counters of running containers in Prometheus' text format.
-    pub(crate) fn render(&self) -> String {
+    pub(crate) fn render_metrics(&self) -> String {
         let name = "prober_probe_total";
         let help = "Cumulative number of a liveness, readiness or startup probe for a container by result.";
         let mut out = format!("# HELP {name} [BETA] {help}\n# TYPE {name} counter\n");
@@ -162,7 +162,7 @@ impl Prober {
     fn warm_up_delay(&self, key: &ProbeKey, age_ms: i64) -> Option<Duration> {
         let mut refusals = self.refusals.lock();
         let attempt = refusals.entry(key.clone()).or_default();
-        let delay_ms = warm_up_ms(*attempt, age_ms)?;
+        let delay_ms = warm_up_retry_delay_ms(*attempt, age_ms)?;
         *attempt += 1;
         u64::try_from(delay_ms).ok().map(Duration::from_millis)
     }
@@ -224,7 +224,7 @@ async fn run_one(prober: &Prober, key: ProbeKey) {
         }
     };
     if let Some(success) = success
-        && prober.should_report(&key, success, entry.observed().verdict(&key.container_id, key.kind))
+        && prober.should_report(&key, success, entry.observed().probe_result(&key.container_id, key.kind))
     {
         let result = ProbeResult { container_id: key.container_id.clone(), kind: key.kind, success };
         prober.pods.handle_probe_result(&key.uid, result);
@@ -275,7 +275,7 @@ async fn execute(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timi
     let probe = &target.probe;
     let timed_out = || timeout_message(probe, &target.endpoint(), timing);
     let check = async {
-        if !prober.runtime.has_machine() {
+        if !prober.runtime.is_real_node() {
             return match prober
                 .runtime
                 .exec(&key.container_id, vec![key.kind.title().to_owned()], timeout)
@@ -345,7 +345,7 @@ impl Target {
     }
 
     fn address(&self, host: Option<&str>, port: &IntOrString) -> Result<(String, u16), AddressError> {
-        address(&self.container, self.ip.as_deref(), host, port)
+        resolve_address(&self.container, self.ip.as_deref(), host, port)
     }
 }
 
@@ -359,7 +359,7 @@ pub(crate) enum AddressError {
 }
 
 /// Resolves the host and port of a probe or hook. The host defaults to the pod's IP.
-pub(crate) fn address(
+pub(crate) fn resolve_address(
     container: &Container,
     ip: Option<&str>,
     host: Option<&str>,
@@ -389,7 +389,7 @@ mod tests {
         let container: Container = serde_json::from_value(json!({
             "name": "c", "ports": [{"name": "web", "containerPort": 8080}]}))
         .unwrap();
-        let of = |port| address(&container, Some("10.0.0.5"), None, &port);
+        let of = |port| resolve_address(&container, Some("10.0.0.5"), None, &port);
         assert_eq!(of(IntOrString::String("web".into())), Ok(("10.0.0.5".into(), 8080)));
         assert_eq!(of(IntOrString::Int(81)), Ok(("10.0.0.5".into(), 81)));
         assert!(of(IntOrString::String("nope".into())).is_err());

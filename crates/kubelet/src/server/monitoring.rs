@@ -28,7 +28,7 @@ pub(super) async fn summary(
     }
 }
 
-pub(super) async fn resource(State(host): State<Arc<Host>>) -> Response {
+pub(super) async fn resource_metrics(State(host): State<Arc<Host>>) -> Response {
     let pods: BTreeMap<_, _> =
         host.pods.all().iter().map(|entry| (entry.id.uid.clone(), entry.id.clone())).collect();
     match host.stats.usage().await {
@@ -39,8 +39,8 @@ pub(super) async fn resource(State(host): State<Arc<Host>>) -> Response {
     }
 }
 
-pub(super) async fn probes(State(host): State<Arc<Host>>) -> Response {
-    ([(header::CONTENT_TYPE, PROMETHEUS)], host.prober.render()).into_response()
+pub(super) async fn probe_metrics(State(host): State<Arc<Host>>) -> Response {
+    ([(header::CONTENT_TYPE, PROMETHEUS)], host.prober.render_metrics()).into_response()
 }
 
 pub(super) async fn configz(State(host): State<Arc<Host>>) -> Json<Value> {

@@ -66,7 +66,7 @@ fn cgroup_memory(dir: &Path) -> Option<Memory> {
 }
 
 /// The PID limit and the number of PIDs still available.
-pub(crate) fn processes() -> Level {
+pub(crate) fn pid_availability() -> Level {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let pid_max = read("/proc/sys/kernel/pid_max").trim().parse().unwrap_or(u64::MAX);
     // `0.20 0.18 0.12 1/80 11206`: of 80 threads one runs.
@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(busy_ticks("cpu  10 1 5 1000 50 2 3 4 7 8\ncpu0 1 1 1"), 25);
         assert_eq!(bytes_of("MemTotal: 8 kB\nMemAvailable:   2 kB\n", "MemAvailable:"), 2048);
         assert_eq!(bytes_of("", "MemTotal:"), 0);
-        let processes = processes();
+        let processes = pid_availability();
         assert!(processes.available > 0 && processes.available < processes.capacity);
         let memory = memory();
         assert!(memory.total >= memory.available && memory.total > 0);

@@ -133,5 +133,5 @@ fn file_system(disk: Disk, time: &str) -> Value {
 }
 
 fn format_time(time: Timestamp) -> String {
-    coracle_api::time::seconds(time)
+    coracle_api::time::format_seconds(time)
 }

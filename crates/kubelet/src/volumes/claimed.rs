@@ -24,7 +24,7 @@ pub(super) fn prepare(
     let io_error = |source| MountError::Io { volume: volume.to_owned(), source };
     let spec = claimed.spec.clone().unwrap_or_default();
     if let (Some(node), Some(local)) = (local_path::node_of(claimed), &spec.local) {
-        let own = claimed.metadata.name.as_ref().map(|name| directory(config).join(name));
+        let own = claimed.metadata.name.as_ref().map(|name| local_path_root(config).join(name));
         if node != config.node_name || own.as_deref() != Some(Path::new(&local.path)) {
             let message = format!("{} is on node {node:?}", local.path);
             return Err(io_error(io::Error::other(message)));
@@ -55,16 +55,16 @@ pub(super) fn prepare(
 }
 
 /// Where this node keeps the directories of the built-in provisioner.
-pub(crate) fn directory(config: &Config) -> PathBuf {
+pub(crate) fn local_path_root(config: &Config) -> PathBuf {
     config.state_dir.join("local-path")
 }
 
 /// Removes a volume's directory; a missing one is not an error.
 pub(super) fn remove(config: &Config, name: &str) -> io::Result<()> {
-    if !coracle_plan::kubelet::volume::is_inside(name) || name.contains('/') {
+    if !coracle_plan::kubelet::volume::is_local_path(name) || name.contains('/') {
         return Ok(());
     }
-    match disk::remove_all(&directory(config).join(name)) {
+    match disk::remove_all(&local_path_root(config).join(name)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }

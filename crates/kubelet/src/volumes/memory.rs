@@ -30,7 +30,7 @@ pub(super) fn pod_dir(config: &Config, uid: &str) -> PathBuf {
 }
 
 /// The UIDs of pods that have memory-backed volumes.
-pub(super) fn pods(config: &Config) -> Vec<String> {
+pub(super) fn pod_uids(config: &Config) -> Vec<String> {
     let Ok(entries) = fs::read_dir(own_dir(config)) else { return Vec::new() };
     let names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
     names.filter(|name| name != OWNER).collect()
@@ -91,9 +91,9 @@ mod tests {
         prepare(&config).unwrap();
         prepare(&config).unwrap();
         fs::create_dir(pod_dir(&config, "u")).unwrap();
-        assert_eq!(pods(&config), ["u"]);
+        assert_eq!(pod_uids(&config), ["u"]);
         remove_abandoned();
-        assert_eq!(pods(&config), ["u"], "its owner is still there");
+        assert_eq!(pod_uids(&config), ["u"], "its owner is still there");
         drop(temp);
         remove_abandoned();
         assert!(!own_dir(&config).exists());

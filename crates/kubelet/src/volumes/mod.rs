@@ -25,13 +25,13 @@ use coracle_cri::runtime::v1 as cri;
 use coracle_plan::kubelet::NodeFacts;
 use coracle_plan::kubelet::env::{EnvError, expand_path};
 use coracle_plan::kubelet::sources::Sources;
-use coracle_plan::kubelet::volume::{VolumeError, VolumeKind, is_inside, kind, payload};
+use coracle_plan::kubelet::volume::{VolumeError, VolumeKind, is_local_path, kind, payload};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume, VolumeMount};
 
 use crate::config::Config;
 use crate::disk;
 
-pub(crate) use claimed::directory as local_path_dir;
+pub(crate) use claimed::local_path_root as local_path_dir;
 pub(crate) use env_files::env_files;
 pub(crate) use reclaim::run as reclaim;
 pub(crate) use usage::empty_dir_usage;
@@ -115,7 +115,7 @@ pub(crate) fn set_up(
                     link(&dir, &target).map_err(io_error)?;
                 }
                 // A claim that is already linked is not fetched again.
-                None if has_claim(config, uid, volume) => {}
+                None if is_claim_set_up(config, uid, volume) => {}
                 None => return Err(MountError::Unknown { volume: volume.name.clone() }),
             },
             // The runtime mounts image volumes.
@@ -146,13 +146,13 @@ fn needs_sources(volume: &Volume) -> bool {
 }
 
 /// Whether a claim's volume is already set up for the pod.
-pub(crate) fn has_claim(config: &Config, uid: &str, volume: &Volume) -> bool {
+pub(crate) fn is_claim_set_up(config: &Config, uid: &str, volume: &Volume) -> bool {
     fs::metadata(volume_dir(config, uid, volume)).is_ok()
 }
 
 /// Removes everything that a pod has on disk.
 pub(crate) fn tear_down(config: &Config, uid: &str) -> io::Result<()> {
-    if !is_inside(uid) {
+    if !is_local_path(uid) {
         return Ok(());
     }
     for dir in [config.pod_dir(uid), memory::pod_dir(config, uid)] {
@@ -167,7 +167,7 @@ pub(crate) fn tear_down(config: &Config, uid: &str) -> io::Result<()> {
 /// The uids of pods that have something on disk.
 pub(crate) fn pod_uids_on_disk(config: &Config) -> Vec<String> {
     memory::remove_abandoned();
-    let mut uids = memory::pods(config);
+    let mut uids = memory::pod_uids(config);
     let entries = fs::read_dir(config.pods_dir()).into_iter().flatten().flatten();
     uids.extend(entries.map(|entry| entry.file_name().to_string_lossy().into_owned()));
     uids.sort_unstable();
@@ -225,7 +225,7 @@ pub(crate) fn mounts(
         }
         let mut host_path = host_path(config, input.uid, volume, &sub_path, container)?;
         if matches!(kind(volume), VolumeKind::Files) && !sub_path.is_empty() {
-            host_path = pinned::pin(config, input.uid, &container.name, index, &host_path)
+            host_path = pinned::hard_link_for_mount(config, input.uid, &container.name, index, &host_path)
                 .map_err(|source| MountError::Io { volume: volume.name.clone(), source })?;
         }
         // Volumes whose content the kubelet manages are always read-only.
@@ -278,7 +278,7 @@ fn host_path(
 /// if `create`.
 fn sub_path(root: &Path, sub: &str, create: bool) -> Result<PathBuf, SubPathError> {
     let io_error = |source| SubPathError::Io { path: sub.to_owned(), source };
-    if !is_inside(sub) {
+    if !is_local_path(sub) {
         return Err(SubPathError::NotInside { path: sub.to_owned() });
     }
     let root = root.canonicalize().map_err(SubPathError::Volume)?;

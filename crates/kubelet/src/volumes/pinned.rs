@@ -14,7 +14,7 @@ const DIR: &str = "volume-subpaths";
 
 /// Hard-links `source`, a file or a directory tree, to a path private to mount `index` of `container`,
 /// replacing that of the previous instance.
-pub(super) fn pin(
+pub(super) fn hard_link_for_mount(
     config: &Config,
     uid: &str,
     container: &str,

@@ -39,7 +39,7 @@ pub use authorizer::{CheckAttributes, CheckAuthorizer, Decision, authorizer};
 pub use estimate::Size;
 pub use request::{namespace_type, request_type};
 pub use types::Type;
-pub use value::{dynamic, optional, typed};
+pub use value::{from_json, from_json_with_schema, optional};
 
 /// The cost limit of one evaluation, roughly in steps (kube-apiserver's figure).
 const COST_MAX: u64 = 1_000_000;
@@ -252,7 +252,7 @@ mod tests {
 
     fn run(source: &str, object: &Value) -> Result<CelValue, String> {
         let program = Program::compile(source, &[("self", Type::Dyn)])?;
-        program.evaluate(&[("self", dynamic(object))], &[("self", object)], &mut Budget::default())
+        program.evaluate(&[("self", from_json(object))], &[("self", object)], &mut Budget::default())
     }
 
     #[test]
@@ -346,7 +346,7 @@ mod tests {
         let object = json!({"names": ["x", "y"]});
         let program = Program::compile_with_bind(source, &[("self", Type::Dyn)]).unwrap();
         let value =
-            program.evaluate(&[("self", dynamic(&object))], &[("self", &object)], &mut Budget::default());
+            program.evaluate(&[("self", from_json(&object))], &[("self", &object)], &mut Budget::default());
         assert_eq!((value, &program.result), (Ok(CelValue::Bool(true)), &OutputType::Bool));
         assert!(Program::compile_with_bind("cel.bind(1, 2, 3)", &[]).is_err());
         assert!(Program::compile(source, &[("self", Type::Dyn)]).unwrap_err().contains("'cel'"));

@@ -14,7 +14,7 @@ use super::types::{Type, escape};
 
 /// Converts a value without a schema.
 #[must_use]
-pub fn dynamic(value: &Value) -> CelValue {
+pub fn from_json(value: &Value) -> CelValue {
     match value {
         Value::Null => CelValue::Null,
         Value::Bool(flag) => CelValue::Bool(*flag),
@@ -23,10 +23,10 @@ pub fn dynamic(value: &Value) -> CelValue {
             (None, number) => CelValue::Float(number.unwrap_or(f64::NAN)),
         },
         Value::String(text) => text.as_str().into(),
-        Value::Array(items) => CelValue::List(Arc::new(items.iter().map(dynamic).collect())),
+        Value::Array(items) => CelValue::List(Arc::new(items.iter().map(from_json).collect())),
         Value::Object(fields) => {
             let fields: HashMap<String, CelValue> =
-                fields.iter().map(|(name, value)| (name.clone(), dynamic(value))).collect();
+                fields.iter().map(|(name, value)| (name.clone(), from_json(value))).collect();
             fields.into()
         }
     }
@@ -35,7 +35,7 @@ pub fn dynamic(value: &Value) -> CelValue {
 /// Converts a value by its schema: field names are escaped, and strings become timestamps, durations or bytes
 /// according to their format.
 #[must_use]
-pub fn typed(value: &Value, schema: &Schema) -> CelValue {
+pub fn from_json_with_schema(value: &Value, schema: &Schema) -> CelValue {
     match (schema.ty, value) {
         (Json::Object, Value::Object(fields)) if !schema.is_map() => {
             let known = fields.iter().filter_map(|(name, value)| {
@@ -43,17 +43,20 @@ pub fn typed(value: &Value, schema: &Schema) -> CelValue {
                 if schema.embedded && name == "metadata" {
                     return Some((name.clone(), visible_metadata(value)));
                 }
-                Some((escape(name), typed(value, field.schema())))
+                Some((escape(name), from_json_with_schema(value, field.schema())))
             });
             known.collect::<HashMap<String, CelValue>>().into()
         }
         (Json::Object, Value::Object(fields)) => {
             let of = schema.additional.as_ref().map(|node| node.schema());
-            let each = |value| of.map_or_else(|| dynamic(value), |schema| typed(value, schema));
+            let each =
+                |value| of.map_or_else(|| from_json(value), |schema| from_json_with_schema(value, schema));
             fields.iter().map(|(name, value)| (name.clone(), each(value))).collect::<HashMap<_, _>>().into()
         }
         (Json::Array, Value::Array(items)) => {
-            let each = |item| schema.item().map_or_else(|| dynamic(item), |schema| typed(item, schema));
+            let each = |item| {
+                schema.item().map_or_else(|| from_json(item), |schema| from_json_with_schema(item, schema))
+            };
             CelValue::List(Arc::new(items.iter().map(each).collect()))
         }
         (Json::Number, Value::Number(number)) => CelValue::Float(number.as_f64().unwrap_or(f64::NAN)),
@@ -65,14 +68,14 @@ pub fn typed(value: &Value, schema: &Schema) -> CelValue {
             Type::String => text.as_str().into(),
             ty => parse_formatted(text, &ty),
         },
-        _ => dynamic(value),
+        _ => from_json(value),
     }
 }
 
 /// The metadata fields that rules can access.
 fn visible_metadata(metadata: &Value) -> CelValue {
     let known = ["name", "generateName"].into_iter();
-    let known = known.filter_map(|name| Some((name.to_owned(), dynamic(metadata.get(name)?))));
+    let known = known.filter_map(|name| Some((name.to_owned(), from_json(metadata.get(name)?))));
     known.collect::<HashMap<String, CelValue>>().into()
 }
 
@@ -118,7 +121,7 @@ mod tests {
         ] {
             let program = Program::compile(source, &[("self", Type::Dyn)]).unwrap();
             let got = program.evaluate(
-                &[("self", typed(&object, &schema))],
+                &[("self", from_json_with_schema(&object, &schema))],
                 &[("self", &object)],
                 &mut Budget::default(),
             );

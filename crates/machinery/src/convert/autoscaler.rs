@@ -77,7 +77,8 @@ impl Conversion for Autoscaler {
         let conditions = read(CONDITIONS, Value::clone, CONDITION);
         let scaling = annotation(BEHAVIOR).map(|found| behavior::from_annotation(&found)).filter(|scaling| {
             let schema = schema::builtin(SCALING);
-            schema.is_some_and(|schema| decode::fits(&mut scaling.clone(), schema)) && *scaling != json!({})
+            schema.is_some_and(|schema| decode::matches_schema(&mut scaling.clone(), schema))
+                && *scaling != json!({})
         });
         annotate(&mut served, Vec::new());
         put(&mut served, "spec", v2_spec(&spec, metrics, scaling));
@@ -118,7 +119,7 @@ fn convert_list(found: &Value, convert: fn(&Value) -> Value, schema: Option<&Sch
     let schema = schema?;
     let fit = |item: &Value| {
         let mut item = convert(item);
-        decode::fits(&mut item, schema).then_some(item)
+        decode::matches_schema(&mut item, schema).then_some(item)
     };
     found.as_array()?.iter().map(fit).collect()
 }

@@ -72,7 +72,7 @@ pub(super) fn check(format: &str, text: &str) -> Option<bool> {
             .to_lowercase()
             .split_once('t')
             .is_some_and(|(date, time)| is_date(date) && is_match(&TIME_OF_DAY, time)),
-        "duration" => time::duration(text).is_ok() || has_amount(text),
+        "duration" => time::parse_duration(text).is_ok() || has_amount(text),
         "ipv4" => text.contains('.') && names::parse_ip(text).is_some(),
         "ipv6" => text.parse::<Ipv6Addr>().is_ok(),
         "cidr" => names::Cidr::parse(text).is_some(),

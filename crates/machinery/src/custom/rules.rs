@@ -221,9 +221,9 @@ impl Validator<'_> {
         schema: &Schema,
         path: &FieldPath<'_>,
     ) {
-        let current = cel::typed(value, schema);
+        let current = cel::from_json_with_schema(value, schema);
         let before = old.filter(|_| rules.iter().any(|rule| rule.is_transition));
-        let before = before.map(|old| cel::typed(old, schema));
+        let before = before.map(|old| cel::from_json_with_schema(old, schema));
         let sizes = [("self", value), ("oldSelf", old.unwrap_or(&Value::Null))];
         for rule in rules {
             // A transition rule is skipped without an old value, unless `optionalOldSelf` is set.

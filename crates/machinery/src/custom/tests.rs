@@ -273,7 +273,7 @@ fn defaults_must_fit() {
         let schema = schema(ty);
         let schema = schema.field("a").unwrap().schema();
         let found = validate_default(&default, schema, &Rules::compile(schema), &mut Budget::default());
-        found.iter().map(FieldError::body).collect()
+        found.iter().map(FieldError::message_without_path).collect()
     };
     assert_eq!(
         of(json!({"type": "integer"}), json!("ten")),

@@ -18,7 +18,7 @@ use crate::fit;
 use crate::protobuf;
 use parse::DuplicateObject;
 
-pub(crate) use crate::fit::{exact_integer, go_name};
+pub(crate) use crate::fit::{exact_integer, go_json_type};
 pub use crate::fit::{normalize_numbers, prune};
 pub use kind::{check_patched_type, check_type};
 pub use strict::StrictErrors;
@@ -91,7 +91,7 @@ pub fn object(
     };
     let mut value = require_object(parsed.value).map_err(|error| unrecognized(expected, &error, bytes))?;
     let refuse = |value: &Value, error: &str| cannot_handle(value, schema, error);
-    let unknown = fit::fit(&mut value, schema).map_err(|error| refuse(&value, &error))?;
+    let unknown = fit::check_and_prune(&mut value, schema).map_err(|error| refuse(&value, &error))?;
     drop_nulls(&mut value, schema);
     if validation == FieldValidation::Ignore {
         return Ok(Decoded { value, warnings: Vec::new() });
@@ -120,7 +120,7 @@ pub fn options(bytes: &[u8], format: Format, schema: &Schema) -> Result<Value, S
         }
     };
     let mut value = require_object(parsed)?;
-    fit::fit(&mut value, schema)?;
+    fit::check_and_prune(&mut value, schema)?;
     Ok(value)
 }
 
@@ -129,7 +129,7 @@ fn require_object(parsed: Value) -> Result<Value, String> {
     match parsed {
         Value::Null => Ok(Value::Object(Map::new())),
         value @ Value::Object(_) => Ok(value),
-        other => Err(format!("json: cannot unmarshal {} into Go value", fit::go_name(&other))),
+        other => Err(format!("json: cannot unmarshal {} into Go value", fit::go_json_type(&other))),
     }
 }
 
@@ -138,35 +138,39 @@ fn require_object(parsed: Value) -> Result<Value, String> {
 ///
 /// # Errors
 /// The type error, worded as by Go's decoder.
-pub fn patched(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String> {
+pub fn check_patched(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String> {
     if !value.is_object() {
-        return Err(format!("json: cannot unmarshal {} into Go value", go_name(value)));
+        return Err(format!("json: cannot unmarshal {} into Go value", go_json_type(value)));
     }
-    fit::fit(value, schema)
+    fit::check_and_prune(value, schema)
 }
 
-/// Like [`patched`], for the result of a strategic merge patch or an apply. Go converts these from
+/// Like [`check_patched`], for the result of a strategic merge patch or an apply. Go converts these from
 /// unstructured values, not from JSON, and is more lenient about numbers.
 ///
 /// # Errors
 /// The type error, worded as by Go's unstructured converter.
-pub fn merged(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String> {
+pub fn check_merged(value: &mut Value, schema: &Schema) -> Result<Vec<String>, String> {
     unstructured::coerce(value, schema)?;
-    patched(value, schema)
+    check_patched(value, schema)
 }
 
-/// Like [`merged`], for the result of a strategic merge patch on `before`, which matches its schema.
+/// Like [`check_merged`], for the result of a strategic merge patch on `before`, which matches its schema.
 /// Unchanged top-level fields are skipped: for a status patch that is the spec, often the larger part.
 ///
 /// # Errors
-/// See [`merged`].
-pub fn merged_into(value: &mut Value, before: &Value, schema: &Schema) -> Result<Vec<String>, String> {
-    let Value::Object(members) = value else { return merged(value, schema) };
+/// See [`check_merged`].
+pub fn check_merged_changes(
+    value: &mut Value,
+    before: &Value,
+    schema: &Schema,
+) -> Result<Vec<String>, String> {
+    let Value::Object(members) = value else { return check_merged(value, schema) };
     let is_same = |(name, member): &(String, Value)| !member.is_null() && before.get(name) == Some(member);
     let (same, changed): (Map<String, Value>, Map<String, Value>) =
         std::mem::take(members).into_iter().partition(is_same);
     *members = changed;
-    let warnings = merged(value, schema)?;
+    let warnings = check_merged(value, schema)?;
     if let Some(members) = value.as_object_mut() {
         members.extend(same);
     }
@@ -182,8 +186,8 @@ pub fn drop_nulls(value: &mut Value, schema: &Schema) {
 }
 
 /// Whether an already parsed value matches a schema. Prunes it like a request body.
-pub(crate) fn fits(value: &mut Value, schema: &Schema) -> bool {
-    fit::fit(value, schema).is_ok()
+pub(crate) fn matches_schema(value: &mut Value, schema: &Schema) -> bool {
+    fit::check_and_prune(value, schema).is_ok()
 }
 
 /// Parses JSON without a schema. Duplicate fields: the last counts.

@@ -211,7 +211,7 @@ fn schemas_inside_schemas_must_be_some() {
         (json!({"additionalProperties": 5}), Some("boolean or JSON schema expected")),
     ];
     for (mut schema, why) in rows {
-        let told = patched(&mut schema, keywords);
+        let told = check_patched(&mut schema, keywords);
         assert_eq!(told.as_ref().err().map(String::as_str), why, "{schema}");
         assert!(told.is_ok_and(|told| told.is_empty()) || why.is_some(), "unknown fields go without a word");
     }
@@ -247,17 +247,20 @@ fn nulls_of_custom_resources_go_where_they_are_no_values() {
 #[test]
 fn patched_objects_are_fitted_like_bodies() {
     let schema = builtin("core.v1.Pod");
-    assert_eq!(patched(&mut pod(json!({"colour": 1})), schema).unwrap(), [r#"unknown field "spec.colour""#]);
-    let why = patched(&mut pod(json!({"hostNetwork": 1})), schema).unwrap_err();
+    assert_eq!(
+        check_patched(&mut pod(json!({"colour": 1})), schema).unwrap(),
+        [r#"unknown field "spec.colour""#]
+    );
+    let why = check_patched(&mut pod(json!({"hostNetwork": 1})), schema).unwrap_err();
     assert!(why.starts_with("json: cannot unmarshal number into Go struct field"), "{why}");
-    patched(&mut json!([]), schema).unwrap_err();
+    check_patched(&mut json!([]), schema).unwrap_err();
     let mut merged_pod = pod(json!({"priority": 3.0}));
-    patched(&mut merged_pod, schema).unwrap_err();
-    merged(&mut merged_pod, schema).unwrap();
+    check_patched(&mut merged_pod, schema).unwrap_err();
+    check_merged(&mut merged_pod, schema).unwrap();
     assert_eq!(merged_pod["spec"]["priority"], json!(3));
     let mut told_of = merged_pod.clone();
     told_of["status"] = json!({"colour": 1, "observedGeneration": 2.0});
-    let unknown = merged_into(&mut told_of, &merged_pod, schema).unwrap();
+    let unknown = check_merged_changes(&mut told_of, &merged_pod, schema).unwrap();
     assert_eq!(unknown, [r#"unknown field "status.colour""#]);
     merged_pod["status"] = json!({"observedGeneration": 2});
     assert_eq!(told_of, merged_pod);

@@ -67,7 +67,7 @@ pub(super) fn not_decremented(new: &Value, old: &Value, name: &str, errors: &mut
 }
 
 /// Validates a list of `metav1.Condition`.
-pub(super) fn conditions(conditions: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_conditions(conditions: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let mut seen: HashSet<&str> = HashSet::new();
     for (i, condition) in conditions.iter().enumerate() {
         let item = path.index(i);
@@ -111,12 +111,12 @@ fn is_reason(text: &str) -> bool {
 }
 
 /// Whether a status has the condition `kind`, and it is true.
-pub(super) fn is_true(status: &Value, kind: &str) -> bool {
+pub(super) fn is_condition_true(status: &Value, kind: &str) -> bool {
     has_condition(status, kind, "True")
 }
 
 /// Whether a status has the condition `kind`, and it is false.
-pub(super) fn is_false(status: &Value, kind: &str) -> bool {
+pub(super) fn is_condition_false(status: &Value, kind: &str) -> bool {
     has_condition(status, kind, "False")
 }
 
@@ -134,7 +134,7 @@ mod tests {
         let good = json!({"type": "Ready", "status": "True", "reason": "Up_1", "lastTransitionTime": "t"});
         let bad = json!({"type": "Ready", "status": "Maybe", "reason": "-", "observedGeneration": -1});
         let mut errors = FieldErrors::new();
-        conditions(&[good, bad], &FieldPath::new("c"), &mut errors);
+        validate_conditions(&[good, bad], &FieldPath::new("c"), &mut errors);
         let paths: Vec<&str> = errors.iter().map(|e| e.path.as_str()).collect();
         let want = ["type", "status", "observedGeneration", "lastTransitionTime", "reason"];
         assert_eq!(paths, want.map(|name| format!("c[1].{name}")));

@@ -1,6 +1,6 @@
 //! `batch/v1 CronJob`.
 
-use coracle_api::cron::{Schedule, is_zone};
+use coracle_api::cron::{Schedule, is_time_zone};
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta};
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ impl Kind for CronJob {
     fn default(&self, object: &mut Value) {
         let template = object.pointer_mut("/spec/jobTemplate/spec/template");
         if let Some(template) = template {
-            template::default(template);
+            template::set_defaults(template);
         }
     }
 
@@ -79,7 +79,7 @@ fn time_zone(zone: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let detail = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
         errors.push(FieldError::invalid(path, zone, detail));
     }
-    if !is_zone(zone) {
+    if !is_time_zone(zone) {
         errors.push(FieldError::invalid(path, zone, format!("unknown time zone {zone}")));
     }
 }

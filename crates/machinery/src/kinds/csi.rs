@@ -134,7 +134,7 @@ impl Kind for CsiNode {
         let mut seen: HashSet<&str> = HashSet::new();
         for (i, driver) in list(object, "spec.drivers").iter().enumerate() {
             let (item, name) = (path.index(i), text(driver, "name"));
-            naming::csi_driver(name, &item.child("name"), errors);
+            naming::validate_csi_driver(name, &item.child("name"), errors);
             let id = text(driver, "nodeID");
             if id.is_empty() {
                 errors.push(FieldError::required(item.child("nodeID"), ""));
@@ -229,7 +229,7 @@ impl Kind for VolumeAttachment {
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
-        naming::csi_driver(text(spec, "attacher"), &path.child("attacher"), errors);
+        naming::validate_csi_driver(text(spec, "attacher"), &path.child("attacher"), errors);
         let (source, at_source) = (at(spec, "source"), path.child("source"));
         let at_volume = at_source.child("persistentVolumeName");
         let volume = text(source, "persistentVolumeName");
@@ -297,9 +297,9 @@ fn inline_volume(volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors)
     if !has(volume, "csi") {
         errors.push(FieldError::required(at_csi, "has to be specified in the context of inline volumes"));
     }
-    persistentvolumeclaim::access_modes(volume, path, errors);
+    persistentvolumeclaim::validate_access_modes(volume, path, errors);
     if has(volume, "csi") {
-        pod::volume_source("csi", volume, path, errors);
+        pod::validate_volume_source("csi", volume, path, errors);
         check::required(at(volume, "csi"), "volumeHandle", &at_csi, errors);
     } else {
         errors.push(FieldError::required(path, "must specify a volume type"));

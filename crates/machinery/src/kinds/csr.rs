@@ -83,7 +83,7 @@ impl Kind for CertificateSigningRequest {
             let detail = "the legacy signerName is not allowed via this API version";
             errors.push(FieldError::invalid(path.child("signerName"), signer, detail));
         } else {
-            naming::signer(signer, &path.child("signerName"), errors);
+            naming::validate_signer(signer, &path.child("signerName"), errors);
         }
         if let Some(seconds) = int(spec, "expirationSeconds").filter(|s| *s < LIFETIME_MIN_S) {
             let detail =

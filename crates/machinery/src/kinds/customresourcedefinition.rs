@@ -20,7 +20,7 @@ mod schema;
 mod structural;
 mod version;
 
-pub use approval::api_approval;
+pub use approval::api_approval_condition;
 use version::Versions;
 
 /// `apiextensions.k8s.io/v1 CustomResourceDefinition`.
@@ -118,7 +118,7 @@ fn versions(definition: &Value) -> &[Value] {
 }
 
 fn is_established(definition: &Value) -> bool {
-    counts::is_true(at(definition, "status"), "Established")
+    counts::is_condition_true(at(definition, "status"), "Established")
 }
 
 /// Adds the storage version to `status.storedVersions`.

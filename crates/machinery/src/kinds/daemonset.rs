@@ -31,7 +31,7 @@ impl Kind for DaemonSet {
         }
         let Some(spec) = object.get_mut("spec") else { return };
         if let Some(template) = spec.get_mut("template") {
-            template::default(template);
+            template::set_defaults(template);
         }
         let Some(strategy) = object_mut(spec, "updateStrategy") else { return };
         if strategy.get("type").and_then(Value::as_str) == Some("RollingUpdate") {
@@ -61,7 +61,7 @@ impl Kind for DaemonSet {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
         let (label_selector, at_selector) = (at(spec, "selector"), path.child("selector"));
         selector::validate(label_selector, &at_selector, errors);
-        selector::matches_template(spec, &path, errors);
+        selector::validate_matches_template(spec, &path, errors);
         if !label_selector.is_null() {
             selector::not_empty(label_selector, "daemonset", &at_selector, errors);
         }

@@ -25,7 +25,7 @@ impl Kind for Deployment {
     fn default(&self, object: &mut Value) {
         let Some(spec) = object.get_mut("spec") else { return };
         if let Some(template) = spec.get_mut("template") {
-            template::default(template);
+            template::set_defaults(template);
         }
         let Some(strategy) = object_mut(spec, "strategy") else { return };
         if strategy.get("type").and_then(Value::as_str) == Some("RollingUpdate") {
@@ -48,7 +48,7 @@ impl Kind for Deployment {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
         check::not_negative(spec, "replicas", &path, errors);
-        if selector::workload(spec, "deployment", "invalid label selector", &path, errors) {
+        if selector::validate_for_workload(spec, "deployment", "invalid label selector", &path, errors) {
             let template = at(spec, "template");
             template::validate_long_running(template, "ReplicaSet", &path.child("template"), errors);
         }

@@ -121,7 +121,7 @@ fn endpoint(endpoint: &Value, family: &str, path: &FieldPath<'_>, errors: &mut F
     if topology > TOPOLOGY_MAX {
         errors.push(FieldError::too_many(at_topology, topology, TOPOLOGY_MAX));
     }
-    metadata::label_map(at(endpoint, "deprecatedTopology"), &at_topology, errors);
+    metadata::validate_label_map(at(endpoint, "deprecatedTopology"), &at_topology, errors);
     if has(endpoint, "hostname") {
         let host = text(endpoint, "hostname");
         check::report_invalid(host, names::dns1123_label(host), &path.child("hostname"), errors);
@@ -150,7 +150,7 @@ fn address(endpoint: &Value, index: usize, family: &str, path: &FieldPath<'_>, e
             }
             check::endpoint_ip(address, endpoint, &item, errors);
         }
-        "FQDN" => naming::fqdn(address, &item, errors),
+        "FQDN" => naming::validate_fqdn(address, &item, errors),
         // An unknown address type was already reported.
         _ => {}
     }

@@ -46,7 +46,7 @@ impl Kind for FlowSchema {
     }
 
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut FieldErrors) {
-        conditions(new, errors);
+        validate_conditions(new, errors);
     }
 
     fn has_status(&self) -> bool {
@@ -215,7 +215,7 @@ fn resource_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 /// Validates the conditions of a FlowSchema or priority level.
-pub(super) fn conditions(object: &Value, errors: &mut FieldErrors) {
+pub(super) fn validate_conditions(object: &Value, errors: &mut FieldErrors) {
     let status = FieldPath::new("status");
     let path = status.child("conditions");
     let mut seen = HashSet::new();

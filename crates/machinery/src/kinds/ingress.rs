@@ -178,19 +178,19 @@ fn backend(backend: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         (true, true) => {
             errors.push(FieldError::invalid(path, "", "resource or service backend is required"));
         }
-        (true, false) => local_reference(resource, &path.child("resource"), errors),
+        (true, false) => validate_local_reference(resource, &path.child("resource"), errors),
         (false, true) => self::service(service, path, errors),
     }
 }
 
 /// Validates a `TypedLocalObjectReference`.
-pub(super) fn local_reference(reference: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_local_reference(reference: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if has(reference, "apiGroup") {
         let group = text(reference, "apiGroup");
         check::report_invalid(group, names::dns1123_subdomain(group), &path.child("apiGroup"), errors);
     }
-    naming::path_segment(text(reference, "kind"), "kind is required", &path.child("kind"), errors);
-    naming::path_segment(text(reference, "name"), "name is required", &path.child("name"), errors);
+    naming::validate_path_segment(text(reference, "kind"), "kind is required", &path.child("kind"), errors);
+    naming::validate_path_segment(text(reference, "name"), "name is required", &path.child("name"), errors);
 }
 
 fn service(service: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {

@@ -19,7 +19,7 @@ impl Kind for IngressClass {
         if controller.len() > CONTROLLER_BYTES_MAX {
             errors.push(FieldError::too_long(at_controller, CONTROLLER_BYTES_MAX));
         }
-        naming::domain_prefixed_path(controller, &at_controller, errors);
+        naming::validate_domain_prefixed_path(controller, &at_controller, errors);
         if has(spec, "parameters") {
             parameters(at(spec, "parameters"), &path.child("parameters"), errors);
         }
@@ -48,7 +48,7 @@ impl Kind for IngressClass {
 }
 
 fn parameters(parameters: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    ingress::local_reference(parameters, path, errors);
+    ingress::validate_local_reference(parameters, path, errors);
     let at_namespace = path.child("namespace");
     match (text(parameters, "scope"), has(parameters, "namespace")) {
         ("Namespace", false) => {

@@ -31,7 +31,7 @@ impl Kind for IpAddress {
             check::report_invalid(group, names::dns1123_subdomain(group), &path.child("group"), errors);
         }
         for name in ["resource", "name"] {
-            naming::path_segment(text(parent, name), "", &path.child(name), errors);
+            naming::validate_path_segment(text(parent, name), "", &path.child(name), errors);
         }
         let namespace = text(parent, "namespace");
         check::report_invalid(namespace, names::path_segment(namespace), &path.child("namespace"), errors);

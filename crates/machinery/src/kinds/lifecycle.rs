@@ -11,8 +11,8 @@ use crate::{defaults, view};
 
 /// Prepares a new object for storage. Schema defaults are already applied; the caller sets the name, UID and
 /// timestamps.
-pub fn create(rules: &dyn Kind, schema: &Schema, object: &mut Value) {
-    metadata::reset(object);
+pub fn prepare_create(rules: &dyn Kind, schema: &Schema, object: &mut Value) {
+    metadata::clear_system_fields(object);
     if rules.has_status() {
         defaults::reset_field(object, "status", schema);
     }
@@ -25,8 +25,8 @@ pub fn create(rules: &dyn Kind, schema: &Schema, object: &mut Value) {
 }
 
 /// Prepares an updated object for storage.
-pub fn update(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &Value) {
-    metadata::restore(new, old);
+pub fn prepare_update(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &Value) {
+    metadata::restore_system_fields(new, old);
     if rules.has_status() {
         view::restore_field(new, old, "status");
     }
@@ -39,8 +39,8 @@ pub fn update(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &Value) {
 
 /// Prepares a status update for storage. No defaulting is needed: the status was defaulted before managed
 /// fields were tracked, and the rest comes from the stored object.
-pub fn update_status(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &Value) {
-    metadata::restore(new, old);
+pub fn prepare_status(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &Value) {
+    metadata::restore_system_fields(new, old);
     // A status update cannot change `deletionTimestamp`.
     if let Some(metadata) = new.get_mut("metadata") {
         view::restore_field(metadata, view::at(old, "metadata"), "deletionTimestamp");
@@ -55,7 +55,7 @@ pub fn update_status(rules: &dyn Kind, schema: &Schema, new: &mut Value, old: &V
 }
 
 /// Prepares an update of a subresource other than the status for storage.
-pub fn update_subresource(
+pub fn prepare_subresource(
     rules: &dyn Kind,
     schema: &Schema,
     subresource: &str,
@@ -63,7 +63,7 @@ pub fn update_subresource(
     old: &Value,
 ) {
     rules.prepare_subresource_update(subresource, new, old);
-    metadata::restore(new, old);
+    metadata::restore_system_fields(new, old);
     defaults::apply(new, schema);
     rules.default(new);
     update_generation(rules, new, old);
@@ -89,7 +89,7 @@ pub fn validate_create(rules: &dyn Kind, resource: &Resource, object: &Value) ->
         match step {
             ValidationStep::Metadata | ValidationStep::MetadataChanges => {
                 metadata::validate(&|name| rules.name_errors(name), resource, object, &mut errors);
-                metadata::qualified_finalizers(resource, object, &mut errors);
+                metadata::validate_qualified_finalizers(resource, object, &mut errors);
             }
             ValidationStep::Fields => rules.validate(object, &mut errors),
             ValidationStep::Changes => rules.validate_create(object, &mut errors),
@@ -112,7 +112,7 @@ pub fn validate_update(rules: &dyn Kind, resource: &Resource, new: &Value, old: 
         match step {
             ValidationStep::Metadata => {
                 metadata::validate(&|name| rules.name_errors(name), resource, new, &mut errors);
-                metadata::qualified_finalizers(resource, new, &mut errors);
+                metadata::validate_qualified_finalizers(resource, new, &mut errors);
             }
             ValidationStep::MetadataChanges => metadata_changes(resource, new, old, &mut errors),
             ValidationStep::Fields => rules.validate_changed(new, old, &mut errors),
@@ -170,7 +170,7 @@ fn common_update_errors(resource: &Resource, new: &Value, old: &Value) -> FieldE
 
 fn metadata_changes(resource: &Resource, new: &Value, old: &Value, errors: &mut FieldErrors) {
     metadata::validate_update(resource, new, old, errors);
-    metadata::qualified_finalizers(resource, new, errors);
+    metadata::validate_qualified_finalizers(resource, new, errors);
 }
 
 /// Whether two objects differ in more than metadata and status.

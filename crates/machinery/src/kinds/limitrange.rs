@@ -106,9 +106,9 @@ fn resource_names(limit: &Value, name: &str, ty: &str, path: &FieldPath<'_>, err
     for (key, _) in entries(limit, name) {
         let at_field = path.key(key);
         if matches!(ty, "Pod" | "Container") {
-            resource::container_name(key, &at_field, errors);
+            resource::validate_container_name(key, &at_field, errors);
         } else {
-            resource::name(key, &at_field, errors);
+            resource::validate_name(key, &at_field, errors);
         }
     }
 }

@@ -20,7 +20,7 @@ pub(super) const FAILURE_POLICIES: [&str; 2] = ["Fail", "Ignore"];
 pub(super) const MATCH_POLICIES: [&str; 2] = ["Equivalent", "Exact"];
 
 /// Validates a rule: operations, groups, versions, resources and scope.
-pub(super) fn rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let operations = list(rule, "operations");
     let at_operations = path.child("operations");
     wildcard_list(operations, "operations", &at_operations, errors);
@@ -46,7 +46,7 @@ pub(super) fn rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors)
 }
 
 /// Validates a rule that may have `resourceNames`.
-pub(super) fn named_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_named_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let at_names = path.child("resourceNames");
     let mut seen = HashSet::new();
     for (i, name) in list(rule, "resourceNames").iter().enumerate() {
@@ -56,7 +56,7 @@ pub(super) fn named_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldE
             errors.push(FieldError::duplicate(at_names.index(i), name));
         }
     }
-    self::rule(rule, path, errors);
+    self::validate_rule(rule, path, errors);
 }
 
 fn wildcard_list(values: &[Value], what: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
@@ -114,7 +114,7 @@ fn resources(resources: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors
 }
 
 /// Validates the `MatchResources` of a policy or binding.
-pub(super) fn match_resources(constraints: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_match_resources(constraints: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !has(constraints, "matchPolicy") {
         errors.push(FieldError::required(path.child("matchPolicy"), ""));
     }
@@ -129,13 +129,13 @@ pub(super) fn match_resources(constraints: &Value, path: &FieldPath<'_>, errors:
     for name in ["resourceRules", "excludeResourceRules"] {
         let at_rules = path.child(name);
         for (i, rule) in list(constraints, name).iter().enumerate() {
-            named_rule(rule, &at_rules.index(i), errors);
+            validate_named_rule(rule, &at_rules.index(i), errors);
         }
     }
 }
 
 /// Validates the `matchConditions` of a webhook or policy.
-pub(super) fn conditions(
+pub(super) fn validate_conditions(
     conditions: &[Value],
     variables: &DeclaredVariables<'_>,
     path: &FieldPath<'_>,
@@ -193,7 +193,7 @@ mod tests {
         ];
         for (value, expected) in rows {
             let mut errors = FieldErrors::new();
-            rule(&value, &FieldPath::new("r"), &mut errors);
+            validate_rule(&value, &FieldPath::new("r"), &mut errors);
             assert_eq!(fields(&errors), expected, "{value}");
         }
     }
@@ -203,7 +203,7 @@ mod tests {
         let value =
             json!([{"name": "a", "expression": "true"}, {"name": "a", "expression": " "}, {"name": "a b"}]);
         let mut errors = FieldErrors::new();
-        conditions(
+        validate_conditions(
             value.as_array().unwrap(),
             &DeclaredVariables::request(false),
             &FieldPath::new("c"),

@@ -1,7 +1,7 @@
 //! Per-kind behaviour that a schema cannot express: computed defaults, server-set fields and validation. One
 //! file per kind; a kind without a file gets only the generic rules.
 //!
-//! The API server calls [`create`], [`update`] and [`update_status`] to prepare an object for storage, and
+//! The API server calls [`prepare_create`], [`prepare_update`] and [`prepare_status`] to prepare an object for storage, and
 //! [`validate_create`], [`validate_update`] and [`validate_status`] to validate it.
 
 use crate::{check, metadata};
@@ -67,10 +67,10 @@ mod tokenrequest;
 mod webhooks;
 
 pub use csr::validate_approval;
-pub use customresourcedefinition::api_approval;
+pub use customresourcedefinition::api_approval_condition;
 pub use flow_fixed::fixed_flow_spec;
 pub use lifecycle::{
-    create, update, update_status, update_subresource, validate_create, validate_status,
+    prepare_create, prepare_status, prepare_subresource, prepare_update, validate_create, validate_status,
     validate_subresource, validate_update,
 };
 pub use priorityclass::is_system_class;
@@ -86,7 +86,7 @@ pub trait Kind: Sync {
     /// Sets the server-controlled fields of a new object; its status is already reset.
     fn prepare_create(&self, _object: &mut Value) {}
 
-    /// Sets fields derived from a new object's name and UID, which the API server assigns after [`create`].
+    /// Sets fields derived from a new object's name and UID, which the API server assigns after [`prepare_create`].
     fn derive_from_identity(&self, _object: &mut Value) {}
 
     /// Fills in the fields that a new object gets only after validation.

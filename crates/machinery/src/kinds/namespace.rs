@@ -98,7 +98,7 @@ impl Kind for Namespace {
 
 fn finalizer(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     check::report_invalid(name, names::qualified_name(name), path, errors);
-    metadata::qualified_finalizer(name, path, errors);
+    metadata::validate_qualified_finalizer(name, path, errors);
 }
 
 #[cfg(test)]

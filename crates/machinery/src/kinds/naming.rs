@@ -13,7 +13,7 @@ const SIGNER_PATH_BYTES_MAX: usize = names::SUBDOMAIN_BYTES_MAX + names::LABEL_B
 const PATH_RULE: &str = "Invalid path (e.g. regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')";
 
 /// A name of at least three parts, such as that of a webhook.
-pub(super) fn fully_qualified(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_fully_qualified(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
         return;
@@ -28,7 +28,7 @@ pub(super) fn fully_qualified(name: &str, path: &FieldPath<'_>, errors: &mut Fie
 }
 
 /// A domain name of at least two segments, with an optional trailing dot.
-pub(super) fn fqdn(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_fqdn(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
     }
@@ -51,7 +51,7 @@ pub(super) fn fqdn(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 /// A domain, a slash and a path, such as the name of a controller.
-pub(super) fn domain_prefixed_path(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_domain_prefixed_path(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
         return;
@@ -70,7 +70,7 @@ pub(super) fn domain_prefixed_path(name: &str, path: &FieldPath<'_>, errors: &mu
 }
 
 /// The name of a signer: a domain of two or more parts, a slash and a path of subdomains.
-pub(super) fn signer(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_signer(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
         return;
@@ -110,7 +110,7 @@ fn labels(text: &str, rule: fn(&str) -> Vec<String>, path: &FieldPath<'_>, error
 }
 
 /// The name of a CSI driver.
-pub(super) fn csi_driver(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_csi_driver(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
         return;
@@ -122,7 +122,7 @@ pub(super) fn csi_driver(name: &str, path: &FieldPath<'_>, errors: &mut FieldErr
 }
 
 /// The name of a storage class's provisioner.
-pub(super) fn provisioner(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_provisioner(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
     } else {
@@ -131,7 +131,12 @@ pub(super) fn provisioner(name: &str, path: &FieldPath<'_>, errors: &mut FieldEr
 }
 
 /// A required string that must be usable as a URL path segment.
-pub(super) fn path_segment(text: &str, missing: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_path_segment(
+    text: &str,
+    missing: &str,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     if text.is_empty() {
         errors.push(FieldError::required(path, missing));
     } else {
@@ -153,25 +158,25 @@ mod tests {
     fn names_are_checked_by_what_they_are_of() {
         type Rule = fn(&str, &FieldPath<'_>, &mut FieldErrors);
         let rows: [(Rule, &str, usize); 19] = [
-            (fully_qualified, "a.b.c", 0),
-            (fully_qualified, "short.name", 1),
-            (fully_qualified, "A.b.c", 1),
-            (fully_qualified, "", 1),
-            (fqdn, "a.example.", 0),
-            (fqdn, "single", 1),
-            (fqdn, "a_b.c", 1),
-            (domain_prefixed_path, "a.example/pilot", 0),
-            (domain_prefixed_path, "pilot", 1),
-            (domain_prefixed_path, "A.example/pi lot", 2),
-            (signer, "nobody.example/none", 0),
-            (signer, "Bad.Example/x", 1),
-            (signer, "plain", 1),
-            (signer, "one/x", 1),
-            (signer, "a.b/c/d", 1),
-            (csi_driver, "Tar.example", 0),
-            (csi_driver, "Bad_Name", 1),
-            (csi_driver, "", 1),
-            (provisioner, "a b", 1),
+            (validate_fully_qualified, "a.b.c", 0),
+            (validate_fully_qualified, "short.name", 1),
+            (validate_fully_qualified, "A.b.c", 1),
+            (validate_fully_qualified, "", 1),
+            (validate_fqdn, "a.example.", 0),
+            (validate_fqdn, "single", 1),
+            (validate_fqdn, "a_b.c", 1),
+            (validate_domain_prefixed_path, "a.example/pilot", 0),
+            (validate_domain_prefixed_path, "pilot", 1),
+            (validate_domain_prefixed_path, "A.example/pi lot", 2),
+            (validate_signer, "nobody.example/none", 0),
+            (validate_signer, "Bad.Example/x", 1),
+            (validate_signer, "plain", 1),
+            (validate_signer, "one/x", 1),
+            (validate_signer, "a.b/c/d", 1),
+            (validate_csi_driver, "Tar.example", 0),
+            (validate_csi_driver, "Bad_Name", 1),
+            (validate_csi_driver, "", 1),
+            (validate_provisioner, "a b", 1),
         ];
         for (rule, text, expected) in rows {
             assert_eq!(messages(rule, text), expected, "{text}");

@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
 use super::{Kind, ValidationStep, check, resource};
-use crate::decode::{go_name, json_document};
+use crate::decode::{go_json_type, json_document};
 use crate::view::{at, entries, flag, has, int, list, object_mut, restore_field, text};
 
 /// The annotation that held taints before there was a field for them.
@@ -200,7 +200,7 @@ fn json_annotation(object: &Value, name: &str, go_type: &str) -> Result<Value, S
     if fits || parsed.is_null() {
         return Ok(parsed);
     }
-    Err(format!("json: cannot unmarshal {} into Go value of type {go_type}", go_name(&parsed)))
+    Err(format!("json: cannot unmarshal {} into Go value of type {go_type}", go_json_type(&parsed)))
 }
 
 fn taints(all: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
@@ -233,7 +233,7 @@ fn resources(object: &Value, errors: &mut FieldErrors) {
     for kind in ["capacity", "allocatable"] {
         let path = status.child(kind);
         for (name, value) in entries(at(object, "status"), kind) {
-            resource::amount(name, value, &path.child(name), errors);
+            resource::validate_quantity(name, value, &path.child(name), errors);
         }
     }
 }

@@ -33,7 +33,7 @@ impl Kind for PodDisruptionBudget {
 
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut FieldErrors) {
         let (status, path) = (at(new, "status"), FieldPath::new("status"));
-        counts::conditions(list(status, "conditions"), &path.child("conditions"), errors);
+        counts::validate_conditions(list(status, "conditions"), &path.child("conditions"), errors);
         let numbers = ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"];
         counts::not_negative(status, &numbers, &path, errors);
     }

@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
-use super::persistentvolumeclaim::{BETA_CLASS_ANNOTATION, access_modes};
+use super::persistentvolumeclaim::{BETA_CLASS_ANNOTATION, validate_access_modes};
 use super::{Kind, ValidationStep, check, pod, resource};
 use crate::view::{at, entries, has, list, list_mut, map, object_mut, text};
 
@@ -33,7 +33,7 @@ impl Kind for PersistentVolume {
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
-        access_modes(spec, &path, errors);
+        validate_access_modes(spec, &path, errors);
         capacity(spec, &path, errors);
         check::one_of(spec, "persistentVolumeReclaimPolicy", &["Delete", "Recycle", "Retain"], &path, errors);
         if has(spec, "nodeAffinity") {
@@ -43,7 +43,7 @@ impl Kind for PersistentVolume {
                 Value::Null => {
                     errors.push(FieldError::required(required, "must specify required node constraints"));
                 }
-                nodes => pod::node_selector(nodes, &required, errors),
+                nodes => pod::validate_node_selector(nodes, &required, errors),
             }
         }
         sources::validate(object, &path, errors);

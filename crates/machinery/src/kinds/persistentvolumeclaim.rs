@@ -132,8 +132,8 @@ pub(super) fn validate_template(source: &Value, path: &FieldPath<'_>, errors: &m
         return;
     }
     let (metadata, at_metadata) = (at(template, "metadata"), path.child("metadata"));
-    metadata::annotations(metadata, &at_metadata, errors);
-    metadata::labels(metadata, &at_metadata, errors);
+    metadata::validate_annotations(metadata, &at_metadata, errors);
+    metadata::validate_labels(metadata, &at_metadata, errors);
     for name in NOT_IN_TEMPLATES.into_iter().filter(|name| has(metadata, name)) {
         // `uid` is reported as `uID`, as in kube-apiserver.
         let at_field = at_metadata.child(if name == "uid" { "uID" } else { name });
@@ -216,7 +216,7 @@ fn resource_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) -> 
 }
 
 /// Validates `accessModes`.
-pub(super) fn access_modes(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_access_modes(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if list(spec, "accessModes").is_empty() {
         errors.push(FieldError::required(path.child("accessModes"), ""));
     }

@@ -72,7 +72,7 @@ impl Kind for Policy {
             check::required(warning, "warning", &item, errors);
             check::required(warning, "fieldRef", &item, errors);
         }
-        counts::conditions(list(status, "conditions"), &path.child("conditions"), errors);
+        counts::validate_conditions(list(status, "conditions"), &path.child("conditions"), errors);
     }
 
     fn has_status(&self) -> bool {
@@ -105,16 +105,21 @@ fn common(spec: &Value, mutating: bool, path: &FieldPath<'_>, errors: &mut Field
     if constraints.is_null() {
         errors.push(FieldError::required(at_constraints, ""));
     } else {
-        match_rules::match_resources(constraints, &at_constraints, errors);
+        match_rules::validate_match_resources(constraints, &at_constraints, errors);
         if list(constraints, "resourceRules").is_empty() {
             errors.push(FieldError::required(at_constraints.child("resourceRules"), ""));
         }
         if mutating {
-            mutating_operations(constraints, &at_constraints, errors);
+            validate_mutating_operations(constraints, &at_constraints, errors);
         }
     }
     let known = DeclaredVariables::request(has(spec, "paramKind"));
-    match_rules::conditions(list(spec, "matchConditions"), &known, &path.child("matchConditions"), errors);
+    match_rules::validate_conditions(
+        list(spec, "matchConditions"),
+        &known,
+        &path.child("matchConditions"),
+        errors,
+    );
 }
 
 fn variable_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
@@ -282,7 +287,11 @@ fn mutation(mutation: &Value, known: &DeclaredVariables<'_>, path: &FieldPath<'_
 }
 
 /// Mutating policies and their bindings cannot match `DELETE`.
-pub(super) fn mutating_operations(constraints: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_mutating_operations(
+    constraints: &Value,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     let rules = path.child("resourceRules");
     for rule in list(constraints, "resourceRules") {
         for operation in list(rule, "operations").iter().filter_map(Value::as_str) {

@@ -40,10 +40,10 @@ impl Kind for Binding {
         let field = if self.mutating { "matchResources" } else { "matchResouces" };
         let (selection, at_selection) = (at(spec, "matchResources"), path.child(field));
         if !selection.is_null() {
-            match_rules::match_resources(selection, &at_selection, errors);
+            match_rules::validate_match_resources(selection, &at_selection, errors);
         }
         if self.mutating {
-            policies::mutating_operations(selection, &at_selection, errors);
+            policies::validate_mutating_operations(selection, &at_selection, errors);
         } else {
             actions(list(spec, "validationActions"), &path.child("validationActions"), errors);
         }

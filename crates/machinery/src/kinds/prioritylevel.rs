@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta};
 use serde_json::Value;
 
-use super::flowcontrol::{EXEMPT, conditions};
+use super::flowcontrol::{EXEMPT, validate_conditions};
 use super::{Kind, ValidationStep, flow_fixed, lifecycle};
 use crate::view::{at, int, text};
 
@@ -59,7 +59,7 @@ impl Kind for PriorityLevel {
     }
 
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut FieldErrors) {
-        conditions(new, errors);
+        validate_conditions(new, errors);
     }
 
     fn has_status(&self) -> bool {

@@ -22,7 +22,7 @@ const COUNTS: [&str; 6] = [
 impl Kind for ReplicaSet {
     fn default(&self, object: &mut Value) {
         if let Some(template) = object.get_mut("spec").and_then(|s| s.get_mut("template")) {
-            template::default(template);
+            template::set_defaults(template);
         }
     }
 
@@ -30,7 +30,7 @@ impl Kind for ReplicaSet {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
         check::not_negative(spec, "replicas", &path, errors);
         check::not_negative(spec, "minReadySeconds", &path, errors);
-        if selector::workload(spec, "deployment", "invalid label selector", &path, errors) {
+        if selector::validate_for_workload(spec, "deployment", "invalid label selector", &path, errors) {
             let template = at(spec, "template");
             template::validate_long_running(template, "ReplicaSet", &path.child("template"), errors);
         }
@@ -72,7 +72,7 @@ pub(super) struct ReplicationController;
 impl Kind for ReplicationController {
     fn default(&self, object: &mut Value) {
         if let Some(template) = object.get_mut("spec").and_then(|s| s.get_mut("template")) {
-            template::default(template);
+            template::set_defaults(template);
         }
         let labels: Map<String, Value> =
             map(object, "spec.template.metadata.labels").cloned().unwrap_or_default();

@@ -74,7 +74,7 @@ pub(super) fn is_quota(name: &str) -> bool {
 }
 
 /// Validates any resource name.
-pub(super) fn name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let messages = names::qualified_name(name);
     let is_qualified = messages.is_empty();
     check::report_invalid(name, messages, path, errors);
@@ -85,8 +85,8 @@ pub(super) fn name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 /// Validates the name of a container resource.
-pub(super) fn container_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    self::name(name, path, errors);
+pub(super) fn validate_container_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    self::validate_name(name, path, errors);
     if !name.contains('/') {
         if !matches!(name, "cpu" | "memory" | "ephemeral-storage") && !is_huge_pages(name) {
             errors.push(FieldError::invalid(path, name, "must be a standard resource for containers"));
@@ -97,15 +97,15 @@ pub(super) fn container_name(name: &str, path: &FieldPath<'_>, errors: &mut Fiel
 }
 
 /// Validates the name of a quota resource.
-pub(super) fn quota_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    self::name(name, path, errors);
+pub(super) fn validate_quota_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    self::validate_name(name, path, errors);
     if !name.contains('/') && !is_quota(name) {
         errors.push(FieldError::invalid(path, name, "must be a standard resource for quota"));
     }
 }
 
 /// Validates a quantity of the resource `name`. Returns it, if it parses.
-pub(super) fn amount(
+pub(super) fn validate_quantity(
     name: &str,
     value: &Value,
     path: &FieldPath<'_>,
@@ -136,7 +136,12 @@ pub(super) fn positive(value: &Value, path: &FieldPath<'_>, errors: &mut FieldEr
 }
 
 /// A huge page quantity must be a multiple of the page size.
-pub(super) fn huge_pages(name: &str, quantity: Quantity, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_huge_pages(
+    name: &str,
+    quantity: Quantity,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     let Some(size) = name.strip_prefix("hugepages-").and_then(|size| size.parse::<Quantity>().ok()) else {
         return;
     };
@@ -170,9 +175,9 @@ mod tests {
             ("bad name", 1, 2, 2),
         ];
         for (name, any, container, quota) in rows {
-            assert_eq!(told(self::name, name), any, "{name}");
-            assert_eq!(told(container_name, name), container, "{name}");
-            assert_eq!(told(quota_name, name), quota, "{name}");
+            assert_eq!(told(self::validate_name, name), any, "{name}");
+            assert_eq!(told(validate_container_name, name), container, "{name}");
+            assert_eq!(told(validate_quota_name, name), quota, "{name}");
         }
         assert!(
             allows_overcommit("cpu")
@@ -185,15 +190,15 @@ mod tests {
     fn what_is_counted_is_whole() {
         let told = |name: &str, value: Value| {
             let mut errors = FieldErrors::new();
-            amount(name, &value, &FieldPath::new("x"), &mut errors);
+            validate_quantity(name, &value, &FieldPath::new("x"), &mut errors);
             errors.len()
         };
         assert_eq!((told("cpu", json!("1500m")), told("pods", json!("1500m"))), (0, 1));
         assert_eq!((told("example.com/gpu", json!("1500m")), told("example.com/gpu", json!("2"))), (1, 0));
         assert_eq!((told("cpu", json!("-1")), told("pods", json!("-1500m"))), (1, 2));
         let mut errors = FieldErrors::new();
-        huge_pages("hugepages-2Mi", "3Mi".parse().unwrap(), &FieldPath::new("x"), &mut errors);
-        huge_pages("hugepages-2Mi", "4Mi".parse().unwrap(), &FieldPath::new("x"), &mut errors);
+        validate_huge_pages("hugepages-2Mi", "3Mi".parse().unwrap(), &FieldPath::new("x"), &mut errors);
+        validate_huge_pages("hugepages-2Mi", "4Mi".parse().unwrap(), &FieldPath::new("x"), &mut errors);
         positive(&json!("0"), &FieldPath::new("x"), &mut errors);
         assert_eq!(errors.len(), 2);
     }

@@ -88,8 +88,8 @@ fn amounts(object: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldE
     let path = path.child(name);
     for (key, value) in entries(object, name) {
         let at_field = path.key(key);
-        resource::quota_name(key, &at_field, errors);
-        resource::amount(key, value, &at_field, errors);
+        resource::validate_quota_name(key, &at_field, errors);
+        resource::validate_quantity(key, value, &at_field, errors);
     }
 }
 

@@ -21,8 +21,12 @@ impl Kind for RuntimeClass {
         let overhead = json!({"limits": at(object, "overhead.podFixed")});
         pod::container_resources(&overhead, &BTreeSet::new(), &FieldPath::new("overhead"), errors);
         let scheduling = FieldPath::new("scheduling");
-        metadata::label_map(at(object, "scheduling.nodeSelector"), &scheduling.child("nodeSelector"), errors);
-        pod::tolerations(at(object, "scheduling"), &scheduling, errors);
+        metadata::validate_label_map(
+            at(object, "scheduling.nodeSelector"),
+            &scheduling.child("nodeSelector"),
+            errors,
+        );
+        pod::validate_tolerations(at(object, "scheduling"), &scheduling, errors);
         let path = scheduling.child("tolerations");
         let tolerations = list(object, "scheduling.tolerations");
         let mut seen: HashSet<[&str; 4]> = HashSet::new();

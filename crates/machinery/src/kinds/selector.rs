@@ -9,7 +9,7 @@ use crate::view::{at, list, text};
 
 /// Validates a label selector.
 pub(super) fn validate(selector: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    metadata::label_map(at(selector, "matchLabels"), &path.child("matchLabels"), errors);
+    metadata::validate_label_map(at(selector, "matchLabels"), &path.child("matchLabels"), errors);
     let expressions = path.child("matchExpressions");
     for (i, item) in list(selector, "matchExpressions").iter().enumerate() {
         let path = expressions.index(i);
@@ -44,7 +44,7 @@ pub(super) fn validate(selector: &Value, path: &FieldPath<'_>, errors: &mut Fiel
 /// Validates a workload's selector: it must be present, non-empty and match the template's labels. `noun`
 /// names the workload in errors. A malformed selector is reported with `invalid_message` and returns `false`,
 /// so that the caller skips the template.
-pub(super) fn workload(
+pub(super) fn validate_for_workload(
     spec: &Value,
     noun: &str,
     invalid_message: &str,
@@ -65,7 +65,7 @@ pub(super) fn workload(
             return false;
         }
     }
-    matches_template(spec, path, errors);
+    validate_matches_template(spec, path, errors);
     true
 }
 
@@ -79,7 +79,7 @@ pub(super) fn not_empty(selector: &Value, noun: &str, path: &FieldPath<'_>, erro
 }
 
 /// The selector of `spec` must match its template's labels.
-pub(super) fn matches_template(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_matches_template(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let Ok(parsed) = LabelSelector::from_json(at(spec, "selector")) else { return };
     let labels = at(spec, "template.metadata.labels");
     if !parsed.matches_with(|key| labels.get(key).and_then(Value::as_str)) {

@@ -62,7 +62,7 @@ impl Kind for StatefulSet {
     fn default(&self, object: &mut Value) {
         let Some(spec) = object.get_mut("spec") else { return };
         if let Some(template) = spec.get_mut("template") {
-            template::default(template);
+            template::set_defaults(template);
         }
         for claim in list_mut(spec, "volumeClaimTemplates") {
             if let Some(claim) = claim.as_object_mut() {
@@ -182,7 +182,7 @@ fn spec(spec: &Value, strictness: Strictness, errors: &mut FieldErrors) {
         check::report_invalid(service, names::dns1123_label(service), &path.child("serviceName"), errors);
     }
     let at_template = path.child("template");
-    if selector::workload(spec, "statefulset", "", &path, errors) {
+    if selector::validate_for_workload(spec, "statefulset", "", &path, errors) {
         let template = effective_template(spec);
         if strictness != Strictness::Relaxed {
             template::validate(&template, &at_template, errors);

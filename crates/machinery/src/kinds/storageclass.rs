@@ -23,7 +23,7 @@ pub(super) struct VolumeAttributesClass;
 impl Kind for StorageClass {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let root = FieldPath::ROOT;
-        naming::provisioner(text(object, "provisioner"), &FieldPath::new("provisioner"), errors);
+        naming::validate_provisioner(text(object, "provisioner"), &FieldPath::new("provisioner"), errors);
         parameters(object, errors);
         check::one_of(object, "reclaimPolicy", &["Delete", "Retain"], &root, errors);
         check::one_of(object, "volumeBindingMode", &["Immediate", "WaitForFirstConsumer"], &root, errors);
@@ -58,7 +58,7 @@ impl Kind for StorageClass {
 
 impl Kind for VolumeAttributesClass {
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
-        naming::provisioner(text(object, "driverName"), &FieldPath::new("driverName"), errors);
+        naming::validate_provisioner(text(object, "driverName"), &FieldPath::new("driverName"), errors);
         if map(object, "parameters").is_none_or(serde_json::Map::is_empty) {
             let detail = "must contain at least one key/value pair";
             errors.push(FieldError::required("parameters", detail));
@@ -162,6 +162,8 @@ mod tests {
         let mut errors = FieldErrors::new();
         VolumeAttributesClass.validate_update(&class("x"), &class("y"), &mut errors);
         assert_eq!(errors.len(), 2);
-        assert!(errors.iter().all(|error| error.body().starts_with("Forbidden: updates to ")));
+        assert!(
+            errors.iter().all(|error| error.message_without_path().starts_with("Forbidden: updates to "))
+        );
     }
 }

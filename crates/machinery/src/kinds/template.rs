@@ -12,7 +12,7 @@ pub(super) struct PodTemplate;
 impl Kind for PodTemplate {
     fn default(&self, object: &mut Value) {
         if let Some(template) = object.get_mut("template") {
-            default(template);
+            set_defaults(template);
         }
     }
 
@@ -34,7 +34,7 @@ impl Kind for PodTemplate {
 }
 
 /// Applies defaults to a template's pod spec.
-pub(super) fn default(template: &mut Value) {
+pub(super) fn set_defaults(template: &mut Value) {
     if let Some(spec) = template.get_mut("spec") {
         pod::default_spec(spec);
     }
@@ -56,9 +56,9 @@ pub(super) fn validate(template: &Value, path: &FieldPath<'_>, errors: &mut Fiel
 /// Validates a template's labels and annotations.
 pub(super) fn validate_metadata(template: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let metadata = at(template, "metadata");
-    metadata::labels(metadata, path, errors);
-    metadata::annotations(metadata, path, errors);
-    pod::annotations(metadata, at(template, "spec"), &path.child("annotations"), errors);
+    metadata::validate_labels(metadata, path, errors);
+    metadata::validate_annotations(metadata, path, errors);
+    pod::validate_annotations(metadata, at(template, "spec"), &path.child("annotations"), errors);
 }
 
 /// Returns the warnings for a new workload whose template is at `path`.

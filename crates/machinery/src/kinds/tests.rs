@@ -19,7 +19,7 @@ fn created(group: &str, kind: &str, mut object: Value) -> Value {
     }
     let schema = schema::builtin(&row.schema).unwrap();
     crate::defaults::apply(&mut object, schema);
-    create(rules(group, kind), schema, &mut object);
+    prepare_create(rules(group, kind), schema, &mut object);
     meta::set(&mut object, "uid", "u-1");
     rules(group, kind).derive_from_identity(&mut object);
     object
@@ -355,7 +355,7 @@ fn generations_count_changes_of_the_spec_only() {
     let write = |pointer: &str, value: Value| {
         let mut new = old.clone();
         *new.pointer_mut(pointer).unwrap() = value;
-        update(rules, schema, &mut new, &old);
+        prepare_update(rules, schema, &mut new, &old);
         (meta::generation(&new), new)
     };
     assert_eq!(write("/spec/replicas", json!(5)).0, 2);
@@ -366,7 +366,7 @@ fn generations_count_changes_of_the_spec_only() {
     let mut new = old.clone();
     new["status"] = json!({"replicas": 7});
     new["spec"]["replicas"] = json!(9);
-    update_status(rules, schema, &mut new, &old);
+    prepare_status(rules, schema, &mut new, &old);
     assert_eq!((&new["status"]["replicas"], &new["spec"]["replicas"]), (&json!(7), &json!(1)));
 }
 
@@ -412,7 +412,7 @@ fn updates_cannot_say_which_object_it_is_or_when_it_goes() {
     let told = |old: &Value, key: &str, value: Value| {
         let mut new = old.clone();
         meta::set(&mut new, key, value);
-        update(config_map, schema, &mut new, old);
+        prepare_update(config_map, schema, &mut new, old);
         let errors = validate_update(config_map, row("", "ConfigMap"), &new, old);
         errors.into_iter().map(|error| error.path).collect::<Vec<String>>()
     };

@@ -39,7 +39,7 @@ impl Kind for Configuration {
                 let detail = format!("must specify one of {}", REVIEW_VERSIONS.join(", "));
                 errors.push(FieldError::required(at_versions, detail));
             } else {
-                review_versions(versions, false, &at_versions, errors);
+                validate_review_versions(versions, false, &at_versions, errors);
             }
             let name = text(one, "name");
             if !name.is_empty() && !seen.insert(name) {
@@ -62,10 +62,10 @@ impl Kind for Configuration {
 }
 
 fn webhook(webhook: &Value, mutating: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    naming::fully_qualified(text(webhook, "name"), &path.child("name"), errors);
+    naming::validate_fully_qualified(text(webhook, "name"), &path.child("name"), errors);
     let at_rules = path.child("rules");
     for (i, rule) in list(webhook, "rules").iter().enumerate() {
-        match_rules::rule(rule, &at_rules.index(i), errors);
+        match_rules::validate_rule(rule, &at_rules.index(i), errors);
     }
     check::one_of(webhook, "failurePolicy", &match_rules::FAILURE_POLICIES, path, errors);
     check::one_of(webhook, "matchPolicy", &match_rules::MATCH_POLICIES, path, errors);
@@ -84,9 +84,14 @@ fn webhook(webhook: &Value, mutating: bool, path: &FieldPath<'_>, errors: &mut F
     if mutating {
         check::one_of(webhook, "reinvocationPolicy", &["IfNeeded", "Never"], path, errors);
     }
-    client_config(at(webhook, "clientConfig"), &path.child("clientConfig"), errors);
+    validate_client_config(at(webhook, "clientConfig"), &path.child("clientConfig"), errors);
     let known = DeclaredVariables::request(false);
-    match_rules::conditions(list(webhook, "matchConditions"), &known, &path.child("matchConditions"), errors);
+    match_rules::validate_conditions(
+        list(webhook, "matchConditions"),
+        &known,
+        &path.child("matchConditions"),
+        errors,
+    );
 }
 
 /// Whether this server can send reviews of a version.
@@ -96,7 +101,7 @@ pub(super) fn is_supported_version(version: &Value) -> bool {
 
 /// Validates a non-empty list of review versions. Unless `allow_unknown`, this server must support at least
 /// one.
-pub(super) fn review_versions(
+pub(super) fn validate_review_versions(
     versions: &[Value],
     allow_unknown: bool,
     path: &FieldPath<'_>,
@@ -118,7 +123,7 @@ pub(super) fn review_versions(
 }
 
 /// Validates a `WebhookClientConfig`: a URL or a Service.
-pub(super) fn client_config(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_client_config(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match (has(config, "url"), has(config, "service")) {
         (true, false) => url(text(config, "url"), &path.child("url"), errors),
         (false, true) => service(at(config, "service"), &path.child("service"), errors),
@@ -249,7 +254,7 @@ mod tests {
 
     fn errors_of(config: &Value) -> Vec<String> {
         let mut errors = FieldErrors::new();
-        client_config(config, &FieldPath::new("c"), &mut errors);
+        validate_client_config(config, &FieldPath::new("c"), &mut errors);
         errors.into_iter().map(|error| error.path).collect()
     }
 

@@ -98,7 +98,7 @@ pub fn check_applied(applied: &Value, schema: &Schema, gvk: &Gvk) -> Result<(), 
 }
 
 /// The error for an apply result that does not convert to its kind. `reason` comes from
-/// [`crate::decode::merged`].
+/// [`crate::decode::check_merged`].
 pub fn conversion_failure(object: &Value, reason: &str) -> Status {
     internal_error(format!(
         "failed to convert new object ({}) to proper version ({}): unable to convert unstructured object to {}: {reason}",

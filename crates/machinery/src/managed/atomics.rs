@@ -5,7 +5,7 @@ use coracle_api::schema::{ListType, MapType, Schema};
 use serde_json::Value;
 
 /// Returns the paths of the atomic lists and maps in `applied`.
-pub fn atomics(applied: &Value, schema: &Schema) -> Vec<String> {
+pub fn atomic_paths(applied: &Value, schema: &Schema) -> Vec<String> {
     let mut found = Vec::new();
     collect(applied, schema, "", &mut found);
     found
@@ -55,7 +55,7 @@ mod tests {
             ),
         ];
         for (applied, want) in rows {
-            assert_eq!(atomics(&applied, pod), want, "{applied}");
+            assert_eq!(atomic_paths(&applied, pod), want, "{applied}");
         }
     }
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::element::PathElement;
 use super::set::{Branch, FieldSet, merge_join};
-use super::shape::{FieldContext, MergeShape, elements, fields, is_null_or_empty, sorted};
+use super::shape::{FieldContext, MergeShape, elements, fields, is_null_or_empty, with_sorted_keys};
 
 /// The difference between two objects.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ impl Comparison {
 
 /// Compares two objects of the type `context`.
 pub(super) fn compare(old: &Value, new: &Value, context: FieldContext<'_>) -> Comparison {
-    let diff = walk(Some(&*sorted(old)), Some(&*sorted(new)), context);
+    let diff = walk(Some(&*with_sorted_keys(old)), Some(&*with_sorted_keys(new)), context);
     Comparison { changed: diff.changed.children, removed: diff.removed.children }
 }
 

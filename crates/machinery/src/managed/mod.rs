@@ -30,7 +30,7 @@ mod text;
 mod update;
 
 pub use apply::{apply, check_applied, conversion_failure};
-pub use atomics::atomics;
+pub use atomics::atomic_paths;
 pub use reset::ResetFields;
 pub use scale::{apply_scale, update_scale};
 pub use text::{parse_fields_v1, parse_stored};

@@ -6,11 +6,11 @@ use serde_json::Value;
 
 use super::element::PathElement;
 use super::set::{Branch, FieldSet};
-use super::shape::{FieldContext, MergeShape, elements, is_null_or_empty, sorted};
+use super::shape::{FieldContext, MergeShape, elements, is_null_or_empty, with_sorted_keys};
 
 /// Returns the field set of a value of the type `context`.
 pub(super) fn field_set(value: &Value, context: FieldContext<'_>) -> FieldSet {
-    branch(&sorted(value), context).children
+    branch(&with_sorted_keys(value), context).children
 }
 
 fn branch(value: &Value, context: FieldContext<'_>) -> Branch {

@@ -55,7 +55,7 @@ static NULL: Value = Value::Null;
 const KEEPS_ORDER: bool = size_of::<Map<String, Value>>() != size_of::<BTreeMap<String, Value>>();
 
 /// Returns the value with all object keys sorted, which the traversals rely on.
-pub(super) fn sorted(value: &Value) -> Cow<'_, Value> {
+pub(super) fn with_sorted_keys(value: &Value) -> Cow<'_, Value> {
     if !KEEPS_ORDER {
         return Cow::Borrowed(value);
     }

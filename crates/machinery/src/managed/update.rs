@@ -31,7 +31,7 @@ impl Writer<'_> {
     }
 
     pub(super) fn time(&self) -> Option<String> {
-        Some(time::seconds(self.now))
+        Some(time::format_seconds(self.now))
     }
 }
 

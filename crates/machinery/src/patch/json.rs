@@ -5,7 +5,7 @@ use coracle_api::Status;
 use serde_json::Value;
 
 use super::{undecodable, unprocessable};
-use crate::decode::{Shape, field_errors, go_name, json_document};
+use crate::decode::{Shape, field_errors, go_json_type, json_document};
 
 /// Operations that a patch may have; more are refused, as by kube-apiserver.
 const OPERATIONS_MAX: usize = 10_000;
@@ -37,7 +37,7 @@ pub fn check_json(body: &[u8]) -> Result<Vec<String>, Status> {
             } else if name != "value" && !value.is_string() && !value.is_null() {
                 return Err(undecodable(format!(
                     "json: cannot unmarshal {} into Go struct field jsonPatchOp.{name} of type string",
-                    go_name(value)
+                    go_json_type(value)
                 )));
             }
         }
@@ -126,7 +126,7 @@ fn depth_of(value: &Value) -> usize {
 /// The operations of a patch; `list` and `item` are the types into which Go reads them.
 fn operations<'a>(patch: &'a Value, list: &str, item: &str) -> Result<&'a [Value], String> {
     let refuse = |value: &Value, of: &str| {
-        format!("json: cannot unmarshal {} into Go value of type {of}", go_name(value))
+        format!("json: cannot unmarshal {} into Go value of type {of}", go_json_type(value))
     };
     let operations = match patch {
         Value::Null => return Ok(&[]),

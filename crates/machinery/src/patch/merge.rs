@@ -7,7 +7,7 @@ use coracle_api::Status;
 use serde_json::{Map, Value};
 
 use super::undecodable;
-use crate::decode::go_name;
+use crate::decode::go_json_type;
 
 /// Applies a merge patch.
 ///
@@ -24,7 +24,7 @@ pub fn merge(object: &Value, patch: &Value) -> Result<Value, Status> {
         Value::Null => Err(Status::bad_request("Invalid JSON Patch")),
         other => Err(undecodable(format!(
             "json: cannot unmarshal {} into Go value of type map[string]interface {{}}",
-            go_name(other)
+            go_json_type(other)
         ))),
     }
 }

@@ -17,7 +17,7 @@ use coracle_api::schema::{Field, Schema};
 use serde_json::{Map, Value};
 
 use super::{go, unprocessable};
-use crate::decode::go_name;
+use crate::decode::go_json_type;
 
 const DIRECTIVE: &str = "$patch";
 const RETAIN: &str = "$retainKeys";
@@ -38,7 +38,7 @@ pub fn strategic(object: &Value, patch: Value, schema: &Schema) -> Result<Value,
         other => {
             return Err(Status::bad_request(format!(
                 "json: cannot unmarshal {} into Go value of type map[string]interface {{}}",
-                go_name(&other)
+                go_json_type(&other)
             )));
         }
     };

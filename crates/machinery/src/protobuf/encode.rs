@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use coracle_api::protobuf::{self, Field, Message, Shape, Type};
 use serde_json::{Map, Value};
 
-use super::wire::{put_bytes, put_fixed64, put_nested, put_number};
+use super::wire::{put_bytes, put_fixed64, put_nested, put_varint_field};
 use super::{EncodeError, scalar};
 
 /// Appends the fields of a message.
@@ -74,11 +74,11 @@ fn field_value(
     match field.ty {
         Type::Bool => {
             let flag = if value.is_null() { Some(false) } else { value.as_bool() };
-            put_number(out, number, flag.ok_or_else(type_error)?.into());
+            put_varint_field(out, number, flag.ok_or_else(type_error)?.into());
         }
         Type::Int32 | Type::Int64 => {
             let whole = if value.is_null() { Some(0) } else { value.as_i64() };
-            put_number(out, number, whole.ok_or_else(type_error)? as u64);
+            put_varint_field(out, number, whole.ok_or_else(type_error)? as u64);
         }
         Type::Double => {
             let float = if value.is_null() { Some(0.0) } else { value.as_f64() };
@@ -140,10 +140,10 @@ fn union(
         _ => Err(type_error()),
     };
     match (ty, value) {
-        (Type::SchemaOrBool, Value::Bool(flag)) => put_number(out, 1, (*flag).into()),
+        (Type::SchemaOrBool, Value::Bool(flag)) => put_varint_field(out, 1, (*flag).into()),
         (Type::SchemaOrBool, value) => {
             // A schema implies `allows: true`.
-            put_number(out, 1, 1);
+            put_varint_field(out, 1, 1);
             put_schema(out, 2, value)?;
         }
         (Type::SchemaOrList, Value::Array(items)) => {

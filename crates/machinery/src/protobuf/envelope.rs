@@ -4,7 +4,7 @@ use coracle_api::meta;
 use coracle_api::protobuf::{self, Field, Message, Shape};
 use serde_json::Value;
 
-use super::wire::{Reader, Wire, put_bytes, put_head, put_nested, varint_len};
+use super::wire::{Reader, Wire, put_bytes, put_nested, put_tag_and_length, varint_len};
 use super::{DecodeError, EncodeError, decode, encode};
 
 /// The prefix of every protobuf body.
@@ -141,7 +141,7 @@ impl<'a> ListEncoder<'a> {
             put_nested(&mut first, self.metadata.number, |out| encode::message(out, message, map))?;
         }
         let mut out = head(self.api_version, self.kind);
-        put_head(&mut out, 2, first.len() + items_bytes);
+        put_tag_and_length(&mut out, 2, first.len() + items_bytes);
         out.extend_from_slice(&first);
         Ok(out)
     }
@@ -159,7 +159,7 @@ pub fn watch_event(kind: &str, object: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(raw + kind.len() + 16);
     out.extend_from_slice(&[0; 4]);
     put_bytes(&mut out, 1, kind.as_bytes());
-    put_head(&mut out, 2, raw);
+    put_tag_and_length(&mut out, 2, raw);
     put_bytes(&mut out, 1, object);
     // Objects are bounded far below four gigabytes.
     let length = u32::try_from(out.len() - 4).unwrap_or(u32::MAX);

@@ -10,7 +10,7 @@ use std::convert::Infallible;
 
 use serde_json::{Map, Value};
 
-use super::wire::{put_bytes, put_fixed64, put_nested, put_number};
+use super::wire::{put_bytes, put_fixed64, put_nested, put_varint_field};
 
 /// The media type that clients request.
 pub const ACCEPT_MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
@@ -73,12 +73,12 @@ fn schema(out: &mut Vec<u8>, schema: &Value) {
     }
     for (keyword, number) in COUNTS {
         if let Some(value) = keywords.get(keyword).and_then(Value::as_i64) {
-            put_number(out, number, value as u64);
+            put_varint_field(out, number, value as u64);
         }
     }
     for (keyword, number) in FLAGS {
         if let Some(value) = keywords.get(keyword).and_then(Value::as_bool) {
-            put_number(out, number, value.into());
+            put_varint_field(out, number, value.into());
         }
     }
     composite(out, keywords);
@@ -96,7 +96,7 @@ fn composite(out: &mut Vec<u8>, keywords: &Map<String, Value>) {
                 values.iter().for_each(|value| nested(out, 20, |out| any_value(out, value)));
             }
             ("additionalProperties", Value::Bool(flag)) => {
-                nested(out, 21, |out| put_number(out, 2, (*flag).into()));
+                nested(out, 21, |out| put_varint_field(out, 2, (*flag).into()));
             }
             ("additionalProperties", inner) => {
                 nested(out, 21, |out| nested(out, 1, |out| schema(out, inner)));

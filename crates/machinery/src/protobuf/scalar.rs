@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::DecodeError;
 use super::decode::{text, wrong_wire_type};
-use super::wire::{Reader, Wire, put_bytes, put_number};
+use super::wire::{Reader, Wire, put_bytes, put_varint_field};
 
 const NANOS_PER_S: i128 = 1_000_000_000;
 /// Seconds of Go's zero time, the first of January of the year 1, which JSON shows as null.
@@ -40,7 +40,7 @@ pub(super) fn read_time(bytes: &[u8], micros: bool) -> Result<Value, DecodeError
     let known = (GO_ZERO_S..=LAST_S).contains(&seconds);
     let at = i128::from(seconds) * NANOS_PER_S + i128::from(nanos);
     let at = Timestamp::from_nanosecond(at).ok().filter(|_| known).ok_or(DecodeError::Time(seconds))?;
-    Ok(Value::String(if micros { time::micros(at) } else { time::seconds(at) }))
+    Ok(Value::String(if micros { time::format_micros(at) } else { time::format_seconds(at) }))
 }
 
 /// Writes a time; `false` if `text` does not parse.
@@ -52,8 +52,8 @@ pub(super) fn write_time(out: &mut Vec<u8>, text: &str, micros: bool) -> bool {
     let at = at.as_nanosecond();
     let seconds = at.div_euclid(NANOS_PER_S);
     let nanos = if micros { at.rem_euclid(NANOS_PER_S) / 1000 * 1000 } else { 0 };
-    put_number(out, 1, seconds as u64);
-    put_number(out, 2, nanos as u64);
+    put_varint_field(out, 1, seconds as u64);
+    put_varint_field(out, 2, nanos as u64);
     true
 }
 
@@ -115,8 +115,8 @@ pub(super) fn write_int_or_string(out: &mut Vec<u8>, value: &Value) -> bool {
         },
         _ => return false,
     };
-    put_number(out, 1, kind);
-    put_number(out, 2, i64::from(number) as u64);
+    put_varint_field(out, 1, kind);
+    put_varint_field(out, 2, i64::from(number) as u64);
     put_bytes(out, 3, string.as_bytes());
     true
 }
@@ -176,8 +176,8 @@ mod tests {
         assert_eq!(read_time(&[], false), Ok(Value::Null));
         let at = |seconds: i64, nanos: i64| {
             let mut out = Vec::new();
-            put_number(&mut out, 1, seconds as u64);
-            put_number(&mut out, 2, nanos as u64);
+            put_varint_field(&mut out, 1, seconds as u64);
+            put_varint_field(&mut out, 2, nanos as u64);
             read_time(&out, true)
         };
         assert_eq!(at(GO_ZERO_S, 0), Ok(Value::Null));

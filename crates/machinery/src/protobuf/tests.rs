@@ -285,7 +285,7 @@ fn objects_of_every_kind_come_back_as_they_were() {
 
 fn resource_definition(api_version: &str, kind: &str) -> String {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    resource::Resource::definition(group, version, kind)
+    resource::Resource::definition_name(group, version, kind)
 }
 
 #[test]

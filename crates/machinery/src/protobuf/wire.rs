@@ -156,7 +156,7 @@ pub(super) fn varint_len(value: u64) -> usize {
 }
 
 /// Appends a field that is a varint.
-pub(super) fn put_number(out: &mut Vec<u8>, number: u32, value: u64) {
+pub(super) fn put_varint_field(out: &mut Vec<u8>, number: u32, value: u64) {
     put_varint(out, u64::from(number) << 3 | u64::from(VARINT));
     put_varint(out, value);
 }
@@ -169,12 +169,12 @@ pub(super) fn put_fixed64(out: &mut Vec<u8>, number: u32, value: u64) {
 
 /// Appends a field of bytes.
 pub(super) fn put_bytes(out: &mut Vec<u8>, number: u32, bytes: &[u8]) {
-    put_head(out, number, bytes.len());
+    put_tag_and_length(out, number, bytes.len());
     out.extend_from_slice(bytes);
 }
 
 /// Appends the tag and length of a length-delimited field.
-pub(super) fn put_head(out: &mut Vec<u8>, number: u32, length: usize) {
+pub(super) fn put_tag_and_length(out: &mut Vec<u8>, number: u32, length: usize) {
     put_varint(out, u64::from(number) << 3 | u64::from(BYTES));
     put_varint(out, length as u64);
 }

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::age::age;
-use super::workload::{labels, or_none, selector};
+use super::workload::{format_labels, format_selector, or_none};
 use crate::view::{at, has, int, list, text};
 
 /// Endpoints that a cell lists before it says how many more there are.
@@ -30,7 +30,7 @@ pub(super) fn service(object: &Value, now: Timestamp) -> Vec<Value> {
         json!(external(object)),
         json!(or_none(&ports.join(","))),
         json!(age(object, now)),
-        json!(labels(object, "spec.selector")),
+        json!(format_labels(object, "spec.selector")),
     ]
 }
 
@@ -168,7 +168,11 @@ pub(super) fn ingress_class(object: &Value, now: Timestamp) -> Vec<Value> {
 
 /// Name, Pod-Selector, Age.
 pub(super) fn network_policy(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![json!(meta::name(object)), json!(selector(at(object, "spec.podSelector"))), json!(age(object, now))]
+    vec![
+        json!(meta::name(object)),
+        json!(format_selector(at(object, "spec.podSelector"))),
+        json!(age(object, now)),
+    ]
 }
 
 /// Name, ParentRef; and the age, though no column is there for it.

@@ -27,7 +27,7 @@ fn containers(spec: &Value) -> (String, String) {
 }
 
 /// Formats a label selector; `<none>` if it is empty.
-pub(super) fn selector(selector: &Value) -> String {
+pub(super) fn format_selector(selector: &Value) -> String {
     match LabelSelector::from_json(selector) {
         Ok(parsed) => or_none(&parsed.to_string()).to_owned(),
         Err(_) => "<error>".to_owned(),
@@ -35,7 +35,7 @@ pub(super) fn selector(selector: &Value) -> String {
 }
 
 /// Labels as `a=b,c=d`, or `<none>`.
-pub(super) fn labels(object: &Value, path: &str) -> String {
+pub(super) fn format_labels(object: &Value, path: &str) -> String {
     let selector = map(object, path).map(LabelSelector::from_labels).unwrap_or_default();
     or_none(&selector.to_string()).to_owned()
 }
@@ -47,7 +47,7 @@ pub(super) fn pod_template(object: &Value, _now: Timestamp) -> Vec<Value> {
         json!(meta::name(object)),
         json!(names),
         json!(images),
-        json!(labels(object, "template.metadata.labels")),
+        json!(format_labels(object, "template.metadata.labels")),
     ]
 }
 
@@ -55,8 +55,8 @@ pub(super) fn pod_template(object: &Value, _now: Timestamp) -> Vec<Value> {
 pub(super) fn replica_set(object: &Value, now: Timestamp) -> Vec<Value> {
     let (names, images) = containers(at(object, "spec.template.spec"));
     let pod_selector = match meta::kind(object) {
-        "ReplicationController" => labels(object, "spec.selector"),
-        _ => selector(at(object, "spec.selector")),
+        "ReplicationController" => format_labels(object, "spec.selector"),
+        _ => format_selector(at(object, "spec.selector")),
     };
     vec![
         json!(meta::name(object)),
@@ -109,11 +109,11 @@ pub(super) fn daemon_set(object: &Value, now: Timestamp) -> Vec<Value> {
         json!(count(object, "status.numberReady")),
         json!(count(object, "status.updatedNumberScheduled")),
         json!(count(object, "status.numberAvailable")),
-        json!(labels(object, "spec.template.spec.nodeSelector")),
+        json!(format_labels(object, "spec.template.spec.nodeSelector")),
         json!(age(object, now)),
         json!(names),
         json!(images),
-        json!(selector(at(object, "spec.selector"))),
+        json!(format_selector(at(object, "spec.selector"))),
     ]
 }
 
@@ -172,7 +172,7 @@ pub(super) fn job(object: &Value, now: Timestamp) -> Vec<Value> {
         json!(age(object, now)),
         json!(names),
         json!(images),
-        json!(selector(at(object, "spec.selector"))),
+        json!(format_selector(at(object, "spec.selector"))),
     ]
 }
 
@@ -206,7 +206,7 @@ pub(super) fn cron_job(object: &Value, now: Timestamp) -> Vec<Value> {
         json!(age(object, now)),
         json!(names),
         json!(images),
-        json!(selector(at(object, "spec.jobTemplate.spec.selector"))),
+        json!(format_selector(at(object, "spec.jobTemplate.spec.selector"))),
     ]
 }
 

@@ -81,10 +81,10 @@ impl Query {
             (question.name().clone(), question.query_type(), question.query_class());
         let response = Response::new(&metadata, question, parsed.edns.as_ref(), transport);
         if class != DNSClass::IN {
-            return Err(Rejection::Answered(response.fail(ResponseCode::Refused)));
+            return Err(Rejection::Answered(response.encode_error(ResponseCode::Refused)));
         }
         if parsed.edns.is_some_and(|edns| edns.version() != 0) {
-            return Err(Rejection::Answered(response.fail(ResponseCode::BADVERS)));
+            return Err(Rejection::Answered(response.encode_error(ResponseCode::BADVERS)));
         }
         Ok(Self { name, record_type, response })
     }
@@ -144,7 +144,7 @@ impl Response {
     }
 
     /// Encodes an error response with `code`.
-    pub(super) fn fail(mut self, code: ResponseCode) -> Vec<u8> {
+    pub(super) fn encode_error(mut self, code: ResponseCode) -> Vec<u8> {
         self.message.answers.clear();
         self.message.metadata.authoritative = false;
         self.set_code(code);
@@ -215,7 +215,7 @@ impl UpstreamQuery {
     /// Builds the client's response from the upstream one; SERVFAIL if there is none.
     pub(crate) fn into_response(self, upstream: Option<Vec<u8>>) -> Vec<u8> {
         let Self { mut response, is_alias, .. } = self;
-        let Some(mut upstream) = upstream else { return response.fail(ResponseCode::ServFail) };
+        let Some(mut upstream) = upstream else { return response.encode_error(ResponseCode::ServFail) };
         if !is_alias {
             if let Some(id) = upstream.get_mut(..2) {
                 id.copy_from_slice(&response.id().to_be_bytes());
@@ -228,13 +228,13 @@ impl UpstreamQuery {
                 response.add_answers(upstream.answers);
                 response.encode()
             }
-            Err(_) => response.fail(ResponseCode::ServFail),
+            Err(_) => response.encode_error(ResponseCode::ServFail),
         }
     }
 
     /// Builds a REFUSED response, for when too many upstream queries are in flight.
     pub(crate) fn refuse(self) -> Vec<u8> {
-        self.response.fail(ResponseCode::Refused)
+        self.response.encode_error(ResponseCode::Refused)
     }
 }
 

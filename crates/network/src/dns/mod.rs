@@ -23,7 +23,7 @@ use hickory_proto::rr::{Name, RecordType};
 use crate::names::{Answer, Names, Resolution};
 use message::{Query, Rejection};
 pub(crate) use message::{Transport, UpstreamQuery};
-pub(crate) use upstream::{Upstream, framed};
+pub(crate) use upstream::{Upstream, with_length_prefix};
 
 /// How the name server handles an incoming message.
 #[derive(Debug)]
@@ -44,12 +44,12 @@ pub(crate) fn respond(names: &Names, message: &[u8], transport: Transport) -> Re
         Err(Rejection::Answered(answer)) => return Reply::Message(answer),
     };
     if matches!(record_type, RecordType::AXFR | RecordType::IXFR) {
-        return Reply::Message(response.fail(ResponseCode::Refused));
+        return Reply::Message(response.encode_error(ResponseCode::Refused));
     }
     if record_type == RecordType::PTR
         && let Some(address) = parse_reverse_name(&name)
     {
-        response.add_ptr(&name, &names.reverse(address));
+        response.add_ptr(&name, &names.reverse_lookup(address));
         if response.has_answers() {
             return Reply::Message(response.encode());
         }

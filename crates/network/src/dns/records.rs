@@ -87,7 +87,8 @@ impl Response {
 
     /// Adds the cluster zone's NS record, which points to this server.
     fn add_ns(&mut self, zone: &Name, names: &Names) {
-        let Some((text, server)) = names.server().and_then(|text| Some((fqdn(&text)?, text))) else {
+        let Some((text, server)) = names.dns_service_name().and_then(|text| Some((fqdn(&text)?, text)))
+        else {
             return;
         };
         self.add_answers([record(zone, RData::NS(NS(text.clone())))]);

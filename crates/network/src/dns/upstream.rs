@@ -113,7 +113,7 @@ async fn exchange_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
 
 async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
-    stream.write_all(&framed(query)).await?;
+    stream.write_all(&with_length_prefix(query)).await?;
     let length = stream.read_u16().await?;
     let mut response = Vec::new();
     stream.take(length.into()).read_to_end(&mut response).await?;
@@ -121,7 +121,7 @@ async fn exchange_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// Adds the two-byte length prefix of DNS over TCP.
-pub(crate) fn framed(message: &[u8]) -> Vec<u8> {
+pub(crate) fn with_length_prefix(message: &[u8]) -> Vec<u8> {
     let length = u16::try_from(message.len()).unwrap_or(u16::MAX);
     let mut bytes = length.to_be_bytes().to_vec();
     bytes.extend_from_slice(&message[..length.into()]);

@@ -29,7 +29,7 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(2);
 
 /// A connection to a port of a Service.
 #[derive(Clone, Copy)]
-pub(super) struct ServiceCall {
+pub(super) struct ServiceConnection {
     pub(super) origin: Origin,
     pub(super) client: IpAddr,
     /// The address that the client dialled.
@@ -39,7 +39,7 @@ pub(super) struct ServiceCall {
 /// Picks the endpoints that one connection tries.
 pub(super) struct EndpointPicker<'a, F> {
     fabric: &'a Fabric,
-    call: ServiceCall,
+    call: ServiceConnection,
     /// Finds the Service port in a snapshot.
     find: F,
     /// The guard that counts the connection as load, and the deadline for holding it.
@@ -50,7 +50,7 @@ pub(super) struct EndpointPicker<'a, F> {
 
 impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
     /// A client that the port does not admit is refused immediately and not counted as load.
-    pub(super) fn new(fabric: &'a Fabric, route: &PortRoute, call: ServiceCall, find: F) -> Self {
+    pub(super) fn new(fabric: &'a Fabric, route: &PortRoute, call: ServiceConnection, find: F) -> Self {
         let activation = route.activation.as_ref().filter(|_| route.admits(call.client));
         let activation = activation.map(|it| (it.load.track_connection(), Instant::now() + it.timeout));
         Self { fabric, call, find, activation, trying_since: None }
@@ -91,7 +91,7 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
     }
 
     /// Returns the guard that counts the connection as load until dropped.
-    pub(super) fn into_load(self) -> Option<ConnectionGuard> {
+    pub(super) fn into_load_guard(self) -> Option<ConnectionGuard> {
         self.activation.map(|(load, _)| load)
     }
 
@@ -118,7 +118,7 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
     }
 
     fn hold(&self) -> Option<(WaiterGuard<'_>, SemaphorePermit<'_>)> {
-        let waiter = self.activation.as_ref()?.0.hold(SERVICE_HELD_MAX)?;
+        let waiter = self.activation.as_ref()?.0.try_mark_waiting(SERVICE_HELD_MAX)?;
         Some((waiter, self.fabric.inner.held_connections.try_acquire().ok()?))
     }
 }

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::activation::{EndpointPicker, ServiceCall};
+use super::activation::{EndpointPicker, ServiceConnection};
 use super::{BacklogPermit, CONNECT_TIMEOUT, Fabric, Originator};
 use crate::error::Error;
 use crate::load::ConnectionGuard;
@@ -46,7 +46,8 @@ impl Fabric {
     ) -> Result<Stream, Error> {
         let to = SocketAddr::new(to.ip().to_canonical(), to.port());
         let node_target = self.resolve_node_target(pod, to);
-        let own = node_target.is_none() && !self.is_colocated_node(pod, to, false) && pod.owns(to.ip());
+        let own =
+            node_target.is_none() && !self.is_colocated_node(pod, to, false) && pod.is_own_address(to.ip());
         let to = if own { SocketAddr::new(Pod::loopback_if_unspecified(to.ip()), to.port()) } else { to };
         let source = if own { to.ip() } else { pod.ip };
         let lease = match lease {
@@ -58,7 +59,7 @@ impl Fabric {
         let originator = Originator::Pod(pod);
         let (io, load) = match node_target {
             Some(NodeTarget::NodePort(route)) => {
-                let call = ServiceCall { origin: Origin::Internal, client: pod.ip, to };
+                let call = ServiceConnection { origin: Origin::Internal, client: pod.ip, to };
                 let picker =
                     EndpointPicker::new(self, &route, call, |routes| routes.node_ports.get(&to.port()));
                 self.connect_service(picker, originator, from).await?
@@ -66,13 +67,13 @@ impl Fabric {
             Some(NodeTarget::HostPort(target)) => {
                 (self.connect_address(&self.routes(), originator, from, target).await?, None)
             }
-            None if !own => self.open(originator, from, to).await?,
-            None if pod.spec.host_network && !pod.listens(to, false) => {
+            None if !own => self.open_connection(originator, from, to).await?,
+            None if pod.spec.host_network && !pod.is_listening_at(to, false) => {
                 (self.connect_host(to, to).await?, None)
             }
-            None => (Io::Pipe(self.deliver(pod, to, from).await?), None),
+            None => (Io::Pipe(self.deliver_connection(pod, to, from).await?), None),
         };
-        Ok(Stream::new(io, from, to, Some(lease)).with_load(load))
+        Ok(Stream::new(io, from, to, Some(lease)).with_load_guard(load))
     }
 
     /// Whether, for this pod, `to` is the loopback address of another node on the same machine.
@@ -80,7 +81,7 @@ impl Fabric {
         let is_other_loopback = to.ip().is_loopback() && to.ip() != IpAddr::V4(Ipv4Addr::LOCALHOST);
         is_other_loopback
             && !pod.spec.host_network
-            && !pod.listens(to, is_udp)
+            && !pod.is_listening_at(to, is_udp)
             && self.colocated_node(&self.routes(), to.ip()).is_some()
     }
 
@@ -95,7 +96,7 @@ impl Fabric {
     /// where the pod's own listeners take precedence.
     fn is_node_address(&self, pod: &Pod, to: SocketAddr, is_udp: bool) -> bool {
         let is_candidate = to.ip().is_loopback() || to.ip() == self.inner.config.node_ip;
-        is_candidate && !pod.spec.host_network && !pod.listens(to, is_udp)
+        is_candidate && !pod.spec.host_network && !pod.is_listening_at(to, is_udp)
     }
 
     /// The Service port behind the UDP node port that a pod sends to.
@@ -155,13 +156,13 @@ impl Fabric {
             .service_at_host(Protocol::Tcp, node, to)
             .cloned()
             .ok_or(Error::ConnectionRefused(to))?;
-        let call = ServiceCall { origin: Origin::External, client: client.ip(), to };
+        let call = ServiceConnection { origin: Origin::External, client: client.ip(), to };
         let mut picker =
             EndpointPicker::new(self, &route, call, |routes| routes.service_at_host(Protocol::Tcp, node, to));
         loop {
             let target = picker.pick().await?;
             match self.route_inbound(route.external_policy, client, target).await {
-                Ok(inbound) => return Ok((inbound, picker.into_load())),
+                Ok(inbound) => return Ok((inbound, picker.into_load_guard())),
                 Err(error) => picker.back_off(error).await?,
             }
         }
@@ -200,7 +201,7 @@ impl Fabric {
     }
 
     /// Connects to a Service or an address. For a scale-to-zero Service, also returns the load guard.
-    pub(super) fn open<'a>(
+    pub(super) fn open_connection<'a>(
         &'a self,
         originator: Originator<'a>,
         from: SocketAddr,
@@ -222,7 +223,7 @@ impl Fabric {
                 return Ok((self.connect_name_server(originator, from, to).await?, None));
             }
             Some(route) => {
-                let call = ServiceCall { origin: Origin::Internal, client: from.ip(), to };
+                let call = ServiceConnection { origin: Origin::Internal, client: from.ip(), to };
                 EndpointPicker::new(self, route, call, |routes| routes.service(&to))
             }
             None if routes.is_service_ip(&to.ip()) => return Err(Error::ConnectionRefused(to)),
@@ -243,7 +244,7 @@ impl Fabric {
         loop {
             let target = picker.pick().await?;
             match self.connect_address(&self.routes(), originator, from, target).await {
-                Ok(io) => return Ok((io, picker.into_load())),
+                Ok(io) => return Ok((io, picker.into_load_guard())),
                 Err(error) => picker.back_off(error).await?,
             }
         }
@@ -258,7 +259,7 @@ impl Fabric {
         to: SocketAddr,
     ) -> Result<Io, Error> {
         match self.authorize_destination(routes, originator, to).await? {
-            Some((pod, to)) => Ok(Io::Pipe(self.deliver(&pod, to, from).await?)),
+            Some((pod, to)) => Ok(Io::Pipe(self.deliver_connection(&pod, to, from).await?)),
             None => self.connect_remote(routes, originator, from, to).await,
         }
     }
@@ -333,7 +334,13 @@ impl Fabric {
 
     /// Tunnels a datagram to the node that owns its destination; `false` if there is no such node or no
     /// tunnel. Traffic sent `as_host` to other nodes on this machine needs no tunnel.
-    pub(crate) fn send_to_node(&self, routes: &Routes, header: Header, bytes: &Bytes, as_host: bool) -> bool {
+    pub(crate) fn tunnel_datagram(
+        &self,
+        routes: &Routes,
+        header: Header,
+        bytes: &Bytes,
+        as_host: bool,
+    ) -> bool {
         let to = header.destination.ip();
         let colocated = self.colocated_node(routes, to).filter(|_| !as_host);
         let node = routes.node_by_pod_ip(&to).or(colocated);
@@ -376,7 +383,7 @@ impl Fabric {
         }
         let pods = self.inner.pods.read();
         let mut host_network = pods.by_sandbox.values().filter(|pod| pod.spec.host_network);
-        let pod = host_network.find(|pod| pod.listens(SocketAddr::new(pod.ip, to.port()), is_udp))?;
+        let pod = host_network.find(|pod| pod.is_listening_at(SocketAddr::new(pod.ip, to.port()), is_udp))?;
         Some((Arc::clone(pod), SocketAddr::new(pod.ip, to.port())))
     }
 

@@ -53,7 +53,7 @@ async fn serve(fabric: Weak<Inner>, socket: Arc<UdpSocket>, target: ForwardTarge
             }
             let Some(inner) = fabric.upgrade() else { return };
             let fabric = Fabric { inner };
-            let Ok(pod_socket) = fabric.node_socket() else { continue };
+            let Ok(pod_socket) = fabric.bind_node_socket() else { continue };
             let (sender, incoming) = mpsc::channel(QUEUE_MAX);
             let session =
                 UdpSession { fabric, target, pod_socket, client_socket: Arc::clone(&socket), client };

@@ -102,11 +102,11 @@ impl DatagramSocket {
         };
         let is_for_node =
             node_port.is_some() || host_port.is_some() || self.fabric.is_colocated_node(&self.pod, to, true);
-        if !is_for_node && self.pod.owns(to.ip()) {
+        if !is_for_node && self.pod.is_own_address(to.ip()) {
             let address = Pod::loopback_if_unspecified(to.ip());
             let from = SocketAddr::new(address, self.lease.port());
             let to = SocketAddr::new(address, to.port());
-            if self.pod.spec.host_network && !self.pod.listens(to, true) {
+            if self.pod.spec.host_network && !self.pod.is_listening_at(to, true) {
                 return self.send_via_host(bytes, to);
             }
             return deliver(&self.pod, Datagram { from, bytes }, to);
@@ -179,7 +179,7 @@ impl DatagramSocket {
                 let routes = self.fabric.routes();
                 let header = Header { source: from, destination: target, client };
                 let as_host = self.pod.spec.host_network;
-                if self.fabric.send_to_node(&routes, header, &bytes, as_host) {
+                if self.fabric.tunnel_datagram(&routes, header, &bytes, as_host) {
                     return Ok(());
                 }
                 self.fabric.check_cluster_egress(&routes, target, as_host)?;

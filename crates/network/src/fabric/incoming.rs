@@ -21,7 +21,7 @@ use crate::tunnel::{
 const JOIN_GRACE: Duration = Duration::from_secs(8);
 
 /// Serves one stream that a peer opened.
-pub(super) async fn receive(fabric: Weak<Inner>, peer: Arc<Identity>, mut stream: LinkStream) {
+pub(super) async fn serve_peer_stream(fabric: Weak<Inner>, peer: Arc<Identity>, mut stream: LinkStream) {
     let read_header = async {
         match stream.read_u8().await? {
             DATAGRAMS => Ok(None),
@@ -75,18 +75,18 @@ async fn receive_datagrams(fabric: Weak<Inner>, peer: &Identity, mut stream: Lin
 
 async fn deliver(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<Stream, Error> {
     let Header { source, destination: to, .. } = *header;
-    if !peer.is_in(&fabric.routes()) {
+    if !peer.is_known_node(&fabric.routes()) {
         let mut syncs = fabric.inner.syncs.subscribe();
         // On timeout, the check below rejects the peer.
         let _ = tokio::time::timeout(JOIN_GRACE, async {
-            syncs.wait_for(|_| peer.is_in(&fabric.routes())).await.is_ok()
+            syncs.wait_for(|_| peer.is_known_node(&fabric.routes())).await.is_ok()
         })
         .await;
     }
     let at = fabric.translate_destination(to, false);
     let pod = destination_pod(fabric, peer, &Header { destination: at, ..*header })?;
     fabric.authorize_ingress(&pod, Originator::Remote(header.originator()), at).await?;
-    let end = fabric.deliver(&pod, at, source).await?;
+    let end = fabric.deliver_connection(&pod, at, source).await?;
     Ok(Stream::new(Io::Pipe(end), source, to, None))
 }
 
@@ -94,7 +94,7 @@ async fn deliver(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<St
 fn destination_pod(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<Arc<Pod>, Error> {
     let Header { source, destination: to, client } = *header;
     let routes = fabric.routes();
-    if !peer.is_in(&routes) {
+    if !peer.is_known_node(&routes) {
         return Err(Error::AccessDenied { to, reason: "the peer is no node of this cluster" });
     }
     let is_spoofed = |address: IpAddr| {

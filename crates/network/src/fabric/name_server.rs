@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{Fabric, Inner, Originator};
 use crate::datagram::Datagram;
-use crate::dns::{self, Reply, Transport, UpstreamQuery, framed};
+use crate::dns::{self, Reply, Transport, UpstreamQuery, with_length_prefix};
 use crate::error::Error;
 use crate::pipe;
 use crate::pod::{self, Pod};
@@ -108,7 +108,9 @@ impl Client {
                 Reply::Ignore => continue,
             };
             drop(fabric);
-            let sent = tokio::time::timeout(IDLE_TIMEOUT, self.stream.write_all(&framed(&response))).await;
+            let sent =
+                tokio::time::timeout(IDLE_TIMEOUT, self.stream.write_all(&with_length_prefix(&response)))
+                    .await;
             if !matches!(sent, Ok(Ok(()))) {
                 return;
             }

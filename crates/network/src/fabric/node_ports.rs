@@ -259,14 +259,15 @@ async fn forward_connection(
     }
     match routed {
         Ok((InboundTarget::Pod { permit, to, from }, load)) => {
-            let stream =
-                Stream::new(Io::Host(client), to, from, None).with_permit(connection_permit).with_load(load);
+            let stream = Stream::new(Io::Host(client), to, from, None)
+                .with_permit(connection_permit)
+                .with_load_guard(load);
             drop(permit.send(Box::new(stream)));
         }
         Ok((InboundTarget::Proxied(stream), load)) => {
             let stop = fabric.inner.stop.clone();
             drop(fabric);
-            relay(client, stream.with_load(load), &stop).await;
+            relay(client, stream.with_load_guard(load), &stop).await;
         }
         Err(error) => {
             debug!(?inside, %error, "a connection from the host was refused");

@@ -53,7 +53,7 @@ impl Tunnels {
     /// Sends queued datagrams until the link fails or the stream goes idle. The next datagram starts a new
     /// task.
     async fn run_datagram_sender(self: &Arc<Self>, node: &NodeRoute, mut queue: Receiver<TunneledDatagram>) {
-        let Ok(link) = self.link(node).await else { return };
+        let Ok(link) = self.get_or_dial_link(node).await else { return };
         let Some(mut stream) = link.open().await else { return };
         if stream.write_all(&[DATAGRAMS]).await.is_err() {
             return;

@@ -39,7 +39,7 @@ impl Identity {
     }
 
     /// Whether it is a node of the cluster.
-    pub(crate) fn is_in(&self, routes: &Routes) -> bool {
+    pub(crate) fn is_known_node(&self, routes: &Routes) -> bool {
         routes.node(&self.name).is_some_and(|node| self.matches(node))
     }
 

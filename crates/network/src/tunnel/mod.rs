@@ -142,8 +142,9 @@ impl Tunnels {
         let links = self.links.lock();
         let before = self.routes.swap(Arc::clone(routes));
         // A peer that is in neither snapshot may just have joined.
-        let is_gone =
-            |peer: &Identity| peer.is_replaced_in(routes) || (peer.is_in(&before) && !peer.is_in(routes));
+        let is_gone = |peer: &Identity| {
+            peer.is_replaced_in(routes) || (peer.is_known_node(&before) && !peer.is_known_node(routes))
+        };
         links.iter().filter(|(peer, _)| is_gone(peer)).for_each(|(_, link)| link.close());
         drop(links);
         self.peers.lock().retain(|name, _| routes.node(name).is_some());
@@ -198,7 +199,7 @@ impl Tunnels {
         // A link may close just as it is picked, so retry once with a new one.
         let mut stream = None;
         for _ in 0..2 {
-            let link = self.link(node).await.map_err(unreachable)?;
+            let link = self.get_or_dial_link(node).await.map_err(unreachable)?;
             stream = link.open().await;
             if stream.is_some() {
                 break;

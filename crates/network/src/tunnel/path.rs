@@ -91,7 +91,7 @@ impl PeerState {
 
 impl Tunnels {
     /// A live link to the node, dialled if there is none.
-    pub(super) async fn link(self: &Arc<Self>, node: &NodeRoute) -> Result<Link, String> {
+    pub(super) async fn get_or_dial_link(self: &Arc<Self>, node: &NodeRoute) -> Result<Link, String> {
         let peer = self.peer(&node.name);
         self.dial_if_due(&peer, node);
         let mut states = peer.subscribe();

@@ -218,7 +218,11 @@ async fn datagrams_cross_a_relay() {
     let hub = Hub::new(client_config(&ca, issue(&ca, "master", "master")));
     let device = |name, cidr| {
         let tunnel = tunnel(&ca, &format!("system:node:{name}"), name);
-        node_as(TunnelConfig { listen: None, uplink: Some(hub.attach(name)), ..tunnel }, name, cidr)
+        node_as(
+            TunnelConfig { listen: None, uplink: Some(hub.attach_local_node(name)), ..tunnel },
+            name,
+            cidr,
+        )
     };
     exchange_datagrams(&device("node-a", "10.128.0.0/18"), &device("node-b", "10.128.64.0/18")).await;
 }

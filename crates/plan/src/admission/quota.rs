@@ -119,7 +119,7 @@ pub fn is_status_current(quota: &Value) -> bool {
 
 /// The kinds, by group and plural, that a quota counts.
 #[must_use]
-pub fn kinds(quota: &Value) -> BTreeSet<(String, String)> {
+pub fn counted_resources(quota: &Value) -> BTreeSet<(String, String)> {
     let kind = |name: &str| -> (String, String) {
         if let Some(counted) = name.strip_prefix("count/") {
             let (plural, group) = counted.split_once('.').unwrap_or((counted, ""));
@@ -281,7 +281,7 @@ mod tests {
             json!({"metadata": {"name": "q"}, "spec": {"hard": {"pods": "2", "requests.cpu": "300m"}}});
         let pods = ("", "pods");
         assert!(!is_status_current(&quota));
-        assert_eq!(kinds(&quota).len(), 1);
+        assert_eq!(counted_resources(&quota).len(), 1);
         let unknown = status_after_change(&quota, pods, None, Some(&pod("200m")), now()).unwrap_err();
         assert_eq!(unknown, "status unknown for quota: q, resources: pods,requests.cpu");
         quota["status"] = compute_status(&quota, [("", "pods", &pod("200m"))], now());
@@ -351,7 +351,10 @@ mod tests {
     fn every_name_leads_to_what_it_counts() {
         let kinds = |name: &str| {
             let quota = json!({"spec": {"hard": {name: "1"}}});
-            kinds(&quota).into_iter().map(|(group, plural)| format!("{plural}.{group}")).collect::<String>()
+            counted_resources(&quota)
+                .into_iter()
+                .map(|(group, plural)| format!("{plural}.{group}"))
+                .collect::<String>()
         };
         let table = [
             ("count/pods", "pods."),

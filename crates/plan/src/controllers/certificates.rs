@@ -65,7 +65,7 @@ pub struct Snapshot {
     pub is_allowed: bool,
     /// The Node that [`node_of`] names.
     pub node: Option<Arc<Node>>,
-    /// The PEM certificate or the error, if [`signing`] calls for one.
+    /// The PEM certificate or the error, if [`signing_params`] calls for one.
     pub certificate: Option<Result<String, String>>,
 }
 
@@ -93,7 +93,7 @@ pub fn auto_approval_subresource(request: &CertificateSigningRequest) -> Option<
 ///
 /// # Errors
 /// The reason, if the signer rejects the request.
-pub fn signing(
+pub fn signing_params(
     request: &CertificateSigningRequest,
     node: Option<&Node>,
 ) -> Result<Option<SigningParams>, String> {
@@ -263,7 +263,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         }
         // A join token is for new nodes: it must not let its bearer impersonate an existing one.
         (None, Some("nodeclient")) if snapshot.node.as_deref().is_some_and(is_registered) => {
-            plan.note(Reason::NodeExists)
+            plan.add_reason(Reason::NodeExists)
         }
         (None, Some(subresource)) if snapshot.is_allowed => {
             let message = format!("its author may create certificatesigningrequests/{subresource}");
@@ -340,7 +340,7 @@ mod tests {
     fn a_nodes_certificate_is_bound_to_its_node() {
         let approved = json!({"conditions": [{"type": "Approved", "status": "True"}]});
         let joining = request(NODE_CLIENT, "system:bootstrap:abcdef", PLAIN, approved.clone());
-        assert_eq!(signing(&joining, None), Ok(None));
+        assert_eq!(signing_params(&joining, None), Ok(None));
         let first = plan(&snapshot(joining.clone(), None), at(5));
         assert_eq!(
             first.writes().map(|write| (write.verb(), write.name())).collect::<Vec<_>>(),
@@ -350,7 +350,7 @@ mod tests {
         let mut node = missing_node(&joining).unwrap();
         node.metadata.uid = Some("new".into());
         assert!(!is_registered(&node), "a join that broke off can be repeated");
-        let bound = |request| signing(request, Some(&node)).unwrap().unwrap().node_uid;
+        let bound = |request| signing_params(request, Some(&node)).unwrap().unwrap().node_uid;
         assert_eq!(bound(&joining).as_deref(), Some("new"));
         let mut left_behind = Arc::unwrap_or_clone(request(NODE_CLIENT, "system:node:n1", PLAIN, approved));
         left_behind.spec.uid = Some("old".into());
@@ -363,11 +363,14 @@ mod tests {
         let approved = json!({"conditions": [{"type": "Approved", "status": "True", "lastUpdateTime": "1970-01-01T00:00:09Z"}]});
         let requested_s = request(NODE_SERVER, "system:node:n1", NAMED, approved.clone());
         let identity = SigningParams { client: false, server: true, lifetime_s: LIFETIME_S, node_uid: None };
-        assert_eq!(signing(&requested_s, None), Ok(Some(identity)));
-        assert!(matches!(signing(&request(NODE_SERVER, "ann", WIDE, approved.clone()), None), Ok(Some(_))));
-        assert!(signing(&request(NODE_SERVER, "ann", PLAIN, approved.clone()), None).is_err());
-        assert!(signing(&request(NODE_CLIENT, "ann", WIDE, approved.clone()), None).is_err());
-        assert_eq!(signing(&request("example.com/signer", "ann", WIDE, approved), None), Ok(None));
+        assert_eq!(signing_params(&requested_s, None), Ok(Some(identity)));
+        assert!(matches!(
+            signing_params(&request(NODE_SERVER, "ann", WIDE, approved.clone()), None),
+            Ok(Some(_))
+        ));
+        assert!(signing_params(&request(NODE_SERVER, "ann", PLAIN, approved.clone()), None).is_err());
+        assert!(signing_params(&request(NODE_CLIENT, "ann", WIDE, approved.clone()), None).is_err());
+        assert_eq!(signing_params(&request("example.com/signer", "ann", WIDE, approved), None), Ok(None));
         let signed = plan(&snapshot(requested_s.clone(), Some(Ok("PEM".into()))), at(10));
         let Some(Write::Update { part: WrittenPart::Status, object, .. }) = signed.writes().next() else {
             panic!()

@@ -207,7 +207,7 @@ fn start_due_job(
     }
     let policy = spec.concurrency_policy.as_deref().unwrap_or("Allow");
     if policy == "Forbid" && !running.is_empty() {
-        plan.note(Reason::JobStillRuns);
+        plan.add_reason(Reason::JobStillRuns);
         let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
         plan.event(object::reference(cron_job), Severity::Normal, "JobAlreadyActive", message);
         return;

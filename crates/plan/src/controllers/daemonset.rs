@@ -22,7 +22,7 @@ use super::history::{self, History, RevisionOwner};
 use super::replicaset;
 use crate::action::{Action, OutcomeEvents, Plan, Severity, Write};
 use crate::object;
-use node::Fit;
+use node::Eligibility;
 
 /// Pod label that holds the hash of the pod's revision.
 pub const REVISION_LABEL: &str = "controller-revision-hash";
@@ -48,7 +48,7 @@ pub struct Snapshot {
 /// A node and the set's pods there.
 struct NodePods<'a> {
     node: &'a Node,
-    fit: Fit,
+    fit: Eligibility,
     pods: Vec<&'a Pod>,
 }
 
@@ -141,7 +141,7 @@ fn group_by_node<'a>(
         pods.sort_by_key(|pod| {
             (pod.metadata.creation_timestamp.as_ref().map(|time| time.0), pod.metadata.name.clone())
         });
-        NodePods { node, fit: node::fit(pod_spec, node), pods }
+        NodePods { node, fit: node::check_eligibility(pod_spec, node), pods }
     });
     (node_pods.collect(), by_node.into_values().flatten().collect())
 }
@@ -170,7 +170,7 @@ impl<'a> Cx<'a> {
                 self.replace_finished(pod, &mut changes, plan);
             }
             let running: Vec<&Pod> = entry.active().collect();
-            changes.delete.extend(self.surplus(&running, plan));
+            changes.delete.extend(self.excess_pods(&running, plan));
         }
         changes
     }

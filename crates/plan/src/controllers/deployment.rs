@@ -68,9 +68,9 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     }
     let mut rollout = rollout::Rollout::new(snapshot, spec, sets, now);
     if !object::is_deleting(&deployment.metadata) {
-        rollout.decide();
+        rollout.plan_next_step();
     }
-    rollout.finish(plan)
+    rollout.into_plan(plan)
 }
 
 /// The ReplicaSets that the Deployment controls.
@@ -181,8 +181,8 @@ impl Limits {
         let rolling_update = strategy.rolling_update.unwrap_or_default();
         let surge = rolling_update.max_surge.unwrap_or_else(|| quarter.clone());
         let unavailable = rolling_update.max_unavailable.unwrap_or(quarter);
-        let surge = object::scaled(&surge, desired, true).max(0);
-        let mut unavailable = object::scaled(&unavailable, desired, false).max(0);
+        let surge = object::resolve_int_or_percent(&surge, desired, true).max(0);
+        let mut unavailable = object::resolve_int_or_percent(&unavailable, desired, false).max(0);
         if surge == 0 && unavailable == 0 {
             unavailable = 1;
         }

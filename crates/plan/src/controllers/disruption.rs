@@ -100,7 +100,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     next.disrupted_pods = (!disrupted.is_empty()).then_some(disrupted);
     next.observed_generation = budget.metadata.generation;
     if next != old {
-        plan.note(Reason::AllowsDisruptions(next.disruptions_allowed.unwrap_or(0)));
+        plan.add_reason(Reason::AllowsDisruptions(next.disruptions_allowed.unwrap_or(0)));
         let mut changed = PodDisruptionBudget::clone(budget);
         changed.status = Some(next);
         plan.write(Write::update_status(&changed));
@@ -141,7 +141,8 @@ fn desired_pods(
 ) -> Result<DesiredPods, String> {
     if let Some(max_unavailable) = &spec.max_unavailable {
         let expected = expected_pods(pods, scales)?;
-        let healthy = expected.saturating_sub(object::scaled(max_unavailable, expected, true)).max(0);
+        let healthy =
+            expected.saturating_sub(object::resolve_int_or_percent(max_unavailable, expected, true)).max(0);
         return Ok(DesiredPods { expected, healthy });
     }
     match &spec.min_available {
@@ -152,7 +153,7 @@ fn desired_pods(
         }
         Some(percent) => {
             let expected = expected_pods(pods, scales)?;
-            Ok(DesiredPods { expected, healthy: object::scaled(percent, expected, true) })
+            Ok(DesiredPods { expected, healthy: object::resolve_int_or_percent(percent, expected, true) })
         }
     }
 }

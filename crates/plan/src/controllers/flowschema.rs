@@ -27,7 +27,7 @@ pub struct Snapshot {
 
 /// The name of a schema's priority level.
 #[must_use]
-pub fn level(schema: &FlowSchema) -> &str {
+pub fn priority_level_name(schema: &FlowSchema) -> &str {
     schema.spec.as_ref().map_or("", |spec| &spec.priority_level_configuration.name)
 }
 
@@ -46,7 +46,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     };
     let message = format!(
         "This FlowSchema references the PriorityLevelConfiguration object named {:?} {end}",
-        level(schema)
+        priority_level_name(schema)
     );
     let desired = FlowSchemaCondition {
         type_: Some(DANGLING.to_owned()),

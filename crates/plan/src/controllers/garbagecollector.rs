@@ -101,14 +101,14 @@ pub fn plan(graph: &Graph, uid: &str, lookups: OwnerLookups<'_>) -> Decision {
         return decision;
     }
     let Some(owners) = classify(graph, object, lookups) else {
-        decision.plan.note(Reason::WaitsForOwners);
+        decision.plan.add_reason(Reason::WaitsForOwners);
         return decision;
     };
     if !owners.solid.is_empty() {
         if !owners.waiting.is_empty() || !owners.dangling.is_empty() {
             let solid: HashSet<&str> = owners.solid.iter().map(|owner| owner.uid.as_str()).collect();
             let write = keep_owners(object, |owner| solid.contains(owner.uid.as_str()));
-            decision.plan.note(Reason::OwnersAreGone);
+            decision.plan.add_reason(Reason::OwnersAreGone);
             decision.plan.write(write);
         }
         return decision;
@@ -124,7 +124,7 @@ pub fn plan(graph: &Graph, uid: &str, lookups: OwnerLookups<'_>) -> Decision {
     if with_dependents {
         unblock_cycle(graph, object, &mut decision.plan);
     }
-    decision.plan.note(Reason::HasNoOwner);
+    decision.plan.add_reason(Reason::HasNoOwner);
     decision.plan.write(delete(object, propagation));
     decision
 }
@@ -151,7 +151,7 @@ fn classify<'a>(graph: &Graph, object: &'a Object, lookups: OwnerLookups<'_>) ->
 /// The message of the `OwnerRefInvalidNamespace` event: the reference is invalid because the owner is in
 /// another namespace.
 #[must_use]
-pub fn invalid_namespace(dependent: &ObjectReference, owner: &OwnerReference) -> String {
+pub fn invalid_namespace_message(dependent: &ObjectReference, owner: &OwnerReference) -> String {
     let namespace = dependent.namespace.as_deref().unwrap_or_default();
     let OwnerReference { api_version, kind, name, uid, .. } = owner;
     let who = format!("[{api_version}/{kind}, namespace: {namespace}, name: {name}, uid: {uid}]");
@@ -167,7 +167,7 @@ fn orphan_dependents(graph: &Graph, object: &Object, plan: &mut Plan) {
     }
     if left {
         // The finalizer is removed once the graph shows no more dependents.
-        plan.note(Reason::ReleasesDependents);
+        plan.add_reason(Reason::ReleasesDependents);
     } else {
         plan.write(without_finalizer(object, ORPHAN));
     }
@@ -186,7 +186,7 @@ fn wait_for_dependents(graph: &Graph, object: &Object, decision: &mut Decision) 
         }
     }
     if blocked {
-        decision.plan.note(Reason::WaitsForDependents);
+        decision.plan.add_reason(Reason::WaitsForDependents);
     } else {
         decision.plan.write(without_finalizer(object, FOREGROUND));
     }

@@ -83,7 +83,7 @@ impl History {
             Some(at) => {
                 let mut restored = ControllerRevision::clone(&all.remove(at));
                 restored.revision = next;
-                plan.note(Reason::ReturnsToRevision(object::name(&restored.metadata).to_owned()));
+                plan.add_reason(Reason::ReturnsToRevision(object::name(&restored.metadata).to_owned()));
                 plan.write(Write::update(&restored));
                 all.push(Arc::new(restored));
             }

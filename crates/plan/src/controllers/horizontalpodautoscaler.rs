@@ -170,7 +170,7 @@ impl Reconcile<'_> {
         if desired == current {
             return None;
         }
-        self.plan.note(Reason::Rescales { from: current, to: desired, cause: cause.to_string() });
+        self.plan.add_reason(Reason::Rescales { from: current, to: desired, cause: cause.to_string() });
         match self.history.scale_error.clone() {
             Some(error) => {
                 let message = format!("the HPA controller was unable to update the target scale: {error}");
@@ -238,7 +238,7 @@ impl Reconcile<'_> {
         let mut seen: Vec<MetricStatus> = Vec::new();
         let metrics = self.spec.metrics.as_deref().unwrap_or_default();
         for (metric, response) in metrics.iter().zip(&self.snapshot.responses) {
-            match metrics::propose(metric, response, &scope) {
+            match metrics::propose_replicas(metric, response, &scope) {
                 Ok(proposal) => {
                     seen.push(proposal.status.clone());
                     if best.as_ref().is_none_or(|best| proposal.replicas > best.replicas) {

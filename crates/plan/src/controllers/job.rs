@@ -40,14 +40,14 @@ pub struct Snapshot {
     pub job: Option<Arc<Job>>,
     /// The pods in its namespace that it controls or that are orphans; others are ignored.
     pub pods: Vec<Arc<Pod>>,
-    /// The pods tracked by a Job of that name ([`counted_by`]), regardless of its uid.
+    /// The pods tracked by a Job of that name ([`tracking_job_name`]), regardless of its uid.
     pub uncounted: Vec<Arc<Pod>>,
 }
 
 /// The name of the Job that must still count this pod: its controller or, for an orphan, the Job in its
 /// label.
 #[must_use]
-pub fn counted_by(pod: &Pod) -> Option<&str> {
+pub fn tracking_job_name(pod: &Pod) -> Option<&str> {
     if !tally::is_tracked(pod) {
         return None;
     }
@@ -112,7 +112,7 @@ fn plan_job(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], now: Timestamp, plan: 
         None => {
             resume(job, &mut status, now, plan);
             outcome::requeue_at_deadline(spec, &status, plan);
-            pod_writes = pods::manage(job, spec, &pods, &tally, now, plan);
+            pod_writes = pods::reconcile_active(job, spec, &pods, &tally, now, plan);
         }
     }
     if job.status.as_ref() != Some(&status) {
@@ -190,7 +190,7 @@ fn expire(job: &Job, spec: &JobSpec, now: Timestamp, plan: &mut Plan) {
         plan.requeue(at);
         return;
     }
-    plan.note(Reason::TimeToLiveIsOver);
+    plan.add_reason(Reason::TimeToLiveIsOver);
     let mut delete = Write::delete(job);
     if let Write::Delete { propagation, .. } = &mut delete {
         *propagation = Some(Propagation::Foreground);
@@ -211,9 +211,9 @@ fn finish(
     let (interim, terminal) =
         if verdict.success { ("SuccessCriteriaMet", "Complete") } else { ("FailureTarget", "Failed") };
     set_condition(status, interim, "True", verdict.reason, &verdict.message, now);
-    let done = tally.active.is_empty() && tally.terminating.is_empty() && tally.is_counted();
+    let done = tally.active.is_empty() && tally.terminating.is_empty() && tally.all_finished_counted();
     if !done {
-        plan.note(Reason::EndsPodsFirst { condition: interim.to_string(), pods: tally.active.len() });
+        plan.add_reason(Reason::EndsPodsFirst { condition: interim.to_string(), pods: tally.active.len() });
         *pod_writes = pods::deletions(job, &tally.active);
         return;
     }

@@ -57,7 +57,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let complete = snapshot.discovery_failures.is_empty() && snapshot.list_failures.is_empty();
     let empty = snapshot.contents.iter().all(|(_, objects)| objects.is_empty());
     if complete && empty {
-        plan.note(Reason::NamespaceIsEmpty);
+        plan.add_reason(Reason::NamespaceIsEmpty);
         if has_other_finalizers(namespace) {
             update_status(namespace, status(snapshot, &[], now), &mut plan);
             plan.requeue(now.checked_add(RECHECK_INTERVAL).unwrap_or(Timestamp::MAX));
@@ -72,7 +72,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         .into_iter()
         .partition(|write| snapshot.delete_failures.contains_key(&*write.kind().kind));
     if !fresh.is_empty() {
-        plan.note(Reason::DeletesContent(fresh.len()));
+        plan.add_reason(Reason::DeletesContent(fresh.len()));
         plan.actions.push(Action::Batch(fresh));
         // Most objects disappear immediately; the next plan reports the rest in conditions.
         plan.requeue(now);

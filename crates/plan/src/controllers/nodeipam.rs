@@ -58,7 +58,7 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
             plan.event(regarding, Severity::Warning, "CIDRNotAvailable", message);
             continue;
         };
-        plan.note(Reason::AssignsPodRange { node: name.to_string(), range: range.to_string() });
+        plan.add_reason(Reason::AssignsPodRange { node: name.to_string(), range: range.to_string() });
         let range = range.to_string();
         let patch = json!({
             "metadata": { "uid": node.metadata.uid },

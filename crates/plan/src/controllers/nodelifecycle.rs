@@ -84,7 +84,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let deadline = object::after(snapshot.heartbeat_at, grace_s);
     if deadline <= now {
         if let Some(changed) = with_unknown_conditions(node, now) {
-            plan.note(Reason::NodeIsSilent { node: name.to_string(), since: snapshot.heartbeat_at });
+            plan.add_reason(Reason::NodeIsSilent { node: name.to_string(), since: snapshot.heartbeat_at });
             plan.write(Write::update_status(&changed));
             let message = format!("Node {name} status is now: NodeNotReady");
             plan.event(object::reference(node), Severity::Normal, "NodeNotReady", message);
@@ -114,7 +114,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     if let Some(patch) = taint_patch(node, ready, evicts, now) {
         let taints = patch["spec"]["taints"].as_array();
         if !taints.is_some_and(|taints| taints.iter().any(|taint| taint["effect"] == NO_EXECUTE)) {
-            eviction::cancel(snapshot, &mut plan);
+            eviction::record_cancellations(snapshot, &mut plan);
         }
         plan.write(Write::merge(node, patch));
     } else {

@@ -73,7 +73,7 @@ pub(super) fn plan_for<O: TypedObject>(
     let Some(spec) = set.spec.as_ref() else { return Plan::default() };
     let mut plan = Plan::default();
     if object::is_empty_selector(&spec.selector) {
-        plan.note(Reason::SelectorMatchesEverything);
+        plan.add_reason(Reason::SelectorMatchesEverything);
         return plan;
     }
     let may_adopt = |pod: &Pod| !object::is_finished(pod);
@@ -85,11 +85,11 @@ pub(super) fn plan_for<O: TypedObject>(
         let desired = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0);
         if active.len() < desired {
             let missing = (desired - active.len()).min(BURST_PODS_MAX);
-            plan.note(Reason::TooFewPods { active: active.len(), desired, created: missing });
+            plan.add_reason(Reason::TooFewPods { active: active.len(), desired, created: missing });
             pod_writes = creations(owner, set, missing);
         } else if active.len() > desired {
             let surplus = (active.len() - desired).min(BURST_PODS_MAX);
-            plan.note(Reason::TooManyPods { active: active.len(), desired, deleted: surplus });
+            plan.add_reason(Reason::TooManyPods { active: active.len(), desired, deleted: surplus });
             pod_writes = deletions(owner, &active, surplus, &snapshot.related_per_node, now);
         }
     }
@@ -126,7 +126,7 @@ fn deletions<O: TypedObject>(
     now: Timestamp,
 ) -> Vec<Write> {
     let mut ranked = active.to_vec();
-    ranked.sort_by(|a, b| ranking::compare(a, b, related_per_node, now));
+    ranked.sort_by(|a, b| ranking::deletion_order(a, b, related_per_node, now));
     let outcome_events = OutcomeEvents {
         regarding: object::reference(owner),
         succeeded: ("SuccessfulDelete", "Deleted pod: "),

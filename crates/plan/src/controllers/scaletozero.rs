@@ -2,7 +2,7 @@
 //! and to zero after that long without load. The nodes' side is in [`crate::scale_to_zero`].
 //!
 //! There are three decisions: a workload's size ([`plan_workload`]), a Service's activation ([`plan_service`]), and the end
-//! of a report that is not renewed ([`plan_report`]). Times are kept in memory only. Without them, as after a change of
+//! of a report that is not renewed ([`plan_report_expiry`]). Times are kept in memory only. Without them, as after a change of
 //! leader, every period starts again, so nothing is scaled down early.
 
 mod replicas;
@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 
 pub use replicas::{Decision, History, WorkloadSnapshot, plan_workload};
-pub use service::{ServiceSnapshot, blocker, can_activate, plan_service};
+pub use service::{ServiceSnapshot, blocked_reason, can_activate, plan_service};
 pub use settings::IDLE_TIME;
 pub use workload::{ScalePaths, Workload};
 
@@ -26,7 +26,7 @@ use crate::scale_to_zero::REPORT_TTL;
 /// Deletes a report that has not changed for its time to live, so that the load of a dead node stops counting.
 /// `seen_at` is by the controller's clock: that of the node may be wrong.
 #[must_use]
-pub fn plan_report(report: &Lease, seen_at: Timestamp, now: Timestamp) -> Plan {
+pub fn plan_report_expiry(report: &Lease, seen_at: Timestamp, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let expiry = replicas::after(seen_at, REPORT_TTL);
     if now < expiry {

@@ -68,7 +68,7 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     let account = snapshot.account.as_deref();
     let Some(secret) = snapshot.secret.as_deref() else {
         if let Some(write) = account.and_then(|account| without_reference(account, &snapshot.name)) {
-            plan.note(Reason::SecretIsGone);
+            plan.add_reason(Reason::SecretIsGone);
             plan.write(write);
         }
         return plan;
@@ -77,7 +77,7 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
         return plan;
     }
     let Some(account) = account.filter(|account| belongs_to(secret, account)) else {
-        plan.note(Reason::ServiceAccountIsGone);
+        plan.add_reason(Reason::ServiceAccountIsGone);
         plan.write(Write::delete(secret));
         return plan;
     };

@@ -21,7 +21,7 @@ pub const ALPN: &[u8] = b"acme-tls/1";
 
 /// The name of the Secret for a host, which is given in lower case.
 #[must_use]
-pub fn name(host: &str) -> String {
+pub fn secret_name(host: &str) -> String {
     // The dot prevents collisions with the names of certificate copies.
     format!("acme.{}", hex::encode(&Sha256::digest(host)[..16]))
 }
@@ -37,7 +37,7 @@ pub fn is_challenge(secret: &Secret) -> bool {
 pub fn publish(host: &str, key_authorization: &str, certificate_pem: &str, key_pem: &str) -> Write {
     let object = json!({
         "apiVersion": "v1", "kind": "Secret", "type": SECRET_TYPE,
-        "metadata": { "name": name(host), "annotations": { "gateway.coracle.dev/host": host } },
+        "metadata": { "name": secret_name(host), "annotations": { "gateway.coracle.dev/host": host } },
         "stringData": { KEY_AUTHORIZATION: key_authorization, CERTIFICATE: certificate_pem, PRIVATE_KEY: key_pem },
     });
     Write::Create {
@@ -50,7 +50,7 @@ pub fn publish(host: &str, key_authorization: &str, certificate_pem: &str, key_p
 
 /// Extracts the token from an HTTP-01 request path.
 #[must_use]
-pub fn token(path: &str) -> Option<&str> {
+pub fn token_from_path(path: &str) -> Option<&str> {
     path.strip_prefix(PATH)
 }
 

@@ -30,7 +30,7 @@ const IS_READABLE: &str = "gateway.coracle.dev/readable";
 const READER: &str = "system:kube-proxy";
 
 /// The keys of a Secret or ConfigMap that are copied.
-pub type Material = BTreeMap<String, ByteString>;
+pub type TlsData = BTreeMap<String, ByteString>;
 
 /// What the decision about one copy depends on.
 #[derive(Debug, Clone)]
@@ -40,7 +40,7 @@ pub struct Snapshot {
     /// Whether a route references it.
     pub is_referenced: bool,
     /// The original's data; `None` if it does not exist.
-    pub material: Option<Material>,
+    pub material: Option<TlsData>,
     /// The copy.
     pub copy: Option<Arc<Secret>>,
     /// [`NAMESPACE`].
@@ -55,7 +55,7 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     }
     match (snapshot.material.as_ref().filter(|_| snapshot.is_referenced), snapshot.copy.as_deref()) {
         (Some(material), None) => plan.write(Write::create(&copy(&snapshot.reference, material))),
-        (Some(material), Some(copy)) if secret_material(copy) != *material => {
+        (Some(material), Some(copy)) if tls_data_from_secret(copy) != *material => {
             plan.write(Write::update(&Secret { data: Some(material.clone()), ..copy.clone() }));
         }
         (None, Some(copy)) => plan.write(Write::delete(copy)),
@@ -66,7 +66,7 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
 
 /// Adds the writes that create [`NAMESPACE`] and let gateways read its Secrets, if needed.
 pub fn prepare_namespace(namespace: Option<&Namespace>, plan: &mut Plan) {
-    if namespace.is_some_and(is_readable) {
+    if namespace.is_some_and(is_readable_by_gateways) {
         return;
     }
     let rule = json!({"apiGroups": [""], "resources": ["secrets"], "verbs": ["list", "watch"]});
@@ -79,13 +79,13 @@ pub fn prepare_namespace(namespace: Option<&Namespace>, plan: &mut Plan) {
 }
 
 /// Whether this is [`NAMESPACE`], and gateways have the right to read its Secrets.
-pub fn is_readable(namespace: &Namespace) -> bool {
+pub fn is_readable_by_gateways(namespace: &Namespace) -> bool {
     object::name(&namespace.metadata) == NAMESPACE
         && object::annotation(&namespace.metadata, IS_READABLE).is_some()
 }
 
 /// The name of a copy in [`NAMESPACE`]. It is hashed, since the original's may be of maximum length.
-pub fn name(reference: &Reference) -> String {
+pub fn copy_name(reference: &Reference) -> String {
     format!("{}-{}", reference.namespace, hex::encode(&Sha256::digest(reference.to_string())[..16]))
 }
 
@@ -97,21 +97,21 @@ pub fn original(copy: &Secret) -> Option<Reference> {
 }
 
 /// Extracts the certificates and key from a Secret.
-pub fn secret_material(secret: &Secret) -> Material {
+pub fn tls_data_from_secret(secret: &Secret) -> TlsData {
     let entries = secret.data.iter().flatten();
     let copied = entries.filter(|(key, _)| [CERTIFICATE, PRIVATE_KEY, AUTHORITIES].contains(&key.as_str()));
     copied.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 /// Extracts the CA certificates from a ConfigMap.
-pub fn config_map_material(map: &ConfigMap) -> Material {
+pub fn ca_from_config_map(map: &ConfigMap) -> TlsData {
     let text = map.data.as_ref().and_then(|data| data.get(AUTHORITIES));
     text.map(|text| (AUTHORITIES.to_owned(), ByteString(text.clone().into_bytes()))).into_iter().collect()
 }
 
-fn copy(reference: &Reference, material: &Material) -> Secret {
+fn copy(reference: &Reference, material: &TlsData) -> Secret {
     let metadata = ObjectMeta {
-        name: Some(name(reference)),
+        name: Some(copy_name(reference)),
         namespace: Some(NAMESPACE.to_owned()),
         annotations: Some([(ORIGINAL.to_owned(), reference.to_string())].into()),
         ..ObjectMeta::default()
@@ -133,7 +133,7 @@ fn apply<K: k8s_openapi::Resource>(namespace: Option<&str>, mut object: Value) -
 mod tests {
     use super::*;
 
-    fn material(certificate: &str) -> Material {
+    fn material(certificate: &str) -> TlsData {
         [(CERTIFICATE.to_owned(), ByteString(certificate.into()))].into()
     }
 
@@ -168,6 +168,6 @@ mod tests {
     fn other_keys_of_a_secret_stay_where_they_are() {
         let mut data = material("a");
         data.insert("password".to_owned(), ByteString(b"p".to_vec()));
-        assert_eq!(secret_material(&Secret { data: Some(data), ..Secret::default() }), material("a"));
+        assert_eq!(tls_data_from_secret(&Secret { data: Some(data), ..Secret::default() }), material("a"));
     }
 }

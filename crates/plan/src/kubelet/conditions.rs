@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition, PodStatus};
 
 use super::decide::Cx;
 use super::restart::may_restart_all;
-use super::status::{Statuses, time};
+use super::status::{Statuses, to_api_time};
 use super::view::{ContainerKind, Eviction, containers};
 
 /// The condition types that this module writes.
@@ -102,7 +102,7 @@ fn build_condition(
         message: verdict.message,
         last_transition_time: existing
             .and_then(|c| c.last_transition_time.clone())
-            .or_else(|| Some(time(now))),
+            .or_else(|| Some(to_api_time(now))),
         observed_generation: generation,
         ..PodCondition::default()
     }

@@ -60,13 +60,13 @@ impl<'a> Cx<'a> {
     }
 
     /// The newest container of this name.
-    pub(super) fn latest(&self, name: &str) -> Option<&'a ContainerRecord> {
+    pub(super) fn latest_record(&self, name: &str) -> Option<&'a ContainerRecord> {
         self.records(name).max_by_key(|r| (r.attempt, r.created_at))
     }
 
     /// The container before the newest one.
-    pub(super) fn previous(&self, name: &str) -> Option<&'a ContainerRecord> {
-        let latest = self.latest(name)?;
+    pub(super) fn previous_record(&self, name: &str) -> Option<&'a ContainerRecord> {
+        let latest = self.latest_record(name)?;
         self.records(name).filter(|r| r.id != latest.id).max_by_key(|r| (r.attempt, r.created_at))
     }
 
@@ -133,7 +133,7 @@ impl<'a> Cx<'a> {
 
     /// Whether an init container has succeeded, or a sidecar has started.
     fn init_complete(&self, kind: ContainerKind, container: &Container) -> bool {
-        let Some(record) = self.latest(&container.name) else { return false };
+        let Some(record) = self.latest_record(&container.name) else { return false };
         if !self.is_current(record) || self.is_outdated(record) {
             return false;
         }
@@ -164,7 +164,7 @@ impl<'a> Cx<'a> {
     /// Stops a container that runs outside the pod's sandbox, is in an unknown state, or predates a restart
     /// of all containers.
     fn stop_if_stray(&self, container: &Container) -> Option<Decision<'a>> {
-        let record = self.latest(&container.name)?;
+        let record = self.latest_record(&container.name)?;
         let restart = self.view.state.restart_all.as_ref().filter(|_| self.is_outdated(record));
         if let (ContainerPhase::Running, Some(restart)) = (record.state, restart) {
             let message = format!("Container {} ended, which restarts all containers", restart.cause);
@@ -182,7 +182,7 @@ impl<'a> Cx<'a> {
     }
 
     fn decide(&self, kind: ContainerKind, container: &'a Container) -> Decision<'a> {
-        match self.latest(&container.name) {
+        match self.latest_record(&container.name) {
             None => self.decide_absent(kind, container),
             Some(record) => match record.state {
                 ContainerPhase::Running | ContainerPhase::Unknown => self.decide_running(container, record),
@@ -194,7 +194,7 @@ impl<'a> Cx<'a> {
 
     /// The runtime has no such container: it never ran, or the runtime has lost it.
     fn decide_absent(&self, kind: ContainerKind, container: &'a Container) -> Decision<'a> {
-        match status::stored(self.view.status, kind, &container.name) {
+        match status::stored_container_status(self.view.status, kind, &container.name) {
             Some(stored) if status::has_run(stored) => {
                 let exit_code = status::stored_exit_code(stored);
                 if self.should_restart(kind, container, exit_code) || kind == ContainerKind::Init {
@@ -270,11 +270,11 @@ impl<'a> Cx<'a> {
         if view.state.eviction.is_some() {
             return Some(TerminationCause::Evicted);
         }
-        self.deadline().is_some_and(|at| at <= view.now).then_some(TerminationCause::Deadline)
+        self.active_deadline().is_some_and(|at| at <= view.now).then_some(TerminationCause::Deadline)
     }
 
     /// When activeDeadlineSeconds is over.
-    pub(super) fn deadline(&self) -> Option<Timestamp> {
+    pub(super) fn active_deadline(&self) -> Option<Timestamp> {
         let seconds = self.spec.active_deadline_seconds?;
         let start = status::start_time(self.view)?;
         Some(add_seconds(start, seconds))

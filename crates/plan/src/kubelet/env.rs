@@ -256,11 +256,12 @@ fn value_of<'s>(
 
 fn value_from(var: &EnvVar, from: &EnvVarSource, input: EnvInput<'_>) -> Result<Option<String>, EnvError> {
     if let Some(selector) = &from.field_ref {
-        let value = field::field(&selector.field_path, input.pod, input.node, input.addresses)?;
+        let value = field::resolve_field_ref(&selector.field_path, input.pod, input.node, input.addresses)?;
         return Ok(Some(value));
     }
     if let Some(selector) = &from.resource_field_ref {
-        let value = field::resource(selector, input.pod, Some(input.container), input.node)?;
+        let value =
+            field::resolve_resource_field_ref(selector, input.pod, Some(input.container), input.node)?;
         return Ok(Some(value));
     }
     let namespace = input.pod.metadata.namespace.as_deref().unwrap_or_default();

@@ -34,7 +34,7 @@ pub struct Addresses<'a> {
 }
 
 /// The text that `path` selects.
-pub fn field(
+pub fn resolve_field_ref(
     path: &str,
     pod: &Pod,
     node: &NodeFacts,
@@ -69,7 +69,7 @@ pub fn field(
 
 /// The number that `selector` selects, as text. A limit that is not set is the node's
 /// allocatable amount; a request that is not set is the limit, if there is one, else 0.
-pub fn resource(
+pub fn resolve_resource_field_ref(
     selector: &ResourceFieldSelector,
     pod: &Pod,
     own: Option<&Container>,
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn paths() {
         let ips = vec!["10.0.0.9".to_owned()];
-        let get = |path: &str| field(path, &pod(), &node(), Addresses { pod: &ips });
+        let get = |path: &str| resolve_field_ref(path, &pod(), &node(), Addresses { pod: &ips });
         assert_eq!(get("metadata.labels").unwrap(), "a=\"1\"\nb=\"x\\\"y\"");
         assert_eq!(get("metadata.labels['a']").unwrap(), "1");
         assert_eq!(get("metadata.annotations['none']").unwrap(), "");
@@ -191,7 +191,11 @@ mod tests {
         ] {
             let selector: ResourceFieldSelector =
                 serde_json::from_value(json!({"resource": resource_name, "divisor": divisor})).unwrap();
-            assert_eq!(resource(&selector, &pod, Some(own), &node()).unwrap(), expected, "{resource_name}");
+            assert_eq!(
+                resolve_resource_field_ref(&selector, &pod, Some(own), &node()).unwrap(),
+                expected,
+                "{resource_name}"
+            );
         }
     }
 }

@@ -80,7 +80,7 @@ impl ImageRecords {
     }
 
     /// The images to remove, after [`ImageRecords::observe`] with the same `now`.
-    pub fn removal(&self, policy: Policy, disk: Disk, now: Timestamp) -> Removal {
+    pub fn plan_removal(&self, policy: Policy, disk: Disk, now: Timestamp) -> Removal {
         let mut idle: Vec<&ImageRecord> =
             self.0.values().filter(|record| !record.image.pinned && record.last_used != Some(now)).collect();
         idle.sort_by_key(|record| (record.last_used, record.first_seen));
@@ -155,16 +155,16 @@ mod tests {
             (140, &["old", "new"], None),
             (100, &["old", "new"], Some((100, 80))),
         ] {
-            let removal = ledger().removal(policy, disk(available), at(1000));
+            let removal = ledger().plan_removal(policy, disk(available), at(1000));
             assert_eq!(
                 (removal.images, removal.shortfall),
                 (images.iter().map(|i| (*i).into()).collect(), short)
             );
         }
         let off = Policy { high_percent: 100, ..policy };
-        assert_eq!(ledger().removal(off, disk(0), at(1000)), Removal::default());
+        assert_eq!(ledger().plan_removal(off, disk(0), at(1000)), Removal::default());
         assert_eq!(
-            ledger().removal(policy, Disk { capacity: 0, available: 0 }, at(1000)),
+            ledger().plan_removal(policy, Disk { capacity: 0, available: 0 }, at(1000)),
             Removal::default()
         );
     }
@@ -172,6 +172,6 @@ mod tests {
     #[test]
     fn age_alone_may_be_enough() {
         let policy = Policy { max_age_s: 950, ..Policy::default() };
-        assert_eq!(ledger().removal(policy, disk(900), at(1000)).images, ["old"]);
+        assert_eq!(ledger().plan_removal(policy, disk(900), at(1000)).images, ["old"]);
     }
 }

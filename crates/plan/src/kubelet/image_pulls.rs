@@ -88,17 +88,17 @@ impl Pulls {
     }
 
     /// Records the start of an authenticated pull. Like the methods below, returns whether anything changed.
-    pub fn begin(&mut self, image: &str) -> bool {
+    pub fn record_intent(&mut self, image: &str) -> bool {
         self.underway.insert(image.to_owned())
     }
 
     /// Records a failed pull. Concurrent pulls share one marker, which the first to finish removes.
-    pub fn fail(&mut self, image: &str) -> bool {
+    pub fn record_failure(&mut self, image: &str) -> bool {
         self.underway.remove(image)
     }
 
     /// Records a successful pull and its credential; `None` for an anonymous pull.
-    pub fn succeed(&mut self, image: &str, id: &str, proof: Option<HashedCredential>) -> bool {
+    pub fn record_success(&mut self, image: &str, id: &str, proof: Option<HashedCredential>) -> bool {
         let was_underway = self.underway.remove(image);
         let names = self.images.entry(id.to_owned()).or_default();
         let access = names.entry(repository(image).to_owned()).or_insert_with(|| Access::Holders(Vec::new()));
@@ -150,7 +150,7 @@ mod tests {
     fn holders_of_the_login_or_the_secret_may_and_others_pull_again() {
         let mut pulls = Pulls::default();
         assert!(pulls.is_accessible("id", IMAGE, &[]), "nobody needed a login");
-        assert!(pulls.begin(IMAGE) && pulls.succeed(IMAGE, "id", Some(proof("s", "1", "x"))));
+        assert!(pulls.record_intent(IMAGE) && pulls.record_success(IMAGE, "id", Some(proof("s", "1", "x"))));
         for (presented, may) in [
             (None, false),
             (Some(proof("s", "1", "y")), true),
@@ -168,32 +168,35 @@ mod tests {
             "another name of the same repository"
         );
         assert!(!pulls.is_accessible("id", "b.io/app:v1", &same), "another registry has a say of its own");
-        assert!(pulls.succeed(IMAGE, "id", None), "the registry gives it to everybody");
+        assert!(pulls.record_success(IMAGE, "id", None), "the registry gives it to everybody");
         assert!(pulls.is_accessible("id", IMAGE, &[]));
-        assert!(!pulls.succeed(IMAGE, "id", None) && !pulls.succeed(IMAGE, "id", Some(proof("s", "1", "x"))));
+        assert!(
+            !pulls.record_success(IMAGE, "id", None)
+                && !pulls.record_success(IMAGE, "id", Some(proof("s", "1", "x")))
+        );
     }
 
     #[test]
     fn what_anybody_could_pull_stays_everybodys() {
         let mut pulls = Pulls::default();
-        assert!(pulls.succeed(IMAGE, "id", None));
-        assert!(!pulls.succeed(IMAGE, "id", Some(proof("s", "1", "x"))));
+        assert!(pulls.record_success(IMAGE, "id", None));
+        assert!(!pulls.record_success(IMAGE, "id", Some(proof("s", "1", "x"))));
         assert!(pulls.is_accessible("id", IMAGE, &[]) && pulls.is_accessible("id", "b.io/app:v1", &[]));
     }
 
     #[test]
     fn a_pull_that_was_broken_off_proves_nothing() {
         let mut pulls = Pulls::default();
-        assert!(pulls.begin(IMAGE) && !pulls.begin(IMAGE));
+        assert!(pulls.record_intent(IMAGE) && !pulls.record_intent(IMAGE));
         let kept: Pulls = serde_json::from_str(&serde_json::to_string(&pulls).unwrap()).unwrap();
         assert!(!kept.is_accessible("id", IMAGE, &[proof("s", "1", "x")]));
-        assert!(pulls.fail(IMAGE) && pulls.is_accessible("id", IMAGE, &[]));
+        assert!(pulls.record_failure(IMAGE) && pulls.is_accessible("id", IMAGE, &[]));
     }
 
     #[test]
     fn images_that_are_gone_are_forgotten() {
         let mut pulls = Pulls::default();
-        pulls.succeed(IMAGE, "id", Some(proof("s", "1", "x")));
+        pulls.record_success(IMAGE, "id", Some(proof("s", "1", "x")));
         let gone = pulls.ids();
         assert!(pulls.forget(&gone) && !pulls.forget(&gone));
         assert_eq!(pulls, Pulls::default());

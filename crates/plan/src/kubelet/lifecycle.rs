@@ -56,7 +56,7 @@ impl<'a> Cx<'a> {
         let resize = resize::decide(self);
         let mut plan = Plan {
             status: Some(status::running(self, phase, statuses, &resize)),
-            requeue_at: self.deadline(),
+            requeue_at: self.active_deadline(),
             ..Plan::default()
         };
         let mut stops: Vec<Stop> = decisions.iter().filter_map(|d| self.stop_of(d)).collect();
@@ -214,7 +214,7 @@ impl<'a> Cx<'a> {
             kind.of(container).is_some_and(|p| Timing::of(p).initial_delay_s == 0)
         };
         let waiting = decisions.iter().filter_map(|(_, container, decision)| {
-            let record = self.latest(&container.name)?;
+            let record = self.latest_record(&container.name)?;
             let probes = self.view.state.probes.get(&record.id)?;
             let unanswered = (probes.startup.is_some_and(|s| s.verdict.is_none())
                 && quick(container, ProbeKind::Startup))
@@ -229,7 +229,7 @@ impl<'a> Cx<'a> {
 
     fn plan_termination(&self, cause: TerminationCause) -> Plan {
         let mut plan = Plan { status: self.final_status(cause), ..Plan::default() };
-        if let (TerminationCause::Deadline, Some(until)) = (cause, self.deadline()) {
+        if let (TerminationCause::Deadline, Some(until)) = (cause, self.active_deadline()) {
             let event = PlannedEvent {
                 container: String::new(),
                 reason: reason::DEADLINE_EXCEEDED,

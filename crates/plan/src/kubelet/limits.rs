@@ -18,13 +18,13 @@ pub struct Usage {
 
 /// Whether a pod has an emptyDir with a `sizeLimit`.
 #[must_use]
-pub fn has_limits(pod: &Pod) -> bool {
+pub fn has_empty_dir_limit(pod: &Pod) -> bool {
     limits(pod).next().is_some()
 }
 
 /// The eviction message, if a volume exceeds its limit.
 #[must_use]
-pub fn excess(pod: &Pod, usage: &Usage) -> Option<String> {
+pub fn exceeded_message(pod: &Pod, usage: &Usage) -> Option<String> {
     limits(pod).find_map(|(volume, limit, text)| {
         let used = i128::from(*usage.empty_dirs.get(volume)?);
         (used > limit)
@@ -55,9 +55,9 @@ mod tests {
                 .unwrap()
         };
         let usage = Usage { empty_dirs: [("v".to_owned(), 2048)].into() };
-        let told = excess(&pod(json!("1Ki")), &usage);
+        let told = exceeded_message(&pod(json!("1Ki")), &usage);
         assert_eq!(told.as_deref(), Some("Usage of EmptyDir volume \"v\" exceeds the limit \"1Ki\". "));
-        assert_eq!(excess(&pod(json!("2Ki")), &usage), None);
-        assert!(has_limits(&pod(json!("2Ki"))) && !has_limits(&pod(json!(null))));
+        assert_eq!(exceeded_message(&pod(json!("2Ki")), &usage), None);
+        assert!(has_empty_dir_limit(&pod(json!("2Ki"))) && !has_empty_dir_limit(&pod(json!(null))));
     }
 }

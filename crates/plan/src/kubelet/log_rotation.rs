@@ -36,7 +36,7 @@ pub struct Cleanup<'a> {
 
 /// Plans the clean-up of one container's rotated logs. Their names end with the rotation time, so they sort
 /// by age.
-pub fn clean_up<'a>(rotated: &[&'a str], policy: Policy) -> Cleanup<'a> {
+pub fn plan_cleanup<'a>(rotated: &[&'a str], policy: Policy) -> Cleanup<'a> {
     let names: BTreeSet<&str> = rotated.iter().copied().collect();
     let is_useless =
         |name: &str| name.ends_with(UNFINISHED) || names.contains(format!("{name}{COMPRESSED}").as_str());
@@ -60,17 +60,17 @@ mod tests {
     #[test]
     fn the_newest_stay_and_are_compressed() {
         let rotated = ["0.log.20260103-000000", "0.log.20260101-000000.gz", "0.log.20260102-000000.gz"];
-        let cleanup = clean_up(&rotated, policy(4));
+        let cleanup = plan_cleanup(&rotated, policy(4));
         assert_eq!(cleanup.remove, ["0.log.20260101-000000.gz"]);
         assert_eq!(cleanup.compress, ["0.log.20260103-000000"]);
-        assert_eq!(clean_up(&rotated, policy(5)).remove, [""; 0]);
+        assert_eq!(plan_cleanup(&rotated, policy(5)).remove, [""; 0]);
         // Only the current log and the one that it becomes.
-        assert_eq!(clean_up(&rotated, policy(2)).remove.len(), 3);
+        assert_eq!(plan_cleanup(&rotated, policy(2)).remove.len(), 3);
     }
 
     #[test]
     fn what_an_interrupted_compression_left_goes() {
-        let cleanup = clean_up(&["0.log.1", "0.log.1.gz", "0.log.2", "0.log.2.tmp"], policy(5));
+        let cleanup = plan_cleanup(&["0.log.1", "0.log.1.gz", "0.log.2", "0.log.2.tmp"], policy(5));
         assert_eq!((cleanup.remove, cleanup.compress), (vec!["0.log.1", "0.log.2.tmp"], vec!["0.log.2"]));
     }
 }

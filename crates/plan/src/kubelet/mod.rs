@@ -65,5 +65,5 @@ pub use action::{Action, Plan, PlannedEvent, Stop};
 pub use lifecycle::{GRACE_DEFAULT_S, plan};
 pub use view::{
     ApiDelete, ContainerKind, ContainerPhase, ContainerRecord, Eviction, NodeFacts, PodSyncState, PodView,
-    RestartAll, Sandbox, Volumes, containers, ephemeral, field_path, full_name, spec_hash,
+    RestartAll, Sandbox, Volumes, containers, ephemeral_containers, field_path, full_name, spec_hash,
 };

@@ -3,7 +3,7 @@
 //! Counting follows kubelets: a verdict changes after `successThreshold` or
 //! `failureThreshold` equal results in a row; liveness and readiness wait for the startup
 //! probe. One deliberate difference: in the first second of a container's life a refused
-//! connection does not count and is tried again within milliseconds ([`warm_up_ms`]), so
+//! connection does not count and is tried again within milliseconds ([`warm_up_retry_delay_ms`]), so
 //! that a server that listens a moment after it started is Ready at once and not a whole
 //! period later.
 
@@ -92,7 +92,7 @@ impl Timing {
 
 /// The delay before retry number `attempt` (from 0) of a probe whose connection was refused `age_ms` after
 /// the container's start; `None` once warm-up is over.
-pub fn warm_up_ms(attempt: u32, age_ms: i64) -> Option<i64> {
+pub fn warm_up_retry_delay_ms(attempt: u32, age_ms: i64) -> Option<i64> {
     let (first, longest) = WARM_UP_DELAY_MS;
     (age_ms < WARM_UP_MS).then(|| (first << attempt.min(8)).min(longest))
 }
@@ -316,9 +316,9 @@ mod tests {
 
     #[test]
     fn warming_up_is_short_and_quick() {
-        assert_eq!(warm_up_ms(0, 0), Some(4));
-        assert_eq!(warm_up_ms(3, 60), Some(32));
-        assert_eq!(warm_up_ms(30, 999), Some(200));
-        assert_eq!(warm_up_ms(0, 1000), None);
+        assert_eq!(warm_up_retry_delay_ms(0, 0), Some(4));
+        assert_eq!(warm_up_retry_delay_ms(3, 60), Some(32));
+        assert_eq!(warm_up_retry_delay_ms(30, 999), Some(200));
+        assert_eq!(warm_up_retry_delay_ms(0, 1000), None);
     }
 }

@@ -86,7 +86,7 @@ pub(super) fn conditions(cx: &Cx<'_>, resize: &Resize<'_>) -> Vec<PodCondition> 
 }
 
 /// A running container's resources: as last applied, else from its status, else from the spec.
-pub(super) fn applied<'a>(
+pub(super) fn applied_resources<'a>(
     cx: &Cx<'a>,
     record: &ContainerRecord,
     container: &'a Container,
@@ -97,7 +97,7 @@ pub(super) fn applied<'a>(
     }
     let stored = [ContainerKind::Regular, ContainerKind::Sidecar]
         .into_iter()
-        .find_map(|kind| status::stored(cx.view.status, kind, &container.name));
+        .find_map(|kind| status::stored_container_status(cx.view.status, kind, &container.name));
     let is_same =
         |stored: &&ContainerStatus| stored.container_id.as_deref().is_some_and(|id| id.ends_with(&record.id));
     stored.filter(is_same).and_then(|stored| stored.resources.as_ref()).or(own)
@@ -107,8 +107,9 @@ pub(super) fn applied<'a>(
 fn changed<'a>(cx: &Cx<'a>) -> Vec<(&'a ContainerRecord, &'a Container)> {
     let all = containers(cx.spec).filter(|(kind, _)| *kind != ContainerKind::Init);
     let found = all.filter_map(|(_, container)| {
-        let record = cx.latest(&container.name).filter(|record| record.state == ContainerPhase::Running)?;
-        let (actual, desired) = (applied(cx, record, container), container.resources.as_ref());
+        let record =
+            cx.latest_record(&container.name).filter(|record| record.state == ContainerPhase::Running)?;
+        let (actual, desired) = (applied_resources(cx, record, container), container.resources.as_ref());
         let differs = actual != desired && amounts(actual) != amounts(desired);
         (differs || is_pod_level_new(cx)).then_some((record, container))
     });
@@ -134,7 +135,8 @@ fn amounts(resources: Option<&ResourceRequirements>) -> [Option<i128>; 4] {
 }
 
 fn needs_restart(cx: &Cx<'_>, record: &ContainerRecord, container: &Container) -> bool {
-    let (before, after) = (amounts(applied(cx, record, container)), amounts(container.resources.as_ref()));
+    let (before, after) =
+        (amounts(applied_resources(cx, record, container)), amounts(container.resources.as_ref()));
     let changed = |at: usize| before[at] != after[at] || before[at + 2] != after[at + 2];
     let restarts = |name: &str| {
         let mut policies = container.resize_policy.iter().flatten();

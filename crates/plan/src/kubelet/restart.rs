@@ -71,7 +71,7 @@ impl Cx<'_> {
                 _ => false,
             },
         };
-        by_itself || self.latest(&container.name).is_some_and(|record| self.is_outdated(record))
+        by_itself || self.latest_record(&container.name).is_some_and(|record| self.is_outdated(record))
     }
 
     /// Whether a container predates the last restart of all containers.

@@ -104,14 +104,14 @@ impl Stage {
 
     /// Whether a probe succeeds `age` after the container's start.
     #[must_use]
-    pub fn passes(&self, probe: ProbeKind, age: Duration) -> bool {
+    pub fn probe_succeeds(&self, probe: ProbeKind, age: Duration) -> bool {
         self.unhealthy_after.is_none_or(|after| age < after)
             && (probe == ProbeKind::Liveness || self.ready_after.is_none_or(|after| age >= after))
     }
 }
 
 fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
-    coracle_api::time::duration(&String::deserialize(from)?).map(Some).map_err(serde::de::Error::custom)
+    coracle_api::time::parse_duration(&String::deserialize(from)?).map(Some).map_err(serde::de::Error::custom)
 }
 
 #[cfg(test)]

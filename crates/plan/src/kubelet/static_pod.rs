@@ -71,7 +71,7 @@ pub fn is_mirror(pod: &Pod) -> bool {
 
 /// Whether a mirror pod matches this static pod's hash and is not being deleted.
 #[must_use]
-pub fn mirrors(mirror: &Pod, pod: &Pod) -> bool {
+pub fn is_mirror_of(mirror: &Pod, pod: &Pod) -> bool {
     mirror.metadata.deletion_timestamp.is_none() && annotation(mirror, MIRROR) == annotation(pod, HASH)
 }
 
@@ -125,11 +125,11 @@ mod tests {
         assert_eq!(pod.metadata.name.as_deref(), Some("web-n1"));
         assert!(is_static(&pod) && !is_mirror(&pod));
         let mirror = mirror_of(&pod, "n1", "uid-n1");
-        assert!(is_mirror(&mirror) && !is_static(&mirror) && mirrors(&mirror, &pod));
+        assert!(is_mirror(&mirror) && !is_static(&mirror) && is_mirror_of(&mirror, &pod));
         assert_eq!(mirror.metadata.owner_references.as_ref().unwrap()[0].uid, "uid-n1");
         let changed = from_manifest(&manifest("b"), "n1").unwrap();
         assert_ne!(changed.metadata.uid, pod.metadata.uid);
-        assert!(!mirrors(&mirror, &changed));
+        assert!(!is_mirror_of(&mirror, &changed));
     }
 
     #[test]

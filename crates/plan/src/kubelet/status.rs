@@ -130,7 +130,7 @@ pub(super) fn phase(cx: &Cx<'_>, statuses: &Statuses) -> &'static str {
 }
 
 /// The stored status of a container.
-pub(super) fn stored<'a>(
+pub(super) fn stored_container_status<'a>(
     status: &'a PodStatus,
     kind: ContainerKind,
     name: &str,
@@ -159,7 +159,7 @@ pub(super) fn start_time(view: &PodView<'_>) -> Option<Timestamp> {
 }
 
 /// Truncates a time to whole seconds, as the API stores it.
-pub(super) fn time(at: Timestamp) -> Time {
+pub(super) fn to_api_time(at: Timestamp) -> Time {
     Time(Timestamp::from_second(at.as_second()).unwrap_or(at))
 }
 
@@ -197,7 +197,7 @@ fn assemble(cx: &Cx<'_>, phase: &str, statuses: Statuses) -> PodStatus {
         host_ips: Some(host_ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect()),
         pod_ip,
         pod_ips,
-        start_time: start_time(view).map(time),
+        start_time: start_time(view).map(to_api_time),
         init_container_statuses: list(statuses.init),
         container_statuses: list(statuses.regular),
         ephemeral_container_statuses: list(statuses.ephemeral),
@@ -222,8 +222,8 @@ fn container_status(
     container: &Container,
     decision: Option<&Decision<'_>>,
 ) -> ContainerStatus {
-    let known = stored(cx.view.status, kind, &container.name);
-    let latest = cx.latest(&container.name);
+    let known = stored_container_status(cx.view.status, kind, &container.name);
+    let latest = cx.latest_record(&container.name);
     let lost = known.filter(|s| latest.is_none() && has_run(s));
     let (state, last_state) = states(cx, kind, container, decision, known);
     let running = latest.filter(|r| r.state == ContainerPhase::Running);
@@ -233,7 +233,7 @@ fn container_status(
         || !matches!(kind, ContainerKind::Init | ContainerKind::Ephemeral)
             && running.is_some_and(|r| cx.is_ready(container, r));
     let resources = match running {
-        Some(record) => resize::applied(cx, record, container),
+        Some(record) => resize::applied_resources(cx, record, container),
         None => container.resources.as_ref(),
     };
     let resources = resources.filter(|given| given.requests.is_some() || given.limits.is_some()).cloned();
@@ -290,10 +290,10 @@ fn states(
     known: Option<&ContainerStatus>,
 ) -> (ContainerState, Option<ContainerState>) {
     let waiting = || waiting_state(cx, kind, container, decision);
-    match cx.latest(&container.name) {
+    match cx.latest_record(&container.name) {
         Some(record) => {
             let previous = cx
-                .previous(&container.name)
+                .previous_record(&container.name)
                 .map(|r| terminated_state(terminated(cx, r, known)))
                 .or_else(|| carried_over(cx, record, known));
             let failed = cx.view.state.failures.contains_key(&container.name);
@@ -417,7 +417,7 @@ fn mark_terminated(status: &mut ContainerStatus) {
 }
 
 fn running_state(record: &ContainerRecord) -> ContainerState {
-    let started_at = record.started_at.map(time);
+    let started_at = record.started_at.map(to_api_time);
     ContainerState { running: Some(ContainerStateRunning { started_at }), ..ContainerState::default() }
 }
 
@@ -450,8 +450,8 @@ fn terminated(
         exit_code: record.exit_code,
         reason: Some(state_reason.to_owned()),
         message: (!record.message.is_empty()).then(|| record.message.clone()),
-        started_at: record.started_at.map(time),
-        finished_at: record.finished_at.map(time),
+        started_at: record.started_at.map(to_api_time),
+        finished_at: record.finished_at.map(to_api_time),
         ..ContainerStateTerminated::default()
     }
 }

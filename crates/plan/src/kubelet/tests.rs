@@ -66,7 +66,7 @@ impl World {
             allocatable_memory: 1 << 30,
             ..Default::default()
         };
-        let ephemeral = ephemeral(self.pod.spec.as_ref().unwrap());
+        let ephemeral = ephemeral_containers(self.pod.spec.as_ref().unwrap());
         plan(&PodView {
             pod: &self.pod,
             ephemeral: &ephemeral,
@@ -157,7 +157,7 @@ impl World {
 
     fn container(&self, name: &str) -> Container {
         let spec = self.pod.spec.as_ref().unwrap();
-        let ephemeral = ephemeral(spec);
+        let ephemeral = ephemeral_containers(spec);
         containers(spec).map(|(_, c)| c).chain(&ephemeral).find(|c| c.name == name).unwrap().clone()
     }
 
@@ -291,7 +291,7 @@ impl World {
         if !self.failing.contains(&step) {
             return Ok(());
         }
-        self.memory.start_failed(container, why, "no such thing".to_owned(), self.now);
+        self.memory.record_start_failure(container, why, "no such thing".to_owned(), self.now);
         Err(step)
     }
 
@@ -328,7 +328,7 @@ impl World {
         if !probes.is_empty() {
             self.memory.probes.insert(record.id.clone(), probes);
         }
-        self.memory.started(name, previous, self.now);
+        self.memory.record_start(name, previous, self.now);
     }
 }
 

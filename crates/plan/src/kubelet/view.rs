@@ -16,7 +16,7 @@ use crate::scheduler::resources::Resources;
 pub struct PodView<'a> {
     /// The pod as last seen.
     pub pod: &'a Pod,
-    /// Its ephemeral containers, as [`ephemeral`] gives them.
+    /// Its ephemeral containers, as [`ephemeral_containers`] gives them.
     pub ephemeral: &'a [Container],
     /// The requests of the node's other pods; only needed if [`super::resize::is_requested`].
     pub others: &'a Resources,
@@ -205,13 +205,19 @@ pub enum ApiDelete {
 
 impl PodSyncState {
     /// Records that `container` failed to start.
-    pub fn start_failed(&mut self, container: &str, reason: &'static str, message: String, now: Timestamp) {
+    pub fn record_start_failure(
+        &mut self,
+        container: &str,
+        reason: &'static str,
+        message: String,
+        now: Timestamp,
+    ) {
         let failure = Failure::after(self.failures.get(container), policy_for(reason), reason, message, now);
         self.failures.insert(container.to_owned(), failure);
     }
 
     /// Records that `container` started; `previous_end` is when its predecessor exited.
-    pub fn started(&mut self, container: &str, previous_end: Option<Timestamp>, now: Timestamp) {
+    pub fn record_start(&mut self, container: &str, previous_end: Option<Timestamp>, now: Timestamp) {
         self.failures.remove(container);
         if let Some(finished) = previous_end {
             let state = CrashLoop::restarted(self.crashes.get(container), finished, now);
@@ -248,7 +254,7 @@ pub fn containers(spec: &PodSpec) -> impl Iterator<Item = (ContainerKind, &Conta
 }
 
 /// The ephemeral containers of a pod as containers: they have the same fields.
-pub fn ephemeral(spec: &PodSpec) -> Vec<Container> {
+pub fn ephemeral_containers(spec: &PodSpec) -> Vec<Container> {
     let all = spec.ephemeral_containers.iter().flatten();
     all.filter_map(|one| crate::object::from_value(&serde_json::to_value(one).ok()?).ok()).collect()
 }

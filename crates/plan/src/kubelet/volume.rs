@@ -146,7 +146,7 @@ pub fn payload(
 
 /// Whether `path` is relative and names something strictly inside the directory that it is
 /// relative to.
-pub fn is_inside(path: &str) -> bool {
+pub fn is_local_path(path: &str) -> bool {
     !path.is_empty()
         && !path.starts_with('/')
         && !path.contains('\0')
@@ -253,8 +253,10 @@ fn add_downward(
 ) -> Result<(), VolumeError> {
     for item in items.into_iter().flatten() {
         let text = match (&item.field_ref, &item.resource_field_ref) {
-            (Some(selector), _) => field::field(&selector.field_path, pod, node, Addresses::default())?,
-            (None, Some(selector)) => field::resource(selector, pod, None, node)?,
+            (Some(selector), _) => {
+                field::resolve_field_ref(&selector.field_path, pod, node, Addresses::default())?
+            }
+            (None, Some(selector)) => field::resolve_resource_field_ref(selector, pod, None, node)?,
             (None, None) => continue,
         };
         put(out, &item.path, text.into_bytes(), item.mode, mode)?;
@@ -269,7 +271,7 @@ fn put(
     own_mode: Option<i32>,
     default_mode: Option<i32>,
 ) -> Result<(), VolumeError> {
-    if !is_inside(path) {
+    if !is_local_path(path) {
         return Err(VolumeError::Path(path.to_owned()));
     }
     let mode = own_mode.or(default_mode).unwrap_or(MODE_DEFAULT);
@@ -417,7 +419,7 @@ mod tests {
             ("a/../b", false),
             (".", false),
         ] {
-            assert_eq!(is_inside(path), inside, "{path:?}");
+            assert_eq!(is_local_path(path), inside, "{path:?}");
         }
     }
 }

@@ -171,16 +171,16 @@ fn grants_are_worded_as_by_the_real_server() {
 #[test]
 fn missing_roles_are_told() {
     let mut index = Index::new();
-    assert_eq!(index.missing_roles("ann", &[], Some("a")), "");
+    assert_eq!(index.missing_roles_message("ann", &[], Some("a")), "");
     index.set_binding(Some("a"), "b", &[user("ann")], &role_ref("Role", "r"));
     let role = "role.rbac.authorization.k8s.io \"r\" not found";
-    assert_eq!(index.missing_roles("ann", &[], Some("a")), role);
-    assert_eq!(index.missing_roles("ann", &[], None), "");
+    assert_eq!(index.missing_roles_message("ann", &[], Some("a")), role);
+    assert_eq!(index.missing_roles_message("ann", &[], None), "");
     index.set_binding(None, "c", &[user("ann")], &role_ref("ClusterRole", "s"));
     let both = format!("[clusterrole.rbac.authorization.k8s.io \"s\" not found, {role}]");
-    assert_eq!(index.missing_roles("ann", &[], Some("a")), both);
+    assert_eq!(index.missing_roles_message("ann", &[], Some("a")), both);
     index.set_role(None, "s", Vec::new());
-    assert_eq!(index.missing_roles("ann", &[], Some("a")), role);
+    assert_eq!(index.missing_roles_message("ann", &[], Some("a")), role);
 }
 
 #[test]
@@ -229,11 +229,11 @@ fn rights_that_one_lacks_cannot_be_handed_out() {
         (&[&all], json!({"verbs":["get"],"nonResourceURLs":["/metrics"]}), 1),
     ];
     for (owned, wanted, missing) in table {
-        assert_eq!(uncovered(owned, &[rule(wanted.clone())]).len(), *missing, "{wanted}");
+        assert_eq!(uncovered_rules(owned, &[rule(wanted.clone())]).len(), *missing, "{wanted}");
     }
     let many: Vec<String> = (0..100).map(|number| format!("x{number}")).collect();
     let huge = [rule(json!({"verbs": many, "apiGroups": many, "resources": many}))];
-    assert_eq!((uncovered(&[&own], &huge).len(), uncovered(&[&all], &huge).len()), (1, 0));
+    assert_eq!((uncovered_rules(&[&own], &huge).len(), uncovered_rules(&[&all], &huge).len()), (1, 0));
 }
 
 #[test]

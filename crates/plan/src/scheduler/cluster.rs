@@ -219,7 +219,7 @@ impl Cluster {
     }
 
     /// The binding of an assumed pod failed. A pod that the API has confirmed stays.
-    pub fn forget(&mut self, uid: &Uid) -> bool {
+    pub fn forget_assumed(&mut self, uid: &Uid) -> bool {
         let assumed = self.pods.get(uid).is_some_and(|placed| placed.state != State::Confirmed);
         if assumed {
             self.remove_pod(uid);
@@ -362,7 +362,7 @@ mod tests {
             assert_eq!(cpu(cluster, "a"), 1000);
         };
         assume(&mut cluster);
-        assert!(cluster.forget(&uid));
+        assert!(cluster.forget_assumed(&uid));
         assert_eq!(cpu(&cluster, "a"), 0);
 
         assume(&mut cluster);
@@ -377,7 +377,7 @@ mod tests {
         cluster.binding_written(&uid, at(5));
         cluster.set_pod(pod.clone().node("a").info());
         assert_eq!(cluster.next_deadline(), None);
-        assert!(!cluster.forget(&uid), "confirmed");
+        assert!(!cluster.forget_assumed(&uid), "confirmed");
         assert_eq!(cpu(&cluster, "a"), 1000);
     }
 

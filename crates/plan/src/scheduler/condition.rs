@@ -17,7 +17,7 @@ pub const GATED_MESSAGE: &str = "Scheduling is blocked due to non-empty scheduli
 
 /// A strategic merge patch that sets `PodScheduled` to `False` with this reason and message; `None` if it
 /// already is.
-pub fn not_scheduled(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Option<Value> {
+pub fn not_scheduled_patch(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Option<Value> {
     let existing = current(pod);
     let is_current = existing.is_some_and(|existing| {
         existing.status == "False"
@@ -37,7 +37,7 @@ pub fn not_scheduled(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> 
         "reason": reason,
         "message": message,
         "lastProbeTime": null,
-        "lastTransitionTime": coracle_api::time::seconds(since.map_or(now, |since| since.0)),
+        "lastTransitionTime": coracle_api::time::format_seconds(since.map_or(now, |since| since.0)),
     });
     if let Some(generation) = pod.metadata.generation {
         condition["observedGeneration"] = json!(generation);
@@ -59,14 +59,14 @@ mod tests {
         let first = Timestamp::from_second(100).unwrap();
         let later = Timestamp::from_second(200).unwrap();
         let mut pod = MakePod::new("p").obj();
-        let patch = not_scheduled(&pod, UNSCHEDULABLE, "why", first).unwrap();
+        let patch = not_scheduled_patch(&pod, UNSCHEDULABLE, "why", first).unwrap();
         let condition = &patch["status"]["conditions"][0];
         assert_eq!(condition["lastTransitionTime"], "1970-01-01T00:01:40Z");
         let condition: PodCondition = serde_json::from_value(condition.clone()).unwrap();
         pod.status.get_or_insert_default().conditions = Some(vec![condition]);
 
-        assert_eq!(not_scheduled(&pod, UNSCHEDULABLE, "why", later), None);
-        let patch = not_scheduled(&pod, UNSCHEDULABLE, "another why", later).unwrap();
+        assert_eq!(not_scheduled_patch(&pod, UNSCHEDULABLE, "why", later), None);
+        let patch = not_scheduled_patch(&pod, UNSCHEDULABLE, "another why", later).unwrap();
         let condition = &patch["status"]["conditions"][0];
         assert_eq!(condition["lastTransitionTime"], "1970-01-01T00:01:40Z");
         assert_eq!(condition["message"], "another why");

@@ -264,7 +264,7 @@ impl Framework {
 
     /// Whether an event may help any pod at all.
     pub fn is_interested(&self, event: &ClusterEvent<'_>) -> bool {
-        self.interest.contains(event.kind())
+        self.interest.intersects(event.kind())
     }
 
     /// Whether an event may help a pod that these plugins rejected. Always true if none did, which means that
@@ -273,13 +273,13 @@ impl Framework {
         rejected_by.is_empty()
             || self.plugins.iter().any(|plugin| {
                 rejected_by.contains(&plugin.name())
-                    && plugin.interest().contains(event.kind())
+                    && plugin.interest().intersects(event.kind())
                     && plugin.hint(pod, event)
             })
     }
 
     /// The `PreBind` and `Bind` actions for a pod, in order.
-    pub fn binding(&self, state: &CycleState, pod: &PodInfo, node: &str) -> Vec<Action> {
+    pub fn binding_actions(&self, state: &CycleState, pod: &PodInfo, node: &str) -> Vec<Action> {
         let before = self.points.pre_bind.iter().flat_map(|plugin| plugin.pre_bind(state, pod, node));
         let bind = self.points.bind.iter().find_map(|plugin| plugin.bind(pod, node));
         before.chain(bind).collect()
@@ -336,7 +336,7 @@ impl EventMask {
     pub const STORAGE: Self = Self(64);
 
     /// Whether the sets have a kind in common.
-    pub const fn contains(self, other: Self) -> bool {
+    pub const fn intersects(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }
 }

@@ -90,7 +90,7 @@ impl NodeInfo {
     }
 
     /// The sum of its pods' requests with defaults applied, for scoring.
-    pub fn usage(&self) -> &Resources {
+    pub fn non_zero_requested(&self) -> &Resources {
         &self.usage
     }
 

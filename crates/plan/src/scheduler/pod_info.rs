@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Affinity, Container, Pod, PodAffinityTerm, PodSpec, Toleration};
 
-use super::resources::{Resources, pod_requests, pod_usage};
+use super::resources::{Resources, pod_non_zero_requests, pod_requests};
 
 /// Identifies a pod by uid, so that a recreated pod of the same name is distinct.
 pub type Uid = Arc<str>;
@@ -54,7 +54,7 @@ impl PodInfo {
             uid: uid(&pod),
             priority: spec.priority.unwrap_or(0),
             requests: pod_requests(spec),
-            usage: pod_usage(spec),
+            usage: pod_non_zero_requests(spec),
             host_ports: host_ports(spec),
             pod,
         }

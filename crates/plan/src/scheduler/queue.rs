@@ -149,7 +149,7 @@ impl Queue {
     }
 
     /// Moves an in-flight pod to the unschedulable set, with the plugins that rejected it.
-    pub fn unschedulable(&mut self, uid: &str, rejected_by: Vec<&'static str>, now: Duration) {
+    pub fn mark_unschedulable(&mut self, uid: &str, rejected_by: Vec<&'static str>, now: Duration) {
         let Some((uid, entry)) = self.in_flight(uid) else { return };
         entry.rejected_by = rejected_by;
         let state = QueueState::Unschedulable(now, self.next_serial());
@@ -314,7 +314,7 @@ mod tests {
         }
 
         fn fail(&mut self, name: &str, plugin: &'static str, at: u64) {
-            self.queue.unschedulable(&format!("default/{name}"), vec![plugin], seconds(at));
+            self.queue.mark_unschedulable(&format!("default/{name}"), vec![plugin], seconds(at));
         }
 
         fn event(&mut self, event: &ClusterEvent<'_>, at: u64) -> usize {
@@ -437,7 +437,7 @@ mod tests {
         let mut bench = Bench::new();
         bench.put(MakePod::new("p"), 0);
         bench.pop(0).unwrap();
-        bench.queue.unschedulable("default/p", Vec::new(), seconds(0));
+        bench.queue.mark_unschedulable("default/p", Vec::new(), seconds(0));
         assert_eq!(bench.event(&ClusterEvent::NodeAdded(&MakeNode::new("a").info()), 5), 1);
         assert_eq!(bench.pop(5).as_deref(), Some("p"));
     }

@@ -96,7 +96,7 @@ pub fn pod_requests(spec: &PodSpec) -> Resources {
 }
 
 /// A pod's requests for scoring, with defaults for containers that request no CPU or memory.
-pub fn pod_usage(spec: &PodSpec) -> Resources {
+pub fn pod_non_zero_requests(spec: &PodSpec) -> Resources {
     total(spec, &|container: &Container| {
         let mut usage = container_requests(container);
         let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
@@ -188,8 +188,8 @@ mod tests {
         let pod = MakePod::new("p").req(&[]).req(&[("cpu", "1")]).obj();
         let spec = pod.spec.as_ref().unwrap();
         assert_eq!(pod_requests(spec).milli_cpu, 1000);
-        assert_eq!(pod_usage(spec).milli_cpu, 1100);
-        assert_eq!(pod_usage(spec).memory, 2 * MEMORY_BYTES_DEFAULT);
+        assert_eq!(pod_non_zero_requests(spec).milli_cpu, 1100);
+        assert_eq!(pod_non_zero_requests(spec).memory, 2 * MEMORY_BYTES_DEFAULT);
     }
 
     #[test]

@@ -281,7 +281,7 @@ impl fmt::Display for FitError {
                     *reasons.entry(reason).or_default() += 1;
                 }
                 if !reasons.is_empty() {
-                    write!(f, " {}.", histogram(&reasons))?;
+                    write!(f, " {}.", format_reason_counts(&reasons))?;
                 }
             }
         }
@@ -293,7 +293,7 @@ impl fmt::Display for FitError {
 }
 
 /// `1 Insufficient cpu, 2 Too many pods`, sorted as text.
-pub(super) fn histogram(reasons: &BTreeMap<&str, usize>) -> String {
+pub(super) fn format_reason_counts(reasons: &BTreeMap<&str, usize>) -> String {
     let mut lines: Vec<String> = reasons.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
     lines.sort_unstable();
     lines.join(", ")

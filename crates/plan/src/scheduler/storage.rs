@@ -49,7 +49,7 @@ impl Storage {
 
     /// Bytes reserved by local-path volumes, by node.
     #[must_use]
-    pub fn local_bytes(&self) -> HashMap<String, i128> {
+    pub fn local_path_bytes_by_node(&self) -> HashMap<String, i128> {
         let mut sums: HashMap<String, i128> = HashMap::new();
         for volume in self.volumes.values() {
             if let Some(node) = local_path::node_of(volume) {

@@ -66,7 +66,7 @@ pub fn requested_bytes(claim: &PersistentVolumeClaim) -> i128 {
 
 /// The claim's `status.capacity`, in bytes.
 #[must_use]
-pub fn status_bytes(claim: &PersistentVolumeClaim) -> i128 {
+pub fn status_capacity_bytes(claim: &PersistentVolumeClaim) -> i128 {
     bytes(claim.status.as_ref().and_then(|status| status.capacity.as_ref()?.get("storage")))
 }
 
@@ -78,7 +78,7 @@ pub fn capacity_bytes(volume: &PersistentVolume) -> i128 {
 
 /// `Filesystem` or `Block`.
 #[must_use]
-pub fn mode(mode: Option<&str>) -> &str {
+pub fn volume_mode(mode: Option<&str>) -> &str {
     mode.unwrap_or("Filesystem")
 }
 

@@ -3,7 +3,9 @@
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 
 use super::BOUND_BY_CONTROLLER;
-use super::claim::{capacity_bytes, class_of, class_of_volume, mode, reference, refers_to, requested_bytes};
+use super::claim::{
+    capacity_bytes, class_of, class_of_volume, reference, refers_to, requested_bytes, volume_mode,
+};
 use crate::node_selector::matches_any;
 use crate::object;
 
@@ -37,7 +39,7 @@ pub fn check(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result
         return Err(Mismatch::Class);
     }
     let modes = (have.and_then(|s| s.volume_mode.as_deref()), want.and_then(|s| s.volume_mode.as_deref()));
-    if mode(modes.0) != mode(modes.1) {
+    if volume_mode(modes.0) != volume_mode(modes.1) {
         return Err(Mismatch::VolumeMode);
     }
     let offered = have.and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();

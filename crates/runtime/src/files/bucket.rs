@@ -125,7 +125,7 @@ impl super::ContainerFs {
             return Some(Ok(Bucket(Directory::Tree(Arc::clone(&volume.0), true), None)));
         }
         name.starts_with('/').then(|| {
-            let base = self.base();
+            let base = self.root_directory();
             match resolve(&base, name.trim_matches('/'), true) {
                 Ok(found) => match (found.node, found.entry) {
                     (Some(FileNode::Directory(directory)), _) => Ok(Bucket(directory, found.credentials)),

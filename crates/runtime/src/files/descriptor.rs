@@ -95,7 +95,7 @@ async fn blocking<T: Send + 'static>(operation: impl FnOnce() -> Result<T> + Sen
 impl preopens::Host for Files<'_> {
     fn get_directories(&mut self) -> wasmtime::Result<Vec<(Resource<Descriptor>, String)>> {
         let Some(root) = self.root else { return Ok(Vec::new()) };
-        let description = FileDescription::Directory(root.base());
+        let description = FileDescription::Directory(root.root_directory());
         let permit = self.acquire_permit()?;
         Ok(vec![(
             retag_owned(&self.table.push(DescriptorEntry { description, _permit: permit })?),
@@ -385,7 +385,7 @@ fn follows(flags: PathFlags) -> bool {
 }
 
 fn hash(identity: FileId) -> MetadataHashValue {
-    let (lower, upper) = operations::hash(identity);
+    let (lower, upper) = operations::guest_file_id(identity);
     MetadataHashValue { lower, upper }
 }
 

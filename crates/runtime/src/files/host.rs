@@ -187,7 +187,7 @@ impl Directory {
     }
 
     /// A read-only mount of this directory, or of the `file` in it. Submounts are preserved.
-    pub(super) fn read_only(&self, file: Option<String>) -> Arc<Mount> {
+    pub(super) fn read_only_mount(&self, file: Option<String>) -> Arc<Mount> {
         let mount = Mount::new(Source::Opened(Arc::clone(&self.fd), file), false, self.mount.group);
         mount.submounts.write().clone_from(&self.mount.submounts.read());
         mount
@@ -386,8 +386,8 @@ impl File {
     }
 
     /// A read-only mount of this file.
-    pub(super) fn read_only(&self) -> Arc<Mount> {
-        self.parent.read_only(Some(self.name.clone()))
+    pub(super) fn read_only_mount(&self) -> Arc<Mount> {
+        self.parent.read_only_mount(Some(self.name.clone()))
     }
 
     pub(super) fn stat(&self) -> DescriptorStat {

@@ -58,7 +58,7 @@ use host::{Mount, Source};
 pub(crate) use host_device::{HostDevice, OpenDevice};
 use node::{Directory, FileNode};
 pub(crate) use node::{NewTimes, OpenFile, Result as FileResult};
-pub(crate) use operations::{DirStream, FileDescription, hash};
+pub(crate) use operations::{DirStream, FileDescription, guest_file_id};
 pub(crate) use path::{BaseDirectory, PATH_BYTES_MAX};
 use path::{create_dir_all, is_within, resolve};
 pub(crate) use permissions::{Credentials, Permissions};
@@ -176,8 +176,10 @@ impl ContainerFs {
         let has_own_proc = mounts.iter().any(|mount| is_within(&mount.target, proc::PATH));
         if !has_own_proc {
             let directory = proc::directory(Arc::clone(&table), layout.sysctls);
-            let directory =
-                directory.masked(proc::PATH, layout.restrictions.masks(|mask| is_within(mask, proc::PATH)));
+            let directory = directory.masked(
+                proc::PATH,
+                layout.restrictions.masked_paths_matching(|mask| is_within(mask, proc::PATH)),
+            );
             mount(&root, proc::PATH, MountSource::Generated(directory), false, None)
                 .map_err(|code| MountFailed { target: proc::PATH.to_owned(), code })?;
             table.add(proc::PATH.to_owned(), "proc", false);
@@ -204,7 +206,7 @@ impl ContainerFs {
             writable,
             writable_host_dirs,
             mounts: table,
-            masks: layout.restrictions.masks(|mask| !is_within(mask, proc::PATH)),
+            masks: layout.restrictions.masked_paths_matching(|mask| !is_within(mask, proc::PATH)),
             open_permits,
             credentials,
             volumes,
@@ -213,7 +215,7 @@ impl ContainerFs {
     }
 
     /// The directory `/`, with the guest's credentials.
-    pub(crate) fn base(&self) -> BaseDirectory {
+    pub(crate) fn root_directory(&self) -> BaseDirectory {
         match &self.0.top {
             Some(top) => {
                 let directory = Directory::Tree(Arc::clone(top), self.0.writable);
@@ -268,7 +270,7 @@ impl ContainerFs {
     /// If the file cannot be read or is larger than `bytes_max`.
     pub(crate) fn read(&self, path: &str, bytes_max: u64) -> io::Result<Vec<u8>> {
         let read = || -> node::Result<Vec<u8>> {
-            let found = resolve(&self.base(), path.trim_start_matches('/'), true)?;
+            let found = resolve(&self.root_directory(), path.trim_start_matches('/'), true)?;
             let FileNode::File(file) = found.node()? else { return Err(types::ErrorCode::IsDirectory) };
             read_all(&file, bytes_max)
         };

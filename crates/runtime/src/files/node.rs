@@ -351,7 +351,7 @@ impl OpenFile {
     pub(crate) fn try_read(&self, buffer: &mut [u8], offset: u64) -> Option<usize> {
         match self {
             Self::Tree(file) => file.try_read(buffer, offset),
-            Self::Host(file) => super::system::read_now(file, buffer, offset),
+            Self::Host(file) => super::system::read_nowait(file, buffer, offset),
             Self::Device(device) => device.read(buffer).ok(),
             Self::HostDevice(_) => None,
         }

@@ -23,7 +23,7 @@ const ATTEMPTS_MAX: usize = 8;
 static FILE_ID_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// A file's id as guests see it: two hashes, either of which can serve as an inode number.
-pub(crate) fn hash(identity: FileId) -> (u64, u64) {
+pub(crate) fn guest_file_id(identity: FileId) -> (u64, u64) {
     (FILE_ID_HASHER.hash_one(identity), FILE_ID_HASHER.hash_one((identity, 0)))
 }
 

@@ -40,7 +40,7 @@ impl Restrictions<'_> {
     }
 
     /// Returns the masked paths that match `predicate`.
-    pub(super) fn masks(self, predicate: impl Fn(&str) -> bool) -> Vec<String> {
+    pub(super) fn masked_paths_matching(self, predicate: impl Fn(&str) -> bool) -> Vec<String> {
         let masks = self.masked.iter().map(|mask| mask.trim_end_matches('/'));
         masks.filter(|mask| !mask.is_empty() && predicate(mask)).map(str::to_owned).collect()
     }
@@ -78,9 +78,9 @@ fn read_only(node: FileNode) -> Option<Arc<Mount>> {
         FileNode::Directory(Directory::Tree(root, _)) => {
             Some(Mount::new(Source::Tree { root, _image: None }, false, None))
         }
-        FileNode::Directory(Directory::Host(directory)) => Some(directory.read_only(None)),
+        FileNode::Directory(Directory::Host(directory)) => Some(directory.read_only_mount(None)),
         FileNode::File(File::Tree(file, _)) => Some(Mount::new(Source::Text(file), false, None)),
-        FileNode::File(File::Host(file)) => Some(file.read_only()),
+        FileNode::File(File::Host(file)) => Some(file.read_only_mount()),
         FileNode::File(File::Device(_) | File::HostDevice(_)) | FileNode::Link(_) => None,
     }
 }

@@ -1,6 +1,6 @@
 //! File system calls that differ between Linux and macOS.
 
-pub(super) use self::calls::{STEP, append_once, open_without_links, read_now, set_mode};
+pub(super) use self::calls::{STEP, append_once, open_without_links, read_nowait, set_mode};
 
 #[cfg(target_os = "linux")]
 mod calls {
@@ -29,7 +29,7 @@ mod calls {
     }
 
     /// Reads from the page cache. Returns `None` if the read would block or `RWF_NOWAIT` is unsupported.
-    pub fn read_now(file: &File, buffer: &mut [u8], at: u64) -> Option<usize> {
+    pub fn read_nowait(file: &File, buffer: &mut [u8], at: u64) -> Option<usize> {
         rustix::io::preadv2(file, &mut [IoSliceMut::new(buffer)], at, ReadWriteFlags::NOWAIT).ok()
     }
 
@@ -63,7 +63,7 @@ mod calls {
     }
 
     /// macOS has no equivalent of `RWF_NOWAIT`.
-    pub fn read_now(_: &File, _: &mut [u8], _: u64) -> Option<usize> {
+    pub fn read_nowait(_: &File, _: &mut [u8], _: u64) -> Option<usize> {
         None
     }
 

@@ -52,7 +52,7 @@ struct Guest(BaseDirectory, Option<ContainerFs>);
 
 impl Guest {
     fn of(root: &ContainerFs) -> Self {
-        Self(root.base(), Some(root.clone()))
+        Self(root.root_directory(), Some(root.clone()))
     }
 
     fn at(&self, path: &str) -> Self {

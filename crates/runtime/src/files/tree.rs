@@ -653,7 +653,7 @@ impl OpenFile {
                 drop(inner);
                 self.read(buffer, offset).ok()
             }
-            Content::Stored { open, .. } => super::system::read_now(open.as_ref()?, buffer, offset),
+            Content::Stored { open, .. } => super::system::read_nowait(open.as_ref()?, buffer, offset),
         }
     }
 

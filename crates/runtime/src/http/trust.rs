@@ -88,7 +88,7 @@ fn text(bytes: Vec<u8>) -> io::Result<String> {
 }
 
 fn bundle_config(bundle: String) -> io::Result<Arc<ClientConfig>> {
-    with_alpn(coracle_pki::tls::client_as(None, &bundle))
+    with_alpn(coracle_pki::tls::rotating_client(None, &bundle))
 }
 
 async fn node_config(cluster_ca: String) -> io::Result<Arc<ClientConfig>> {

@@ -151,7 +151,7 @@ impl Container {
     }
 
     /// Moves from `Created` to `Starting`. Returns `false` in any other phase.
-    pub(super) fn claim_start(&self) -> bool {
+    pub(super) fn try_mark_starting(&self) -> bool {
         self.phase.send_if_modified(|phase| {
             let created = *phase == Phase::Created;
             if created {
@@ -256,13 +256,16 @@ mod tests {
     #[test]
     fn a_removal_and_a_start_exclude_each_other() {
         let container = Container::from_record(ContainerRecord::default(), None, Arc::default());
-        assert!(container.claim_start());
-        assert!(!container.claim_start() && !container.mark_removing(), "about to run: to be stopped first");
+        assert!(container.try_mark_starting());
+        assert!(
+            !container.try_mark_starting() && !container.mark_removing(),
+            "about to run: to be stopped first"
+        );
         container.phase.send_replace(Phase::Running { started_at: 1 });
         assert!(!container.mark_removing());
         // The start failed or was cancelled.
         container.phase.send_replace(Phase::Created);
         assert!(container.mark_removing() && container.mark_removing());
-        assert!(!container.claim_start(), "no guest may begin that nobody could find");
+        assert!(!container.try_mark_starting(), "no guest may begin that nobody could find");
     }
 }

@@ -76,7 +76,7 @@ impl Node {
     /// component accepts connections.
     pub(crate) async fn start_container(self: &Arc<Self>, id: &str) -> Result<(), NodeError> {
         let container = self.container(id)?;
-        if !container.claim_start() {
+        if !container.try_mark_starting() {
             let state = container.state().as_str_name();
             return Err(NodeError::WrongState(format!("container {} is {state}", container.id)));
         }

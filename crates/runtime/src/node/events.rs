@@ -28,7 +28,7 @@ impl Events {
     }
 
     /// Returns a guard; while it is held, create and start events are sent too.
-    pub(crate) fn request_all(&self) -> Arc<()> {
+    pub(crate) fn enable_start_events(&self) -> Arc<()> {
         Arc::clone(&self.all_events)
     }
 

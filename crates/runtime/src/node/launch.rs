@@ -13,7 +13,7 @@ use crate::dns;
 use crate::files::{ContainerFs, Layout, Restrictions};
 use crate::identity::Identity;
 use crate::image::{self, ResolvedConfig};
-use crate::mounts::{MountResolver, ephemeral_bytes};
+use crate::mounts::{MountResolver, ephemeral_limit_bytes};
 use crate::program::{Program, ProgramError, ProgramSource};
 use crate::spec::{GuestSpec, SpecError, refuse_host_access};
 
@@ -66,7 +66,7 @@ impl Node {
         source: ProgramSource,
         sandbox: &Sandbox,
     ) -> Result<Arc<Program>, NodeError> {
-        let compilation = self.host.program(&self.images, source.clone());
+        let compilation = self.host.get_or_load_program(&self.images, source.clone());
         let (started_at, compilation) = sandbox.retain_compilation(&source, compilation);
         let Ok(result) = tokio::time::timeout_at(started_at + COMPILE_WAIT_MAX, compilation).await else {
             return Err(NodeError::Compiling(image.to_owned()));
@@ -110,7 +110,7 @@ impl Node {
         let layout = Layout {
             image: image.root.clone(),
             upper_dir: &upper_dir,
-            bytes_max: ephemeral_bytes(config)?,
+            bytes_max: ephemeral_limit_bytes(config)?,
             writable,
             directories: &[&config.working_dir],
             mounts,

@@ -119,7 +119,7 @@ impl Descriptors {
         if let Some(root) = guest.root()
             && let Some(permit) = root.open_file_permit()
         {
-            let base = root.base();
+            let base = root.root_directory();
             let root = Directory { base, preopened_as: Some("/"), listing: None, _permit: permit };
             all.push(Descriptor::Directory(root));
         }

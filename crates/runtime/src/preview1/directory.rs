@@ -8,7 +8,7 @@ use super::abi::{Errno, Filetype, dirent};
 use super::descriptors::Descriptor;
 use super::io::blocking;
 use super::{Call, Result};
-use crate::files::{BaseDirectory, DirStream, hash};
+use crate::files::{BaseDirectory, DirStream, guest_file_id};
 
 /// `preopentype` of a directory.
 const PREOPENED_DIRECTORY: u32 = 0;
@@ -57,7 +57,7 @@ struct Entry {
 
 impl Listing {
     fn new(base: &BaseDirectory) -> crate::files::FileResult<Self> {
-        let inode = hash(base.identity()?).0;
+        let inode = guest_file_id(base.identity()?).0;
         let entry = |name: &str| Entry { name: name.to_owned(), kind: Filetype::Directory, inode };
         let fetched = [entry("."), entry("..")].into();
         Ok(Self { names: base.list()?, fetched, first: 0, is_exhausted: false })
@@ -73,7 +73,7 @@ impl Listing {
             self.is_exhausted = names.is_empty();
             // An entry may have been deleted meanwhile.
             let entry = |(name, kind): (String, DescriptorType)| {
-                let inode = base.identity_of(&name).map_or(0, |identity| hash(identity).0);
+                let inode = base.identity_of(&name).map_or(0, |identity| guest_file_id(identity).0);
                 Entry { name, kind: kind.into(), inode }
             };
             self.fetched.extend(names.into_iter().map(entry));

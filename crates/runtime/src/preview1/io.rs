@@ -11,7 +11,7 @@ use super::abi::{Errno, Fdstat, Filetype, Version, fdflags, filestat, rights};
 use super::descriptors::{Descriptor, File};
 use super::paths::new_times;
 use super::{Call, Failure, Result};
-use crate::files::{self, FileDescription, OpenDevice, hash};
+use crate::files::{self, FileDescription, OpenDevice, guest_file_id};
 
 /// Maximum bytes per read or write, which bounds buffering. Guests continue after a short count.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -364,7 +364,7 @@ pub(super) async fn fd_filestat_get(call: &mut Call<'_>, fd: u32, stat: u32) -> 
         Descriptor::Directory(_) | Descriptor::File(_) => {
             let opened = call.descriptors().description(fd)?;
             let (data, identity) = blocking(move || Ok((opened.stat()?, opened.identity()?))).await?;
-            let bytes = filestat(version, Some(&data), data.type_.into(), hash(identity).0);
+            let bytes = filestat(version, Some(&data), data.type_.into(), guest_file_id(identity).0);
             return call.memory.write(stat, &bytes);
         }
     };

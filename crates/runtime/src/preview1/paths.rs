@@ -9,7 +9,7 @@ use super::abi::{Errno, fdflags, filestat, rights};
 use super::descriptors::Descriptor;
 use super::io::blocking;
 use super::{Call, Failure, Result};
-use crate::files::{BaseDirectory, FileDescription, NewTimes, PATH_BYTES_MAX, hash};
+use crate::files::{BaseDirectory, FileDescription, NewTimes, PATH_BYTES_MAX, guest_file_id};
 
 /// `lookupflags`: a link at the end of a path is followed.
 const SYMLINK_FOLLOW: u32 = 1;
@@ -30,7 +30,7 @@ fn base_and_path(call: &mut Call<'_>, fd: u32, ptr: u32, length: u32) -> Result<
     Ok((base(call, fd)?, call.memory.read_string(ptr, length, PATH_BYTES_MAX)?))
 }
 
-pub(super) fn follows(flags: u32) -> Result<bool> {
+pub(super) fn follows_symlinks(flags: u32) -> Result<bool> {
     if flags > SYMLINK_FOLLOW { Err(Errno::Inval.into()) } else { Ok(flags == SYMLINK_FOLLOW) }
 }
 
@@ -63,9 +63,9 @@ pub(super) async fn path_filestat_get(
     length: u32,
     stat: u32,
 ) -> Result<()> {
-    let ((base, path), follow) = (base_and_path(call, fd, ptr, length)?, follows(flags)?);
+    let ((base, path), follow) = (base_and_path(call, fd, ptr, length)?, follows_symlinks(flags)?);
     let (data, identity) = blocking(move || base.stat_at(&path, follow)).await?;
-    let bytes = filestat(call.version, Some(&data), data.type_.into(), hash(identity).0);
+    let bytes = filestat(call.version, Some(&data), data.type_.into(), guest_file_id(identity).0);
     call.memory.write(stat, &bytes)
 }
 
@@ -80,7 +80,7 @@ pub(super) async fn path_filestat_set_times(
     fstflags: u32,
 ) -> Result<()> {
     let times = new_times(accessed, modified, fstflags)?;
-    let ((base, path), follow) = (base_and_path(call, fd, ptr, length)?, follows(flags)?);
+    let ((base, path), follow) = (base_and_path(call, fd, ptr, length)?, follows_symlinks(flags)?);
     blocking(move || base.set_times_at(&path, follow, times)).await
 }
 
@@ -96,7 +96,7 @@ pub(super) async fn path_link(
 ) -> Result<()> {
     let (from, old) = base_and_path(call, old_fd, old, old_length)?;
     let (to, new) = base_and_path(call, new_fd, new, new_length)?;
-    if follows(flags)? {
+    if follows_symlinks(flags)? {
         return Err(Errno::Inval.into());
     }
     blocking(move || from.link(&old, &to, &new)).await
@@ -114,7 +114,7 @@ pub(super) async fn path_open(
     flags: u32,
     opened: u32,
 ) -> Result<()> {
-    let (path, follow) = (call.memory.read_string(ptr, length, PATH_BYTES_MAX)?, follows(lookup)?);
+    let (path, follow) = (call.memory.read_string(ptr, length, PATH_BYTES_MAX)?, follows_symlinks(lookup)?);
     let flags = u16::try_from(flags).ok().filter(|flags| flags & !fdflags::ALL == 0).ok_or(Errno::Inval)?;
     if oflags >= 1 << OFLAGS.len() {
         return Err(Errno::Inval.into());

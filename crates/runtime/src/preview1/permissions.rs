@@ -9,7 +9,7 @@
 //! All numbers have 32 bits.
 
 use super::abi::Errno;
-use super::paths::follows;
+use super::paths::follows_symlinks;
 use super::{Call, Result};
 use crate::files::{Credentials, PATH_BYTES_MAX, Permissions};
 use crate::permissions::{SETTABLE_MODE_BITS, with_path};
@@ -30,7 +30,7 @@ pub(super) async fn path_permissions_get(
     lookup: u32,
     permissions: u32,
 ) -> Result<()> {
-    let (path, follow) = (call.memory.read_string(path, length, PATH_BYTES_MAX)?, follows(lookup)?);
+    let (path, follow) = (call.memory.read_string(path, length, PATH_BYTES_MAX)?, follows_symlinks(lookup)?);
     let operation = move |base: &crate::files::BaseDirectory, path: &str, credentials: &Credentials| {
         base.permissions(path, follow, credentials)
     };

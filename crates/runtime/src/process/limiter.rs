@@ -28,7 +28,7 @@ impl MemoryLimiter {
     }
 
     /// Whether the instance was refused memory.
-    pub(crate) fn denied(&self) -> bool {
+    pub(crate) fn was_denied_memory(&self) -> bool {
         self.denied
     }
 
@@ -134,7 +134,7 @@ mod tests {
         assert!(first.memory_growing(0, 60, None).unwrap());
         assert!(!first.others_hold_memory());
         assert!(!second.memory_growing(0, 60, None).unwrap());
-        assert!(second.denied() && !first.denied());
+        assert!(second.was_denied_memory() && !first.was_denied_memory());
         assert!(second.others_hold_memory());
         drop(first);
         assert!(second.memory_growing(0, 60, None).unwrap());

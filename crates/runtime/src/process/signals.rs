@@ -26,7 +26,7 @@ pub(crate) struct Signals {
 
 impl Signals {
     /// Registers a handler: from now on `terminate` only notifies the guest.
-    pub(crate) fn handle_termination(&self) -> CancellationToken {
+    pub(crate) fn register_termination_handler(&self) -> CancellationToken {
         self.has_handler.store(true, Ordering::Release);
         self.terminate.clone()
     }
@@ -61,7 +61,7 @@ impl Signals {
     }
 
     /// Waits for a fatal signal and returns the resulting exit status.
-    pub(crate) async fn received(&self) -> Exit {
+    pub(crate) async fn wait_for_fatal(&self) -> Exit {
         let code = tokio::select! {
             biased;
             () = self.kill.cancelled() => KILLED,

@@ -6,7 +6,7 @@ use coracle_cri::runtime::v1 as cri;
 
 use crate::node::{Container, Sandbox};
 
-pub(super) fn sandbox(filter: Option<&cri::PodSandboxFilter>, sandbox: &Sandbox) -> bool {
+pub(super) fn matches_sandbox(filter: Option<&cri::PodSandboxFilter>, sandbox: &Sandbox) -> bool {
     filter.is_none_or(|filter| {
         matches_id(&filter.id, &sandbox.id)
             && filter.state.as_ref().is_none_or(|requested| requested.state() == sandbox.state())
@@ -14,7 +14,7 @@ pub(super) fn sandbox(filter: Option<&cri::PodSandboxFilter>, sandbox: &Sandbox)
     })
 }
 
-pub(super) fn container(filter: Option<&cri::ContainerFilter>, container: &Container) -> bool {
+pub(super) fn matches_container(filter: Option<&cri::ContainerFilter>, container: &Container) -> bool {
     filter.is_none_or(|filter| {
         matches_id(&filter.id, &container.id)
             && matches_id(&filter.pod_sandbox_id, &container.sandbox_id)
@@ -23,7 +23,10 @@ pub(super) fn container(filter: Option<&cri::ContainerFilter>, container: &Conta
     })
 }
 
-pub(super) fn container_stats(filter: Option<&cri::ContainerStatsFilter>, container: &Container) -> bool {
+pub(super) fn matches_container_stats(
+    filter: Option<&cri::ContainerStatsFilter>,
+    container: &Container,
+) -> bool {
     filter.is_none_or(|filter| {
         matches_id(&filter.id, &container.id)
             && matches_id(&filter.pod_sandbox_id, &container.sandbox_id)
@@ -31,7 +34,7 @@ pub(super) fn container_stats(filter: Option<&cri::ContainerStatsFilter>, contai
     })
 }
 
-pub(super) fn sandbox_stats(filter: Option<&cri::PodSandboxStatsFilter>, sandbox: &Sandbox) -> bool {
+pub(super) fn matches_sandbox_stats(filter: Option<&cri::PodSandboxStatsFilter>, sandbox: &Sandbox) -> bool {
     filter.is_none_or(|filter| {
         matches_id(&filter.id, &sandbox.id) && matches_labels(&filter.label_selector, &sandbox.config.labels)
     })

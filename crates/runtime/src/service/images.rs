@@ -123,13 +123,13 @@ impl Cri {
     fn precompile(&self, image: &ImageInfo, sandbox: Option<&cri::PodSandboxConfig>) {
         let Ok(image) = self.node.images.image(image) else { return };
         let command = image.run.entrypoint.first().or(image.run.cmd.first()).cloned().unwrap_or_default();
-        let program = image.program(&command, coracle_images::PATH_DEFAULT, &image.run.working_dir);
+        let program = image.resolve_command(&command, coracle_images::PATH_DEFAULT, &image.run.working_dir);
         let Ok(source) = program.map(|module| ProgramSource::new(module.digest, &command)) else { return };
         // Kubelets pull the same image for pod after pod.
         if self.node.host.has_program(&source) {
             return;
         }
-        let program = self.node.host.program(&self.node.images, source.clone());
+        let program = self.node.host.get_or_load_program(&self.node.images, source.clone());
         match sandbox.and_then(|config| self.node.sandbox_of(config)) {
             Some(sandbox) => drop(sandbox.retain_compilation(&source, program)),
             // Errors are reported when a container is created.

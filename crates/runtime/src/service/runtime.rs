@@ -29,24 +29,24 @@ type Reply<T> = Result<Response<T>, Status>;
 impl Cri {
     fn sandboxes(&self, filter: Option<&cri::PodSandboxFilter>) -> Vec<cri::PodSandbox> {
         let all = self.node.sandboxes();
-        all.iter().filter(|s| filter::sandbox(filter, s)).map(|s| s.summary()).collect()
+        all.iter().filter(|s| filter::matches_sandbox(filter, s)).map(|s| s.summary()).collect()
     }
 
     fn containers(&self, filter: Option<&cri::ContainerFilter>) -> Vec<cri::Container> {
         let all = self.node.containers();
-        all.iter().filter(|c| filter::container(filter, c)).map(|c| c.summary()).collect()
+        all.iter().filter(|c| filter::matches_container(filter, c)).map(|c| c.summary()).collect()
     }
 
     fn container_stats(&self, filter: Option<&cri::ContainerStatsFilter>) -> Vec<cri::ContainerStats> {
         let all = self.node.containers();
         let running = all.iter().filter(|c| c.is_running());
-        running.filter(|c| filter::container_stats(filter, c)).map(|c| stats::container(c)).collect()
+        running.filter(|c| filter::matches_container_stats(filter, c)).map(|c| stats::container(c)).collect()
     }
 
     fn sandbox_stats(&self, filter: Option<&cri::PodSandboxStatsFilter>) -> Vec<cri::PodSandboxStats> {
         let all = self.node.sandboxes();
         let ready = all.iter().filter(|s| s.is_ready());
-        ready.filter(|s| filter::sandbox_stats(filter, s)).map(|s| stats::sandbox(s)).collect()
+        ready.filter(|s| filter::matches_sandbox_stats(filter, s)).map(|s| stats::sandbox(s)).collect()
     }
 
     fn metrics(&self) -> Vec<cri::PodSandboxMetrics> {
@@ -375,7 +375,7 @@ impl RuntimeService for Cri {
         request: Request<cri::GetEventsRequest>,
     ) -> Reply<ResponseStream<cri::ContainerEventResponse>> {
         let terminations_only = request.metadata().contains_key(TERMINATION_EVENTS_ONLY);
-        let all_events = (!terminations_only).then(|| self.node.events.request_all());
+        let all_events = (!terminations_only).then(|| self.node.events.enable_start_events());
         let events = BroadcastStream::new(self.node.events.subscribe()).map(move |event| {
             // Held until the stream ends.
             let _all_events = &all_events;

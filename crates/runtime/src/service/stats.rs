@@ -79,8 +79,8 @@ fn network(containers: &[Arc<Container>]) -> cri::NetworkUsage {
     };
     let interface = cri::NetworkInterfaceUsage {
         name: "eth0".to_owned(),
-        rx_bytes: value(Traffic::received),
-        tx_bytes: value(Traffic::sent),
+        rx_bytes: value(Traffic::received_bytes),
+        tx_bytes: value(Traffic::sent_bytes),
         ..Default::default()
     };
     cri::NetworkUsage { timestamp: now_ns(), default_interface: Some(interface), interfaces: Vec::new() }
@@ -184,8 +184,8 @@ fn container_metrics(sandbox: &Sandbox, container: &Container) -> cri::Container
         row(MEMORY, cri::MetricType::Gauge, account.memory_bytes()),
         row(MEMORY_PEAK, cri::MetricType::Gauge, account.memory_peak_bytes()),
         row(FS_USAGE, cri::MetricType::Gauge, written),
-        row(RECEIVED, cri::MetricType::Counter, account.traffic().received()),
-        row(SENT, cri::MetricType::Counter, account.traffic().sent()),
+        row(RECEIVED, cri::MetricType::Counter, account.traffic().received_bytes()),
+        row(SENT, cri::MetricType::Counter, account.traffic().sent_bytes()),
         row(INSTANCES, cri::MetricType::Gauge, account.instances()),
     ];
     let requests = account.requests();

@@ -48,7 +48,7 @@ impl Cri {
             tty: request.tty,
         };
         let session = Session::Exec { workload: Arc::downgrade(&workload), command, requested };
-        Ok(self.streaming.url(session).await?)
+        Ok(self.streaming.issue_url(session).await?)
     }
 
     pub(super) async fn attach_url(&self, request: cri::AttachRequest) -> Result<String, NodeError> {
@@ -62,7 +62,7 @@ impl Cri {
         };
         let stdin_once = container.config.stdin_once;
         let session = Session::Attach { workload: Arc::downgrade(&workload), stdin_once, requested };
-        Ok(self.streaming.url(session).await?)
+        Ok(self.streaming.issue_url(session).await?)
     }
 
     pub(super) async fn port_forward_url(
@@ -75,6 +75,6 @@ impl Cri {
         let ports = request.port.iter().map(|port| u16::try_from(*port).ok().filter(|port| *port > 0));
         let ports = ports.collect::<Option<Vec<u16>>>();
         let ports = ports.ok_or_else(|| NodeError::WrongState("a port is not between 1 and 65535".into()))?;
-        Ok(self.streaming.url(Session::PortForward { net, ports }).await?)
+        Ok(self.streaming.issue_url(Session::PortForward { net, ports }).await?)
     }
 }

@@ -78,7 +78,8 @@ struct Redirect {
 impl Redirect {
     async fn open(self, root: ContainerFs, flags: DescriptorFlags) -> Result<(OpenFile, u64), ErrorCode> {
         let Self { path, offset } = self;
-        let open = move || root.base().open(path.trim_start_matches('/'), true, OpenFlags::empty(), flags);
+        let open =
+            move || root.root_directory().open(path.trim_start_matches('/'), true, OpenFlags::empty(), flags);
         match spawn_blocking(open).await {
             Ok(FileDescription::File { file, .. }) if file.standard_stream().is_none() => Ok((file, offset)),
             _ => Err(ErrorCode::NoFile),

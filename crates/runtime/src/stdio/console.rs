@@ -38,8 +38,8 @@ pub(crate) struct Attachment {
 
 impl Drop for Attachment {
     fn drop(&mut self) {
-        self.stdout.close();
-        self.stderr.close();
+        self.stdout.close_read();
+        self.stderr.close_read();
     }
 }
 
@@ -65,8 +65,8 @@ impl Pipes {
     }
 
     fn close(&self) {
-        self.stdout.close();
-        self.stderr.close();
+        self.stdout.close_read();
+        self.stderr.close_read();
     }
 }
 
@@ -146,13 +146,13 @@ impl Console {
 
     /// Flushes the log and ends all streams after the process has exited.
     pub(crate) fn finish(&self) {
-        self.log.finish();
+        self.log.flush_partial_lines();
         if let Some(stdin) = &self.stdin {
-            stdin.close();
+            stdin.close_read();
         }
         for client in self.clients.lock().take().into_iter().flatten() {
-            client.pipes.stdout.finish();
-            client.pipes.stderr.finish();
+            client.pipes.stdout.close_write();
+            client.pipes.stderr.close_write();
         }
     }
 }

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 /// Bytes that a pipe takes before writers must wait. One write may go beyond it.
 pub(crate) const PIPE_BYTES: usize = 64 << 10;
 
-/// A shared handle to a pipe. Dropping it closes nothing: writers call [`Pipe::finish`] and readers
-/// [`Pipe::close`].
+/// A shared handle to a pipe. Dropping it closes nothing: writers call [`Pipe::close_write`] and readers
+/// [`Pipe::close_read`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Pipe(Arc<Mutex<State>>);
 
@@ -96,14 +96,14 @@ impl Pipe {
     }
 
     /// Closes the write side. Readers get EOF after the buffered data.
-    pub(crate) fn finish(&self) {
+    pub(crate) fn close_write(&self) {
         let mut state = self.0.lock();
         state.finished = true;
         state.wake();
     }
 
     /// Closes the read side and discards buffered data.
-    pub(crate) fn close(&self) {
+    pub(crate) fn close_read(&self) {
         let mut state = self.0.lock();
         (state.closed, state.bytes) = (true, 0);
         state.chunks.clear();
@@ -185,13 +185,13 @@ impl PipeWriter {
 
 impl Drop for ReadEnd {
     fn drop(&mut self) {
-        self.0.close();
+        self.0.close_read();
     }
 }
 
 impl Drop for WriteEnd {
     fn drop(&mut self) {
-        self.0.finish();
+        self.0.close_write();
     }
 }
 
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(pipe.take(9), Some(Bytes::new()), "nothing yet");
         pipe.send("hello".into()).await.unwrap();
         pipe.push(" you".into());
-        pipe.finish();
+        pipe.close_write();
         assert_eq!(pipe.send("!".into()).await, Err(Closed));
         let mut all = Vec::new();
         while let Some(bytes) = pipe.recv(3).await {
@@ -252,7 +252,7 @@ mod tests {
         assert!(tokio::time::timeout(Duration::from_millis(20), pipe.send("b".into())).await.is_err());
         assert_eq!(pipe.recv(PIPE_BYTES).await.map(|bytes| bytes.len()), Some(PIPE_BYTES));
         assert_eq!(writer.await.unwrap(), (Ok(()), Ok(())));
-        pipe.close();
+        pipe.close_read();
         assert_eq!((pipe.send("c".into()).await, pipe.recv(1).await), (Err(Closed), None));
     }
 }

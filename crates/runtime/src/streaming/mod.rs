@@ -86,7 +86,7 @@ impl StreamingServer {
     ///
     /// # Errors
     /// [`StreamingError`].
-    pub(crate) async fn url(&self, session: Session) -> Result<String, StreamingError> {
+    pub(crate) async fn issue_url(&self, session: Session) -> Result<String, StreamingError> {
         let address = self.inner.address.get_or_try_init(|| self.listen()).await?;
         let secret = hex::encode(rand::random::<[u8; 32]>());
         let mut tickets = self.inner.tickets.lock();

@@ -116,7 +116,7 @@ async fn forward(net: &PodNet, port: u16, input: &Pipe, data: &Output, error: &O
                 }
                 data.finish("").await;
                 // The pod's side has closed; discard further input.
-                input.close();
+                input.close_read();
             };
             tokio::join!(sending, receiving);
             String::new()

@@ -196,7 +196,7 @@ async fn execute(
     let input = async {
         copy_input(client, stdin.as_ref(), requested.tty, &signals).await;
         if let Some(stdin) = &stdin {
-            stdin.finish();
+            stdin.close_write();
         }
     };
     // With a TTY, stdout and stderr are one pipe, read as stdout.
@@ -223,7 +223,7 @@ async fn attach(
         let is_eof = copy_input(client, console.stdin(), console.tty(), workload.signals()).await;
         // With `stdin_once`, stdin closes with this client. Otherwise it stays open and the client detaches.
         match console.stdin() {
-            Some(stdin) if stdin_once && client.stdin.is_some() => stdin.finish(),
+            Some(stdin) if stdin_once && client.stdin.is_some() => stdin.close_write(),
             Some(_) if is_eof => return,
             _ => {}
         }
@@ -248,7 +248,7 @@ struct StdinOnceGuard(Pipe);
 
 impl Drop for StdinOnceGuard {
     fn drop(&mut self) {
-        self.0.finish();
+        self.0.close_write();
     }
 }
 
@@ -299,7 +299,7 @@ async fn copy_output(program: &Pipe, client: Option<&Output>, tty: bool) {
         let Some(client) = client else { continue };
         let bytes = if tty { process_output(&bytes).into() } else { bytes };
         if client.send(bytes).await.is_err() {
-            program.close();
+            program.close_read();
         }
     }
 }

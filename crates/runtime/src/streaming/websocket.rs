@@ -67,7 +67,7 @@ async fn read<T: AsyncRead + AsyncWrite + Unpin>(
         match decode_message(&message, base64) {
             Some((CLOSE_CHANNEL, channel)) if !base64 => {
                 if let Some(input) = channel.first().and_then(|channel| inputs.get(channel)) {
-                    input.finish();
+                    input.close_write();
                 }
             }
             Some((channel, content)) => {
@@ -78,7 +78,7 @@ async fn read<T: AsyncRead + AsyncWrite + Unpin>(
             None => tracing::debug!("a message of no channel is passed over"),
         }
     };
-    inputs.values().for_each(Pipe::finish);
+    inputs.values().for_each(Pipe::close_write);
     outcome
 }
 

@@ -110,7 +110,7 @@ impl Workload {
             config: Arc::new(spec.env.iter().cloned().collect()),
             spec,
             files,
-            net: net.counted(traffic),
+            net: net.with_traffic_counter(traffic),
             console: Arc::new(console),
             processes: ProcessTable::new(Arc::clone(&process)),
             process,
@@ -256,7 +256,7 @@ impl Workload {
                 let main = self.main_invocation(&stdio);
                 tokio::select! {
                     biased;
-                    exit = signals.received() => exit,
+                    exit = signals.wait_for_fatal() => exit,
                     exit = Box::pin(self.run_command(&main, sockets)) => exit,
                 }
             }
@@ -283,7 +283,7 @@ impl Workload {
         let result = command.run(&mut store, sockets).await;
         let exit = Exit::from_result(result);
         let account = self.account();
-        let was_denied = exit.code != 0 && store.data().memory().denied();
+        let was_denied = exit.code != 0 && store.data().memory_limiter().was_denied_memory();
         if was_denied {
             account.count_oom_kill();
         }

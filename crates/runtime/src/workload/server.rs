@@ -283,7 +283,7 @@ impl Inner {
             None => self.instantiate().await?,
         };
         let store = &mut instance.store;
-        store.data_mut().begin();
+        store.data_mut().mark_call_started();
         let result = async {
             let request = store.data_mut().http().new_incoming_request(Scheme::Http, request)?;
             let out = store.data_mut().http().new_response_outparam(sender)?;
@@ -291,9 +291,11 @@ impl Inner {
         }
         .await;
         result.map_err(|error| classify_failure(store, &error))?;
-        store.data_mut().finish();
+        store.data_mut().mark_call_returned();
         // Do not reuse an instance that hit the memory limit: its state may be inconsistent.
-        if !store.data().memory().denied() && self.idle.put(instance, self.settings.requests_per_instance) {
+        if !store.data().memory_limiter().was_denied_memory()
+            && self.idle.put(instance, self.settings.requests_per_instance)
+        {
             let server = Arc::clone(self);
             tokio::spawn(self.kill.clone().run_until_cancelled_owned(async move {
                 while server.idle.expire() {
@@ -309,8 +311,8 @@ impl Inner {
         match self.component.instantiate_async(&mut store).await {
             Ok(proxy) => Ok(Instance::new(store, proxy)),
             Err(error) => {
-                let memory = store.data().memory();
-                if memory.denied() && !memory.others_hold_memory() {
+                let memory = store.data().memory_limiter();
+                if memory.was_denied_memory() && !memory.others_hold_memory() {
                     self.out_of_memory.cancel();
                 }
                 Err(classify_failure(&store, &error))
@@ -320,7 +322,11 @@ impl Inner {
 }
 
 fn classify_failure(store: &Store<Guest>, error: &wasmtime::Error) -> (Failure, String) {
-    let kind = if store.data().memory().denied() { Failure::OutOfMemory } else { Failure::Trapped };
+    let kind = if store.data().memory_limiter().was_denied_memory() {
+        Failure::OutOfMemory
+    } else {
+        Failure::Trapped
+    };
     (kind, crate::exit::describe(error))
 }
 

@@ -262,7 +262,7 @@ impl Embedded {
         proposal: &Proposal,
         deadline: Instant,
     ) -> Result<CallResponse, LeaderError> {
-        let level = proposal.command().level();
+        let level = proposal.command().required_level();
         if level > LEVEL_MIN && level > self.command_level() {
             return Err(Error::NotCapable.into());
         }

@@ -232,7 +232,7 @@ impl Embedded {
         }
         if id == self.settings.node_id {
             // Transfer leadership first; the retry makes the new leader remove this member.
-            let to = self.successor().ok_or(Error::NotEnoughStarted)?;
+            let to = self.best_transferee().ok_or(Error::NotEnoughStarted)?;
             self.transfer_leadership(to).await?;
             return Err(LeaderError::Elsewhere);
         }
@@ -261,7 +261,7 @@ impl Embedded {
     }
 
     /// The best leadership transferee: the healthy voter whose log is most up to date.
-    pub(super) fn successor(&self) -> Option<u64> {
+    pub(super) fn best_transferee(&self) -> Option<u64> {
         let healthy = self.healthy_members();
         let metrics = self.metrics.borrow_watched();
         let matched = metrics.replication.as_ref()?;

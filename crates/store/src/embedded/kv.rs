@@ -56,9 +56,9 @@ impl Embedded {
         }
         let (watcher, stream) = Watcher::new(request, limits);
         if start > 0 && start <= meta.revision {
-            self.spawn(leader_tasks::catch_up(self.store.clone(), watcher, start));
+            self.spawn(leader_tasks::catch_up_watcher(self.store.clone(), watcher, start));
         } else if let Some(behind) = self.store.hub().register(watcher, start, meta.revision) {
-            self.spawn(leader_tasks::catch_up(self.store.clone(), behind, start));
+            self.spawn(leader_tasks::catch_up_watcher(self.store.clone(), behind, start));
         }
         Ok(stream)
     }

@@ -30,8 +30,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Purges the log whenever the state file catches up: openraft purges up to its latest snapshot, and the
 /// state file is the snapshot. With peers, some entries are retained, up to a size limit.
-pub(crate) async fn purge(raft: RaftHandle, store: Arc<Store>, log: Log) {
-    let mut durable = store.durable();
+pub(crate) async fn purge_log_loop(raft: RaftHandle, store: Arc<Store>, log: Log) {
+    let mut durable = store.watch_flushed_log_id();
     while durable.changed().await.is_ok() {
         let mut purged = raft.trigger().snapshot().await;
         let file = durable.borrow_and_update().map_or(0, |id| id.index);
@@ -46,7 +46,7 @@ pub(crate) async fn purge(raft: RaftHandle, store: Arc<Store>, log: Log) {
 }
 
 /// Periodically flushes the memtable and retries failed disk writes, in inline mode.
-pub(crate) async fn flush(store: Arc<Store>, log: Log) {
+pub(crate) async fn flush_loop(store: Arc<Store>, log: Log) {
     let mut next = Instant::now() + FLUSH_INTERVAL;
     loop {
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -62,7 +62,7 @@ pub(crate) async fn flush(store: Arc<Store>, log: Log) {
 }
 
 /// Replays history to a watcher until it has caught up, then registers it with the hub.
-pub(crate) async fn catch_up(store: Arc<Store>, mut watcher: Watcher, mut from: i64) {
+pub(crate) async fn catch_up_watcher(store: Arc<Store>, mut watcher: Watcher, mut from: i64) {
     loop {
         let history = match store.history(&watcher.range, from, watcher.prev_kv) {
             Ok(history) => history,

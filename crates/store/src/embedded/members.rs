@@ -84,7 +84,10 @@ impl Embedded {
     pub fn cluster_id(&self) -> u64 {
         let metrics = self.metrics.borrow_watched();
         let known = metrics.membership_config.membership().nodes().map(|(_, member)| member.cluster).max();
-        known.filter(|id| *id != 0).or_else(|| self.peers.as_ref().map(|peers| peers.cluster())).unwrap_or(0)
+        known
+            .filter(|id| *id != 0)
+            .or_else(|| self.peers.as_ref().map(|peers| peers.cluster_id()))
+            .unwrap_or(0)
     }
 
     /// The current leader's id, if this member knows of one.
@@ -119,7 +122,7 @@ impl Embedded {
         let metrics = self.metrics.borrow_watched();
         let voters = metrics.membership_config.membership().voter_ids();
         // Assume the minimum level for a voter that has not reported one.
-        voters.map(|id| peers.level(id).unwrap_or(1)).min().unwrap_or(1)
+        voters.map(|id| peers.command_level(id).unwrap_or(1)).min().unwrap_or(1)
     }
 
     /// Whether this member is the leader, has applied an entry of its own term, and is the only member, so
@@ -136,7 +139,7 @@ impl Embedded {
 
     /// Subscribes to this member's progress. Updated only if peers are configured.
     #[must_use]
-    pub fn progress(&self) -> watch::Receiver<Progress> {
+    pub fn watch_member_progress(&self) -> watch::Receiver<Progress> {
         self.progress.subscribe()
     }
 
@@ -239,9 +242,9 @@ impl Embedded {
             if let Some(cluster) = membership.nodes().map(|(_, member)| member.cluster).max()
                 && cluster != 0
             {
-                peers.set_cluster(cluster);
+                peers.set_cluster_id(cluster);
             }
-            if *peers.removed().borrow() {
+            if *peers.watch_removed().borrow() {
                 role = Role::Removed;
             }
         }
@@ -275,7 +278,7 @@ fn member_infos(membership: &Membership) -> Vec<MemberInfo> {
 pub(super) async fn track_leadership(node: Weak<Embedded>) {
     let Some(first) = node.upgrade() else { return };
     let (mut metrics, mut removed) =
-        (first.raft.metrics(), first.peers.as_ref().map(|peers| peers.removed()));
+        (first.raft.metrics(), first.peers.as_ref().map(|peers| peers.watch_removed()));
     drop(first);
     let mut leading = None;
     loop {
@@ -314,7 +317,7 @@ async fn changed(removed: &mut Option<watch::Receiver<bool>>) {
 }
 
 /// Publishes this member's name and addresses, retrying until the membership matches them.
-pub(super) async fn publish(node: Weak<Embedded>, change: MembershipChange) {
+pub(super) async fn publish_member_attributes(node: Weak<Embedded>, change: MembershipChange) {
     let MembershipChange::Publish { id, ref name, ref peer_address, ref client_urls } = change else {
         return;
     };
@@ -342,7 +345,7 @@ pub(super) fn spawn_tasks(node: &Arc<Embedded>, member: Member) {
     }
     let Member { name, peer_address, client_urls, .. } = member;
     let id = node.settings.node_id;
-    node.spawn(publish(
+    node.spawn(publish_member_attributes(
         Arc::downgrade(node),
         MembershipChange::Publish { id, name, peer_address, client_urls },
     ));

@@ -189,10 +189,10 @@ impl Embedded {
         let (raft, store) = (self.raft.clone(), self.store.clone());
         self.spawn(async move { store.hub().end_all(&raft_stopped(&raft).await, None) });
         self.spawn(self.proposal_waker.clone().run());
-        self.spawn(leader_tasks::purge(self.raft.clone(), self.store.clone(), self.log.clone()));
+        self.spawn(leader_tasks::purge_log_loop(self.raft.clone(), self.store.clone(), self.log.clone()));
         self.spawn(LeaderTasks::new(&self.raft, &self.store, &self.lessor, &self.clock).run());
         if self.settings.inline && !self.settings.ephemeral {
-            self.spawn(leader_tasks::flush(self.store.clone(), self.log.clone()));
+            self.spawn(leader_tasks::flush_loop(self.store.clone(), self.log.clone()));
         }
     }
 
@@ -245,7 +245,7 @@ impl Embedded {
     /// writes.
     async fn step_down(&self) {
         let is_leader = self.leader() == Some(self.settings.node_id);
-        if let Some(to) = self.successor().filter(|_| is_leader) {
+        if let Some(to) = self.best_transferee().filter(|_| is_leader) {
             // The other members may be stopping too, leaving no quorum.
             match timeout(TRANSFER_TIMEOUT, self.transfer_leadership(to)).await {
                 Ok(Ok(())) => {}
@@ -371,7 +371,7 @@ fn raft_config(peers: Option<&PeerConfig>) -> Result<Config, OpenError> {
         // A restarted leader starts a new term, whose first entry commits the whole log. The persisted commit
         // index may cover only part of it.
         enable_leader_restore: Some(false),
-        // The state file decides when the log may be purged (see `leader_tasks::purge`).
+        // The state file decides when the log may be purged (see `leader_tasks::purge_log_loop`).
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: if peers.is_some() { LOG_ENTRIES_KEPT } else { 0 },
         // The log reader limits the payload's size; see `raft::log`.

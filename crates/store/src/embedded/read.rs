@@ -91,7 +91,7 @@ impl Embedded {
 
     /// Waits until this member stops serving and returns the cause: [`Error::Closed`] after a shutdown,
     /// otherwise the storage error. Reopening the store may help.
-    pub async fn failed(&self) -> Error {
+    pub async fn wait_until_stopped(&self) -> Error {
         raft_stopped(&self.raft).await
     }
 

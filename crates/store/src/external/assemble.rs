@@ -34,7 +34,7 @@ impl Assembler {
     }
 
     /// Records that etcd created the watch at `revision`.
-    pub(super) fn created(&mut self, revision: i64) {
+    pub(super) fn on_created(&mut self, revision: i64) {
         if self.next_revision == 0 {
             self.next_revision = revision + 1;
         }
@@ -70,7 +70,7 @@ impl Assembler {
     }
 
     /// Handles a progress notification. Returns `false` if it is ignored as stale or premature.
-    pub(super) fn progress(&mut self, revision: i64) -> bool {
+    pub(super) fn on_progress(&mut self, revision: i64) -> bool {
         let is_valid =
             self.pending.is_empty() && self.next_revision > 0 && revision + 1 >= self.next_revision;
         if is_valid {
@@ -131,7 +131,7 @@ mod tests {
         let mut assembler = Assembler::new(5);
         assert_eq!(take(&mut assembler, &[(5, "a"), (6, "a"), (6, "b")], false), [(5, 1)]);
         assert_eq!(take(&mut assembler, &[(6, "c"), (7, "a")], false), [(6, 3)]);
-        assert!(!assembler.progress(9), "a revision is under way");
+        assert!(!assembler.on_progress(9), "a revision is under way");
         assert_eq!(take(&mut assembler, &[(7, "b")], true), [(7, 2)]);
         assert_eq!(assembler.resume(), 8);
     }
@@ -139,22 +139,22 @@ mod tests {
     #[test]
     fn a_broken_connection_repeats_and_loses_nothing() {
         let mut assembler = Assembler::new(0);
-        assembler.created(10);
+        assembler.on_created(10);
         assert_eq!(assembler.resume(), 11, "from now on was decided once");
         assert_eq!(take(&mut assembler, &[(11, "a"), (12, "a")], false), [(11, 1)]);
         assert_eq!(assembler.resume(), 12, "half a revision does not count");
-        assembler.created(20);
+        assembler.on_created(20);
         assert_eq!(take(&mut assembler, &[(11, "a"), (12, "a"), (12, "b")], true), [(12, 2)]);
-        assert!(assembler.progress(20) && assembler.progress(20) && !assembler.progress(19));
+        assert!(assembler.on_progress(20) && assembler.on_progress(20) && !assembler.on_progress(19));
         assert_eq!(assembler.resume(), 21);
     }
 
     #[test]
     fn the_future_is_waited_for() {
         let mut assembler = Assembler::new(30);
-        assembler.created(20);
+        assembler.on_created(20);
         assert_eq!(take(&mut assembler, &[(21, "a"), (29, "a")], true), []);
-        assert!(!assembler.progress(25));
+        assert!(!assembler.on_progress(25));
         assert_eq!(take(&mut assembler, &[(30, "a")], true), [(30, 1)]);
     }
 

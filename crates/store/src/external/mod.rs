@@ -41,8 +41,8 @@ use crate::{
     check,
     etcd::{convert, pb::etcdserverpb as pb},
     kv::{
-        Error, Kv, LEASE_TTL_S_MAX, Lease, LeaseInfo, RangeRequest, RangeResponse, StoreStatus, Tracking,
-        TxnRequest, TxnResponse, WatchRequest, WatchStream,
+        Error, Kv, LEASE_TTL_S_MAX, Lease, LeaseInfo, RangeRequest, RangeResponse, RevisionTracking,
+        StoreStatus, TxnRequest, TxnResponse, WatchRequest, WatchStream,
     },
 };
 
@@ -155,11 +155,11 @@ impl Kv for External {
         })
     }
 
-    /// Does nothing where [`Kv::tracking`] is [`Tracking::Reads`].
+    /// Does nothing where [`Kv::tracking`] is [`RevisionTracking::Reads`].
     fn watch_progress(&self, group: u64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_open()?;
-            if self.tracking() == Tracking::Progress {
+            if self.tracking() == RevisionTracking::Progress {
                 let groups = self.shared.groups.lock();
                 let members = groups.iter().filter(|(of, _)| *of == group);
                 members.filter_map(|(_, member)| member.upgrade()).for_each(|member| member.notify_one());
@@ -168,11 +168,11 @@ impl Kv for External {
         })
     }
 
-    fn tracking(&self) -> Tracking {
+    fn tracking(&self) -> RevisionTracking {
         if self.shared.unreliable_progress.load(Ordering::Relaxed) {
-            Tracking::Reads
+            RevisionTracking::Reads
         } else {
-            Tracking::Progress
+            RevisionTracking::Progress
         }
     }
 

@@ -106,7 +106,7 @@ impl Shared {
         }
     }
 
-    pub(super) fn join_group(&self, group: u64, progress_requested: &Arc<Notify>) {
+    pub(super) fn join_watch_group(&self, group: u64, progress_requested: &Arc<Notify>) {
         let mut groups = self.groups.lock();
         groups.retain(|(_, member)| member.strong_count() > 0);
         groups.push((group, Arc::downgrade(progress_requested)));

@@ -36,7 +36,7 @@ pub(super) async fn open(shared: Arc<Shared>, request: WatchRequest) -> Result<W
     let (outbox, stream) = Outbox::new();
     let progress_requested = Arc::new(Notify::new());
     if request.group != 0 {
-        shared.join_group(request.group, &progress_requested);
+        shared.join_watch_group(request.group, &progress_requested);
     }
     let mut watch = Watch {
         assembler: Assembler::new(request.start_revision),
@@ -129,7 +129,7 @@ impl Watch {
             return Err(failure::classify_cancellation(&first.cancel_reason));
         }
         let created = wire::revision(first.header.as_ref());
-        self.assembler.created(created);
+        self.assembler.on_created(created);
         if from <= created {
             self.check_start(from, channel).await?;
         }
@@ -258,7 +258,7 @@ impl Watch {
 
     fn progress(&mut self, revision: i64) -> Step {
         let wanted = self.request.progress_notify || self.request.group != 0;
-        if self.assembler.progress(revision)
+        if self.assembler.on_progress(revision)
             && wanted
             && !self.outbox.send(WatchMessage::Progress { revision })
         {

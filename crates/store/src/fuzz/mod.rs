@@ -160,7 +160,7 @@ pub fn record(data: &[u8]) {
         }
         7 => {
             let mut summary = Summary::default();
-            let each = |section, key: &[u8], value: &[u8]| summary.row(section, key, value);
+            let each = |section, key: &[u8], value: &[u8]| summary.add_row(section, key, value);
             let _ = snapshot::read(record, record.len() as u64, each);
         }
         // Any result is fine.

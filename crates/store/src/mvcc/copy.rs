@@ -30,7 +30,7 @@ pub(crate) struct Generation {
 
 impl Generation {
     /// The token that a reader holds while it uses the current database.
-    pub(super) fn token(&self) -> Arc<()> {
+    pub(super) fn reader_token(&self) -> Arc<()> {
         self.token.clone()
     }
 
@@ -43,7 +43,7 @@ impl Generation {
     }
 
     /// Closes replaced databases that nobody reads any more, which frees their space.
-    pub(super) fn reap(&mut self) {
+    pub(super) fn close_unused(&mut self) {
         self.retired.retain(|(_, token)| Arc::strong_count(token) > 1);
     }
 }
@@ -71,7 +71,7 @@ impl Disk {
         if old.is_some() {
             generation.retire(old);
         }
-        generation.reap();
+        generation.close_unused();
         drop(generation);
         // Until this sync, a power loss brings back the old file, so the log is not purged before it.
         self.db.backend().with_retries(|| dir_file.sync_all()).map_err(io)
@@ -100,7 +100,7 @@ fn remove_if_exists(path: &Path) -> std::io::Result<()> {
 
 impl View {
     /// Calls `each` for every row in snapshot encoding, stopping at the first error.
-    pub(crate) fn rows<E: From<Fault>>(
+    pub(crate) fn for_each_row<E: From<Fault>>(
         &self,
         mut each: impl FnMut(Section, &[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
@@ -152,7 +152,7 @@ impl Restorer {
     }
 
     /// Adds a row. Of the old cluster's metadata, only the revisions are kept.
-    pub(crate) fn row(&mut self, section: Section, key: &[u8], value: &[u8]) -> Result<(), ReadError> {
+    pub(crate) fn add_row(&mut self, section: Section, key: &[u8], value: &[u8]) -> Result<(), ReadError> {
         let damaged = || ReadError::Damaged("a key has the wrong size");
         let done = match section {
             Section::Revs => {
@@ -209,7 +209,7 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub(crate) fn row(&mut self, section: Section, key: &[u8], value: &[u8]) -> Result<(), ReadError> {
+    pub(crate) fn add_row(&mut self, section: Section, key: &[u8], value: &[u8]) -> Result<(), ReadError> {
         match section {
             Section::Keys if super::record::Head::decode(value)?.is_live() => self.keys += 1,
             Section::Meta if key == super::disk::META_ROW.as_bytes() => {

@@ -208,7 +208,7 @@ impl Disk {
     /// The state as of the last commit.
     pub(crate) fn view(&self) -> Result<Arc<View>, Fault> {
         let generation = self.generation.lock();
-        View::new(self.db.read()?, self.db.bytes(), generation.token()).map(Arc::new)
+        View::new(self.db.read()?, self.db.bytes(), generation.reader_token()).map(Arc::new)
     }
 
     pub(crate) fn close(&self) {
@@ -274,7 +274,7 @@ impl Disk {
             meta.write(&mut table)?;
         }
         txn.commit()?;
-        self.generation.lock().reap();
+        self.generation.lock().close_unused();
         Ok(meta)
     }
 }
@@ -300,7 +300,7 @@ fn append(
     mut bytes: u64,
 ) -> Result<u64, Fault> {
     let Some(first) = log.first() else { return Ok(bytes) };
-    let mut end = revs.lower_bound_mut(Bound::Included(first.head.change_id.row()))?;
+    let mut end = revs.lower_bound_mut(Bound::Included(first.head.change_id.row_key()))?;
     // Remove the rows of an earlier attempt that failed but still reached the file.
     while let Some((_, old)) = end.remove_next()? {
         bytes = bytes.saturating_sub(REV_BYTES + old.value().len() as u64);
@@ -310,7 +310,7 @@ fn append(
         row.clear();
         record.encode(&mut row);
         bytes += REV_BYTES + row.len() as u64;
-        end.insert_before(record.head.change_id.row(), row.as_slice())?;
+        end.insert_before(record.head.change_id.row_key(), row.as_slice())?;
     }
     end.close()?;
     Ok(bytes)
@@ -350,10 +350,10 @@ fn compact(
     }
     drop(rows);
     for change_id in stale {
-        freed += revs.remove(change_id.row())?.map_or(0, |row| REV_BYTES + row.value().len() as u64);
+        freed += revs.remove(change_id.row_key())?.map_or(0, |row| REV_BYTES + row.value().len() as u64);
     }
     for record in tombstones {
-        let row = revs.remove(record.head.change_id.row())?;
+        let row = revs.remove(record.head.change_id.row_key())?;
         freed += row.map_or(0, |row| REV_BYTES + row.value().len() as u64);
         let newest = keys.get(record.key.as_ref())?.map(|row| Head::decode(row.value())).transpose()?;
         if newest.is_some_and(|head| head.change_id == record.head.change_id) {
@@ -439,7 +439,7 @@ impl View {
 
     /// Looks up a change; `None` if it has been compacted.
     pub(crate) fn record(&self, change_id: ChangeId) -> Result<Option<Record>, Fault> {
-        Ok(self.revs.get(change_id.row())?.map(|row| Record::decode(row.value())).transpose()?)
+        Ok(self.revs.get(change_id.row_key())?.map(|row| Record::decode(row.value())).transpose()?)
     }
 
     /// Keys and heads in a range, in order, deleted keys included.

@@ -83,7 +83,7 @@ impl Store {
             let at = state.resolve_revision(revision)?;
             let compacted = state.meta.compact_revision;
             let base = (compacted > 0).then(|| state.scan(&KeyRange::From(Bytes::new()), compacted));
-            let recent: Vec<Arc<Record>> = state.recent(compacted + 1);
+            let recent: Vec<Arc<Record>> = state.unflushed_changes(compacted + 1);
             Ok((at, state.meta.clone(), base, state.view.clone(), recent))
         })?;
         hasher.number(meta.compact_revision);

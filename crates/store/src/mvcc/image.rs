@@ -47,7 +47,7 @@ pub(crate) enum Image {
         bytes: u64,
     },
     /// A snapshot received from another member.
-    Received(Incoming),
+    Received(IncomingSnapshot),
 }
 
 impl View {
@@ -149,14 +149,14 @@ fn be_i64(key: &[u8]) -> i64 {
 
 /// A snapshot that is being received. Starting another one invalidates it.
 #[derive(Clone)]
-pub(crate) struct Incoming {
+pub(crate) struct IncomingSnapshot {
     disk: Disk,
     /// This transfer's generation. It is valid while that equals `newest`.
     generation: u64,
     newest: Arc<Mutex<u64>>,
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     /// Starts a transfer, discarding any previously staged rows.
     pub(crate) fn begin(disk: &Disk, newest: &Arc<Mutex<u64>>) -> Result<Self, Fault> {
         let mut generation = newest.lock();

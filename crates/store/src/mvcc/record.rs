@@ -19,7 +19,7 @@ pub(crate) struct ChangeId {
 
 impl ChangeId {
     /// The key of the `revs` table.
-    pub(crate) fn row(self) -> (u64, u32) {
+    pub(crate) fn row_key(self) -> (u64, u32) {
         (self.revision as u64, self.sub)
     }
 }

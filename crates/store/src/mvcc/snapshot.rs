@@ -69,7 +69,7 @@ impl<F: FnMut(Bytes) -> Result<(), Stopped>> Writer<F> {
         Self { sink, buffer, chunk_bytes: chunk, written: 0, sha: Sha256::new() }
     }
 
-    pub(crate) fn row(&mut self, section: Section, key: &[u8], value: &[u8]) -> Result<(), Stopped> {
+    pub(crate) fn write_row(&mut self, section: Section, key: &[u8], value: &[u8]) -> Result<(), Stopped> {
         self.buffer.push(section as u8);
         put_bytes(&mut self.buffer, key);
         put_bytes(&mut self.buffer, value);
@@ -230,7 +230,7 @@ mod tests {
         });
         let mut rows = 0;
         for (key, value) in [(&b"a"[..], vec![7; 300]), (b"bb", vec![]), (&[0xff; 200], vec![1; 20_000])] {
-            writer.row(Section::Keys, key, &value).unwrap();
+            writer.write_row(Section::Keys, key, &value).unwrap();
             rows += row_size(key.len(), value.len());
         }
         let size = writer.finish().unwrap();

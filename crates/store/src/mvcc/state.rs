@@ -156,7 +156,7 @@ impl State {
     }
 
     /// Changes from `from` on that are in memory.
-    pub(crate) fn recent(&self, from: i64) -> Vec<Arc<Record>> {
+    pub(crate) fn unflushed_changes(&self, from: i64) -> Vec<Arc<Record>> {
         let frozen = self.frozen.iter().flat_map(|frozen| frozen.log_from(from));
         frozen.chain(self.active.log_from(from)).cloned().collect()
     }

@@ -20,7 +20,7 @@ use super::{
     apply::{self, Effects},
     disk::{Disk, Meta, View},
     hub::Hub,
-    image::{Cursor, Image, Incoming},
+    image::{Cursor, Image, IncomingSnapshot},
     memtable::Memtable,
     record::Record,
     state::State,
@@ -174,7 +174,7 @@ impl Store {
     }
 
     /// Subscribes to the last flushed log id, up to which the log may be purged.
-    pub(crate) fn durable(&self) -> watch::Receiver<Option<LogId>> {
+    pub(crate) fn watch_flushed_log_id(&self) -> watch::Receiver<Option<LogId>> {
         self.durable.subscribe()
     }
 
@@ -329,7 +329,7 @@ impl Store {
                 return Err(Error::Compacted { compact_revision: state.meta.compact_revision });
             }
             let on_disk = from <= state.view.meta.revision;
-            let recent = (!on_disk).then(|| state.recent(from));
+            let recent = (!on_disk).then(|| state.unflushed_changes(from));
             (state.view.clone(), state.meta.revision, recent)
         };
         let batch = match recent {
@@ -349,8 +349,8 @@ impl Store {
     }
 
     /// Starts receiving a snapshot from another member.
-    pub(crate) fn receive_snapshot(&self) -> Result<Incoming, Fault> {
-        let begun = Incoming::begin(&self.disk, &self.incoming);
+    pub(crate) fn receive_snapshot(&self) -> Result<IncomingSnapshot, Fault> {
+        let begun = IncomingSnapshot::begin(&self.disk, &self.incoming);
         if begun.as_ref().is_err_and(Fault::is_io) {
             // Reopen the file for the sender's retry.
             let _flushing = self.flushing.lock();
@@ -369,7 +369,7 @@ impl Store {
     }
 
     /// Replaces the state with a snapshot. All watches end and must be restarted.
-    pub(crate) fn install(&self, image: &Image) -> Result<(), Fault> {
+    pub(crate) fn install_snapshot(&self, image: &Image) -> Result<(), Fault> {
         let incoming = match image {
             Image::Received(incoming) => incoming.clone(),
             Image::View { view, .. } => {
@@ -397,7 +397,7 @@ impl Store {
         if self.flush_mode.inline {
             drop(flush);
             return match self.flush_all_if(urgent) {
-                // `leader_tasks::flush` retries until it succeeds.
+                // `leader_tasks::flush_loop` retries until it succeeds.
                 Err(_) if self.disk_health.has_error(DiskFile::State) => Ok(()),
                 flushed => flushed,
             };

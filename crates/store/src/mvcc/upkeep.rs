@@ -113,7 +113,7 @@ fn what_came_to_the_file_unnoticed_is_written_again() {
             rows.push((key.to_vec(), value.to_vec()));
             Ok::<(), Fault>(())
         };
-        disk.view().unwrap().rows(each).unwrap();
+        disk.view().unwrap().for_each_row(each).unwrap();
         rows
     };
     disk.write(&changes(2..=40), Meta { revision: 40, ..Meta::default() }).unwrap();

@@ -125,7 +125,7 @@ impl Link {
     }
 
     /// Opens an append stream.
-    pub(crate) fn stream(&self) -> Result<AppendStream, CallError> {
+    pub(crate) fn open_append_stream(&self) -> Result<AppendStream, CallError> {
         let id = self.shared.next_id.fetch_add(1, Ordering::Relaxed);
         // There are at most as many responses as appends in flight.
         let (sender, responses) = mpsc::channel(APPENDS_IN_FLIGHT_MAX + 1);

@@ -149,7 +149,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             // Poll `input` before connecting: openraft applies its backoff there.
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
             let link = self.peers()?.link(self.target, Lane::Log).await.map_err(|e| rpc_error(&e))?;
-            let appends = link.stream().map_err(|e| rpc_error(&e))?;
+            let appends = link.open_append_stream().map_err(|e| rpc_error(&e))?;
             let input = stream::once(std::future::ready(first)).chain(input);
             Ok(pipeline(input, appends).boxed())
         })

@@ -94,12 +94,12 @@ impl Peers {
         &self.0.closing
     }
 
-    pub(crate) fn cluster(&self) -> u64 {
+    pub(crate) fn cluster_id(&self) -> u64 {
         self.0.cluster.load(Ordering::Acquire)
     }
 
     /// Sets the id of this member's cluster.
-    pub(crate) fn set_cluster(&self, cluster: u64) {
+    pub(crate) fn set_cluster_id(&self, cluster: u64) {
         self.0.cluster.store(cluster, Ordering::Release);
     }
 
@@ -117,19 +117,19 @@ impl Peers {
     }
 
     /// A member's command level, if known.
-    pub(crate) fn level(&self, member: u64) -> Option<u64> {
+    pub(crate) fn command_level(&self, member: u64) -> Option<u64> {
         if member == self.0.own_id {
             return Some(COMMAND_LEVEL);
         }
         self.0.levels.read().get(&member).copied()
     }
 
-    pub(super) fn set_level(&self, member: u64, level: u64) {
+    pub(super) fn set_command_level(&self, member: u64, level: u64) {
         self.0.levels.write().insert(member, level);
     }
 
     /// Subscribes to whether this member has been removed from the cluster.
-    pub(crate) fn removed(&self) -> watch::Receiver<bool> {
+    pub(crate) fn watch_removed(&self) -> watch::Receiver<bool> {
         self.0.removed.subscribe()
     }
 
@@ -233,7 +233,7 @@ impl Peers {
         }
         let dial = async {
             let (mut reader, mut writer) = framed(self.0.net.dial(member, &address).await?);
-            let hello = Hello::new(self.cluster(), self.0.own_id, member, lane);
+            let hello = Hello::new(self.cluster_id(), self.0.own_id, member, lane);
             writer.send(&Message::new(wire::HELLO, 0, hello.encode())).await?;
             let reply = reader.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
             self.check_hello_reply(member, reply)?;
@@ -253,7 +253,7 @@ impl Peers {
                 if hello.from != member {
                     return Err(io::Error::other(format!("member {} answered", hello.from)));
                 }
-                self.set_level(member, hello.level);
+                self.set_command_level(member, hello.level);
                 Ok(())
             }
             wire::REFUSED => {
@@ -283,7 +283,7 @@ impl Peers {
             let why = format!("this is member {}, not {}", self.0.own_id, hello.to);
             return Err(refuse(REFUSED_OTHER, why));
         }
-        let mine = self.cluster();
+        let mine = self.cluster_id();
         if hello.cluster == 0 {
             return Err(refuse(REFUSED_OTHER, "a member of no cluster has nothing to say".into()));
         }
@@ -298,9 +298,9 @@ impl Peers {
         }
         if mine == 0 {
             // A member that is waiting to be added joins the first cluster that contacts it.
-            self.set_cluster(hello.cluster);
+            self.set_cluster_id(hello.cluster);
         }
-        self.set_level(hello.from, hello.level);
+        self.set_command_level(hello.from, hello.level);
         let reply = Hello::new(hello.cluster, self.0.own_id, hello.from, hello.lane);
         Ok(Message::new(wire::HELLO, 0, reply.encode()))
     }

@@ -51,13 +51,13 @@ fn copy(db: &Db, wal: &mut Wal) -> Result<(), Fault> {
     };
     let mut batch = wal.batch();
     if let Some(row) = meta.get("vote")? {
-        batch.vote(&codec::decode_vote(row.value())?);
+        batch.save_vote(&codec::decode_vote(row.value())?);
     }
     for (name, is_purged) in [("committed", false), ("purged", true)] {
         let Some(row) = meta.get(name)? else { continue };
         match codec::decode_log_id(row.value())? {
             Some(id) if is_purged => batch.purge(&id),
-            Some(id) => batch.committed(&id),
+            Some(id) => batch.save_committed(&id),
             None => {}
         }
     }
@@ -65,7 +65,7 @@ fn copy(db: &Db, wal: &mut Wal) -> Result<(), Fault> {
     let mut batch = wal.batch();
     for (n, row) in txn.open_table(ENTRIES)?.iter()?.enumerate() {
         let (index, bytes) = row?;
-        batch.entry(&codec::decode_entry(index.value(), bytes.value())?);
+        batch.append_entry(&codec::decode_entry(index.value(), bytes.value())?);
         if (n + 1).is_multiple_of(ENTRIES_PER_COMMIT) {
             batch.commit()?;
             batch = wal.batch();

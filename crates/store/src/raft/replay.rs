@@ -241,13 +241,13 @@ pub(crate) fn damaged_log(damage: &[u8]) -> Result<(), Fault> {
     let entry = |index| Entry { log_id: LogId::new_term_index(1, index), payload: Payload::Blank };
     for index in 0..8 {
         let mut batch = whole.batch();
-        batch.entry(&entry(index));
-        batch.vote(&Vote::new(index, 1));
+        batch.append_entry(&entry(index));
+        batch.save_vote(&Vote::new(index, 1));
         if index == 4 {
             batch.truncate(3);
             batch.purge(&LogId::new_term_index(1, 2));
-            batch.entry(&entry(3));
-            batch.entry(&entry(4));
+            batch.append_entry(&entry(3));
+            batch.append_entry(&entry(4));
         }
         batch.commit()?;
     }

@@ -248,7 +248,7 @@ impl Wal {
             _ => super::replay::open(backend, ring_bytes)?,
         };
         if let Some(staged) = staged {
-            staged.finish().map_err(io_fault)?;
+            staged.rename_into_place().map_err(io_fault)?;
         }
         // Only the first lap of the first ring is preallocated.
         let is_first_lap = wal.shared.index.read().ring.start == RINGS_BEGIN && wal.head < ring_bytes;
@@ -434,7 +434,7 @@ impl Batch<'_> {
         position
     }
 
-    pub(super) fn entry(&mut self, entry: &Entry) {
+    pub(super) fn append_entry(&mut self, entry: &Entry) {
         let index = entry.log_id.index;
         let position = self.record(ENTRY, |out| {
             put_varint(out, index);
@@ -443,12 +443,12 @@ impl Batch<'_> {
         self.changes.push(WalChange::Entry(index, position));
     }
 
-    pub(super) fn vote(&mut self, vote: &Vote) {
+    pub(super) fn save_vote(&mut self, vote: &Vote) {
         self.record(VOTE, |out| out.extend_from_slice(&codec::encode_vote(vote)));
         self.hard_state.vote = Some(*vote);
     }
 
-    pub(super) fn committed(&mut self, id: &LogId) {
+    pub(super) fn save_committed(&mut self, id: &LogId) {
         self.record(COMMITTED, |out| out.extend_from_slice(&codec::encode_log_id(Some(id))));
         self.hard_state.committed = Some(*id);
     }

@@ -184,11 +184,11 @@ fn commit(wal: &mut Wal, steps: &[Step]) -> Result<(), Fault> {
     let mut batch = wal.batch();
     for step in steps {
         match step {
-            Step::Entry(id, bytes) => batch.entry(&entry(*id.leader_id, id.index, *bytes)),
-            Step::Vote(vote) => batch.vote(vote),
+            Step::Entry(id, bytes) => batch.append_entry(&entry(*id.leader_id, id.index, *bytes)),
+            Step::Vote(vote) => batch.save_vote(vote),
             Step::Truncate(from) => batch.truncate(*from),
             Step::Purge(upto) => batch.purge(upto),
-            Step::Committed(id) => batch.committed(id),
+            Step::Committed(id) => batch.save_committed(id),
         }
     }
     batch.commit()

@@ -249,14 +249,14 @@ impl Committer {
         let mut batch = self.wal.batch();
         for job in jobs {
             match job {
-                Job::Append(entries, _) => entries.iter().for_each(|entry| batch.entry(entry)),
-                Job::Vote(vote, _) => batch.vote(vote),
+                Job::Append(entries, _) => entries.iter().for_each(|entry| batch.append_entry(entry)),
+                Job::Vote(vote, _) => batch.save_vote(vote),
                 Job::Truncate(from, _) => batch.truncate(*from),
                 Job::Purge(upto) => batch.purge(upto),
             }
         }
         if let Some(committed) = &committed {
-            batch.committed(committed);
+            batch.save_committed(committed);
         }
         batch.commit()?;
         for job in jobs {

@@ -325,7 +325,7 @@ impl Cluster {
                 .copied()
                 .flatten()
                 .filter(|id| leaders.len() == 1 && self.members.contains_key(id));
-            leader.is_some_and(|id| self.members[&id].progress().borrow().role == Role::Leader)
+            leader.is_some_and(|id| self.members[&id].watch_member_progress().borrow().role == Role::Leader)
         })
         .await;
         leader.unwrap()

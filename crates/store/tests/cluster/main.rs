@@ -258,7 +258,7 @@ async fn a_member_that_is_far_behind_gets_a_snapshot() {
         let revision = writer.status().await.unwrap().revision;
         // The log is retained while the connection may still recover.
         tokio::time::sleep(Duration::from_secs(4)).await;
-        let mut progress = cluster.members[&away].progress();
+        let mut progress = cluster.members[&away].watch_member_progress();
         let mut arriving =
             tokio::spawn(
                 async move { progress.wait_for(|progress| progress.snapshot_bytes > 0).await.is_ok() },
@@ -319,7 +319,7 @@ async fn members_come_and_go() {
     cluster.any().member_remove(lost).await.unwrap();
     cluster.join(7).await;
     let learner = cluster.members[&7].clone();
-    let mut progress = learner.progress();
+    let mut progress = learner.watch_member_progress();
     progress.wait_for(|progress| progress.role == Role::Learner).await.unwrap();
     assert_eq!(get(&learner, "/a").await.unwrap().unwrap(), "1", "a learner reads through the leader");
     put(&learner, "/a", "2").await.unwrap();
@@ -333,7 +333,7 @@ async fn members_come_and_go() {
     gone.member_remove(leader).await.unwrap();
     cluster.members.remove(&leader);
     until(async || get(&gone, "/a").await == Err(Error::MemberRemoved)).await;
-    until(async || gone.progress().borrow().role == Role::Removed).await;
+    until(async || gone.watch_member_progress().borrow().role == Role::Removed).await;
     put(&cluster.any(), "/a", "3").await.unwrap();
     assert_eq!(cluster.any().members().len(), 2);
     gone.shutdown().await;

@@ -2,7 +2,7 @@
 
 use super::{Error, Op, Subject, TxnRequest, key, next, only, prefix, put};
 use coracle_store::{
-    DeleteRequest, EventKind, Tracking, WatchFilters, WatchMessage, WatchRequest, WatchStream,
+    DeleteRequest, EventKind, RevisionTracking, WatchFilters, WatchMessage, WatchRequest, WatchStream,
 };
 
 pub(super) async fn live(s: &Subject) {
@@ -144,7 +144,7 @@ pub(super) async fn filters(s: &Subject) {
 
 pub(super) async fn progress_on_demand(s: &Subject) {
     const GROUP: u64 = 4_711;
-    if s.kv.tracking() == Tracking::Reads {
+    if s.kv.tracking() == RevisionTracking::Reads {
         println!("progress on demand: an etcd of this version cannot be relied on for it");
         return;
     }

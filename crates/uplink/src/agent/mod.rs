@@ -143,7 +143,7 @@ impl Uplink {
     }
 
     /// Waits until the connection state matches `is_connected`.
-    pub async fn until_connected(&self, is_connected: bool) {
+    pub async fn wait_for_connection_state(&self, is_connected: bool) {
         let mut states = self.0.state.subscribe();
         // `self` keeps the sender alive.
         let _ = states.wait_for(|state| matches!(state, State::Connected(_)) == is_connected).await;

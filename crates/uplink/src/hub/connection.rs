@@ -54,7 +54,7 @@ pub(super) struct Attachment {
 
 impl Attachment {
     /// Asks the node to open a stream to `port`; `None` if it does not do so in time.
-    pub(super) async fn offer(&self, port: Port) -> Option<BoxIo> {
+    pub(super) async fn request_stream(&self, port: Port) -> Option<BoxIo> {
         let (id, (sender, accepted)) = (rand::random(), oneshot::channel());
         {
             let mut offers = self.offers.lock();
@@ -210,7 +210,7 @@ impl Connection {
                 Some(notice) = notices.recv() => notice,
                 Ok(()) = ready.changed() => Notice::Ready(*ready.borrow_and_update()),
             };
-            if stream.write_all(notice.line().as_bytes()).await.is_err() {
+            if stream.write_all(notice.to_line().as_bytes()).await.is_err() {
                 return Ok(());
             }
         }

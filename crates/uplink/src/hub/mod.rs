@@ -101,7 +101,7 @@ impl Hub {
 
     /// Creates the uplink of an in-process node, for its network port only.
     #[must_use]
-    pub fn attach(&self, node: &str) -> Uplink {
+    pub fn attach_local_node(&self, node: &str) -> Uplink {
         let listeners = Listeners::default();
         self.0.nodes.send_modify(|nodes| {
             nodes.insert((node.to_owned(), Port::Network), Attached::Local(listeners.clone()));
@@ -146,7 +146,7 @@ impl Hub {
         let no_answer = || Error::NoAnswer { node: node.to_owned() };
         match attached {
             None => Err(Error::NotConnected { node: node.to_owned() }),
-            Some(Attached::Remote(attachment)) => attachment.offer(port).await.ok_or_else(no_answer),
+            Some(Attached::Remote(attachment)) => attachment.request_stream(port).await.ok_or_else(no_answer),
             Some(Attached::Local(listeners)) => {
                 let (near, far) = tokio::io::duplex(LOCAL_BUFFER_BYTES);
                 if listeners.deliver(port, Box::new(far)) { Ok(Box::new(near)) } else { Err(no_answer()) }
@@ -205,12 +205,12 @@ impl Hub {
     }
 
     /// Sets or removes a node's directory line. A line with a newline, or of 4 kB or more, counts as `None`.
-    pub fn publish(&self, node: &str, line: Option<String>) {
+    pub fn publish_node_entry(&self, node: &str, line: Option<String>) {
         self.0.directory.send_if_modified(|published| published.set(node, line));
     }
 
     /// Marks the directory as fully loaded. Agents receive it only from then on.
-    pub fn complete_directory(&self) {
+    pub fn mark_directory_loaded(&self) {
         self.0.directory.send_modify(|published| published.is_complete = true);
     }
 

@@ -122,8 +122,10 @@ mod tests {
         };
         let mut index = Index::new();
         index.set_role(None, "system:node", vec![pods]);
-        let cel_authorizer =
-            CelAuthorizer::new(Authorizer::with(index), UserInfo::new("system:node:a", ["system:nodes"]));
+        let cel_authorizer = CelAuthorizer::new(
+            Authorizer::from_index(index),
+            UserInfo::new("system:node:a", ["system:nodes"]),
+        );
         let list = |selector: &str| {
             let check = CheckAttributes {
                 resource: "pods".into(),

@@ -241,7 +241,7 @@ pub(super) async fn namespace_of(attributes: &Attributes<'_>, handles: &Handles)
     if attributes.namespace.is_empty() {
         return Ok(Value::Null);
     }
-    let found = handles.lister.lookup("", "namespaces", "", attributes.namespace).await?;
+    let found = handles.lister.get_cached_or_latest("", "namespaces", "", attributes.namespace).await?;
     Ok(found.and_then(|namespace| namespace.value()).unwrap_or_default())
 }
 

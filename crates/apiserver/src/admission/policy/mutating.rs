@@ -153,7 +153,11 @@ async fn apply_policy(
         let is_patch = text(mutation, "patchType") == "JSONPatch";
         let patch_spec = mutation.get(if is_patch { "jsonPatch" } else { "applyConfiguration" });
         let source = patch_spec.map(|patch_spec| text(patch_spec, "expression")).unwrap_or_default();
-        let result = scope.run(source).await.map_err(MutationError::from).and_then(|result| json_of(&result));
+        let result = scope
+            .evaluate_expression(source)
+            .await
+            .map_err(MutationError::from)
+            .and_then(|result| json_of(&result));
         let current = scope.into_object();
         let mutated = result.and_then(|result| {
             if is_patch {
@@ -164,7 +168,7 @@ async fn apply_policy(
         });
         match mutated {
             Ok(mutated) => {
-                attributes.output.replace(object, decode_mutated(invocation, attributes, mutated)?)
+                attributes.output.apply_mutation(object, decode_mutated(invocation, attributes, mutated)?)
             }
             Err(error) => fail(EXPRESSION_REASON, &error),
         }
@@ -185,7 +189,7 @@ fn decode_mutated(
     if invocation.matched.is_converted() {
         // Conversion would drop unknown fields silently.
         let (schema, _) = invocation.object_type(attributes)?;
-        unknown = decode::patched(&mut mutated, schema).map_err(Status::internal)?;
+        unknown = decode::check_patched(&mut mutated, schema).map_err(Status::internal)?;
     }
     let (mutated, mut more) = normalize_mutated(attributes, invocation.to_internal(attributes, mutated)?)?;
     unknown.append(&mut more);
@@ -215,7 +219,7 @@ fn apply_configuration(
     mut configuration: Value,
 ) -> Result<Value, MutationError> {
     let (schema, gvk) = invocation.object_type(attributes)?;
-    let fields = managed::atomics(&configuration, schema);
+    let fields = managed::atomic_paths(&configuration, schema);
     if !fields.is_empty() {
         return Err(MutationError::Atomic { fields });
     }

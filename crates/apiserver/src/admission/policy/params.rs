@@ -67,7 +67,7 @@ pub(super) async fn resolve_params(
                 .collect()
         }
         name => {
-            let object = handles.lister.lookup(group, plural, namespace, name).await?;
+            let object = handles.lister.get_cached_or_latest(group, plural, namespace, name).await?;
             object.and_then(|object| object.value()).into_iter().collect()
         }
     };

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use coracle_api::meta::text;
-use coracle_machinery::cel::{Budget, CelValue, CheckAttributes, Program, authorizer, dynamic};
+use coracle_machinery::cel::{Budget, CelValue, CheckAttributes, Program, authorizer, from_json};
 use serde_json::{Map, Value};
 
 use super::cel_authorizer::CelAuthorizer;
@@ -85,7 +85,7 @@ impl<'a> Scope<'a> {
     fn set(&mut self, name: &'static str, value: Value) {
         self.values.retain(|(known, _)| *known != name);
         self.sizes.retain(|(known, _)| *known != name);
-        self.values.push((name, dynamic(&value)));
+        self.values.push((name, from_json(&value)));
         self.sizes.push((name, value));
     }
 
@@ -96,7 +96,7 @@ impl<'a> Scope<'a> {
     pub(in crate::admission) async fn meets_conditions(&mut self) -> Result<bool, ExpressionError> {
         let mut last_error = None;
         for condition in spec_items(self.policy, "matchConditions") {
-            match self.run(text(condition, "expression")).await {
+            match self.evaluate_expression(text(condition, "expression")).await {
                 Ok(CelValue::Bool(true)) => {}
                 Ok(_) => return Ok(false),
                 Err(message) => last_error = Some(message),
@@ -116,7 +116,7 @@ impl<'a> Scope<'a> {
         let mut sizes = Map::new();
         for variable in variables {
             let name = text(variable, "name").to_owned();
-            match self.run(text(variable, "expression")).await {
+            match self.evaluate_expression(text(variable, "expression")).await {
                 Ok(value) => {
                     sizes.insert(name.clone(), value.json().unwrap_or_default());
                     self.define(name, value);
@@ -145,7 +145,7 @@ impl<'a> Scope<'a> {
     ///
     /// # Errors
     /// The compile or evaluation error.
-    pub(super) async fn run(&mut self, source: &str) -> Result<CelValue, ExpressionError> {
+    pub(super) async fn evaluate_expression(&mut self, source: &str) -> Result<CelValue, ExpressionError> {
         let policy = self.policy;
         let program = match policy.programs.get(source) {
             Some(Ok(program)) => program,

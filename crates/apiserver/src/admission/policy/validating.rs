@@ -130,7 +130,7 @@ async fn evaluate(
     scope.define_variables().await;
     let mut denials = Vec::new();
     for (index, validation) in spec_items(&invocation.policy, "validations").iter().enumerate() {
-        match scope.run(text(validation, "expression")).await {
+        match scope.evaluate_expression(text(validation, "expression")).await {
             Ok(CelValue::Bool(true)) => {}
             Ok(_) => denials.push(Denial {
                 message: failure_message(&mut scope, validation).await,
@@ -141,7 +141,7 @@ async fn evaluate(
         }
     }
     for annotation in spec_items(&invocation.policy, "auditAnnotations") {
-        match scope.run(text(annotation, "valueExpression")).await {
+        match scope.evaluate_expression(text(annotation, "valueExpression")).await {
             Ok(CelValue::String(value)) if !value.is_empty() => {
                 let key = format!("{}/{}", invocation.policy.name, text(annotation, "key"));
                 audit::annotate(key, || value.to_string());
@@ -157,7 +157,7 @@ async fn evaluate(
 async fn failure_message(scope: &mut Scope<'_>, validation: &Value) -> String {
     let source = text(validation, "messageExpression");
     if !source.is_empty()
-        && let Ok(CelValue::String(message)) = scope.run(source).await
+        && let Ok(CelValue::String(message)) = scope.evaluate_expression(source).await
         && !message.trim().is_empty()
         && !message.contains('\n')
     {

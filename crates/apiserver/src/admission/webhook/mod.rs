@@ -208,7 +208,7 @@ impl Mutating {
                     patch::json(&current, &body).map_err(|status| Status::internal(status.message))?;
                 let (mutated, _) =
                     normalize_mutated(attributes, invocation.to_internal(attributes, patched)?)?;
-                attributes.output.replace(object, mutated);
+                attributes.output.apply_mutation(object, mutated);
             }
             if hook.is_reinvocable() && !is_reinvocation {
                 attributes.output.record_invocation(id, object);

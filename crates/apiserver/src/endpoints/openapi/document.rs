@@ -62,7 +62,7 @@ pub(super) fn v3(source: &Source) -> Value {
         }
         for sub in &resource.subresources {
             let (group, version) = subresource_group_version(resource, sub);
-            roots.push(Resource::definition(group, version, &sub.kind));
+            roots.push(Resource::definition_name(group, version, &sub.kind));
         }
         let strategic = definition.is_none();
         add_paths(&mut paths, resource, &schema, strategic);
@@ -72,7 +72,7 @@ pub(super) fn v3(source: &Source) -> Value {
         }
     }
     let roots: Vec<&str> = roots.iter().map(String::as_str).collect();
-    for (name, definition) in openapi::closure(&definitions, &roots) {
+    for (name, definition) in openapi::reachable_definitions(&definitions, &roots) {
         schemas.entry(name).or_insert(definition);
     }
     json!({
@@ -229,7 +229,7 @@ fn add_paths(paths: &mut Map<String, Value>, resource: &Resource, schema: &str, 
         let kind = gvk(group, version, &sub.kind);
         let own = sub.kind == resource.kind && group == resource.group && version == resource.version;
         let body_schema =
-            if own { schema.to_owned() } else { Resource::definition(group, version, &sub.kind) };
+            if own { schema.to_owned() } else { Resource::definition_name(group, version, &sub.kind) };
         let has = |verb: &str| sub.verbs.iter().any(|v| v == verb);
         // The kind of a connect subresource is its options type.
         let connects = sub.kind.ends_with("Options");

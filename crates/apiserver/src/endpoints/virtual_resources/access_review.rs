@@ -298,7 +298,7 @@ mod tests {
             &[subject],
             &RoleRef { kind: "ClusterRole".into(), name: "r".into() },
         );
-        Authorizer::with(index)
+        Authorizer::from_index(index)
     }
 
     fn pods(namespace: &str) -> Value {

@@ -25,8 +25,8 @@ pub(super) async fn stream(registry: &Registry, info: &RequestInfo) -> Result<Re
     let namespace = info.namespace.as_deref().unwrap_or_default();
     let name = info.name.as_deref().unwrap_or_default();
     validate_options(&info.query, name)?;
-    let pod = loopback::get(registry, ResourcePath::core("pods").within(namespace).named(name)).await?;
-    let container = container(&pod, info.query.non_empty("container"))?;
+    let pod = loopback::get(registry, ResourcePath::core("pods").in_namespace(namespace).named(name)).await?;
+    let container = resolve_container(&pod, info.query.non_empty("container"))?;
     let node = pod.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default();
     if node.is_empty() {
         // Not scheduled yet: there is no log, and no error either.
@@ -92,7 +92,7 @@ fn validate_options(query: &Query, pod: &str) -> Result<(), Status> {
 ///
 /// # Errors
 /// 400 if the name is unknown, or is omitted and ambiguous.
-pub(crate) fn container(pod: &Value, requested: Option<&str>) -> Result<String, Status> {
+pub(crate) fn resolve_container(pod: &Value, requested: Option<&str>) -> Result<String, Status> {
     let (containers, init) = (names(pod, "containers"), names(pod, "initContainers"));
     let pod_name = meta::name(pod);
     if let Some(requested) = requested {
@@ -144,11 +144,11 @@ mod tests {
 
     #[test]
     fn the_container_is_named_or_the_only_one() {
-        assert_eq!(container(&pod(&["a"], &[]), None).unwrap(), "a");
-        assert_eq!(container(&pod(&["a", "b"], &[]), Some("b")).unwrap(), "b");
-        assert_eq!(container(&pod(&["a"], &["i"]), Some("i")).unwrap(), "i");
-        assert_eq!(container(&pod(&["a"], &["i"]), None).unwrap(), "a");
-        let message = |pod: &Value, requested| container(pod, requested).unwrap_err().message;
+        assert_eq!(resolve_container(&pod(&["a"], &[]), None).unwrap(), "a");
+        assert_eq!(resolve_container(&pod(&["a", "b"], &[]), Some("b")).unwrap(), "b");
+        assert_eq!(resolve_container(&pod(&["a"], &["i"]), Some("i")).unwrap(), "i");
+        assert_eq!(resolve_container(&pod(&["a"], &["i"]), None).unwrap(), "a");
+        let message = |pod: &Value, requested| resolve_container(pod, requested).unwrap_err().message;
         assert_eq!(message(&pod(&["a"], &[]), Some("x")), "container x is not valid for pod p");
         assert_eq!(
             message(&pod(&["a", "b"], &["i"]), None),

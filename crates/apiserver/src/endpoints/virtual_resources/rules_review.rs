@@ -30,7 +30,7 @@ pub(super) fn create(authorizer: &Authorizer, user: &UserInfo, review: &Value) -
         }
     }
     let mut status = json!({ "resourceRules": resources, "nonResourceRules": paths, "incomplete": false });
-    let missing = authorizer.missing_roles(user, Some(namespace));
+    let missing = authorizer.missing_roles_message(user, Some(namespace));
     if !missing.is_empty() {
         status["evaluationError"] = json!(missing);
     }

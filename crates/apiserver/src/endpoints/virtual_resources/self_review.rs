@@ -10,7 +10,7 @@ pub(super) fn create(user: &UserInfo) -> Value {
     json!({
         "kind": "SelfSubjectReview",
         "apiVersion": "authentication.k8s.io/v1",
-        "metadata": { "creationTimestamp": time::seconds(Timestamp::now()) },
+        "metadata": { "creationTimestamp": time::format_seconds(Timestamp::now()) },
         "status": { "userInfo": user },
     })
 }

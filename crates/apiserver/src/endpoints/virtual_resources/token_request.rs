@@ -72,9 +72,9 @@ pub(super) async fn create(
     Ok(json!({
         "kind": "TokenRequest",
         "apiVersion": "authentication.k8s.io/v1",
-        "metadata": { "name": name, "namespace": namespace, "creationTimestamp": time::seconds(now) },
+        "metadata": { "name": name, "namespace": namespace, "creationTimestamp": time::format_seconds(now) },
         "spec": { "audiences": audiences, "expirationSeconds": ttl_s, "boundObjectRef": bound_ref },
-        "status": { "token": token, "expirationTimestamp": time::seconds(expires) },
+        "status": { "token": token, "expirationTimestamp": time::format_seconds(expires) },
     }))
 }
 

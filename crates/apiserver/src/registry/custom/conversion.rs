@@ -25,7 +25,7 @@ type VersionSchema = (String, Arc<CustomSchema>);
 
 /// The conversion between the storage version and a served one; `None` if none is needed. Pass `webhook`
 /// whenever stored objects may be in another version.
-pub(super) fn between(
+pub(super) fn for_served_version(
     stored: &StoredKind,
     resource: &Resource,
     schema: &Arc<CustomSchema>,
@@ -213,8 +213,9 @@ impl WebhookConversion {
             let first = foreign.first().unwrap_or(&Value::Null);
             let from = format!("{}, Kind={}", meta::api_version(first), meta::kind(first));
             let input = || Handle::current().block_on(self.webhook.convert(foreign, desired));
-            let converted = tokio::task::block_in_place(input)
-                .map_err(|error| failure::without_reason(format!("conversion webhook for {from} {error}")))?;
+            let converted = tokio::task::block_in_place(input).map_err(|error| {
+                failure::internal_without_reason(format!("conversion webhook for {from} {error}"))
+            })?;
             for (at, converted) in differ.into_iter().zip(converted) {
                 objects[at] = converted;
             }

@@ -46,7 +46,7 @@ pub(super) fn rows_of(
         };
         let resource = resource_of(definition, version);
         let webhook = webhook.as_ref().filter(|_| is_mixed || !is_storage);
-        let conversion = conversion::between(&stored, &resource, &schema, webhook);
+        let conversion = conversion::for_served_version(&stored, &resource, &schema, webhook);
         rows.push(Arc::new(ResourceRow::custom(resource, schema, stored.clone(), custom, conversion)));
     }
     rows

@@ -44,7 +44,7 @@ impl Registry {
                 result?;
             }
         }
-        let warnings = strategy::of(&row.stored).strategy.warnings_on_delete(&options);
+        let warnings = strategy::settings_of(&row.stored).strategy.warnings_on_delete(&options);
         Ok(render::list(row, &objects, &meta, call.format)?.with_warnings(warnings))
     }
 

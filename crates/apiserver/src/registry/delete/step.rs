@@ -32,7 +32,7 @@ pub(super) fn plan_delete(
     options: &DeleteOptions,
     now: Timestamp,
 ) -> DeleteAction {
-    let settings = strategy::of(&row.stored);
+    let settings = strategy::settings_of(&row.stored);
     if let Some(action) = settings.strategy.begin_delete(&mut object, now) {
         return action;
     }
@@ -77,13 +77,17 @@ fn apply_grace_period(
         return match options.grace_period_s {
             Some(requested) if requested < left => {
                 let requested = if requested < 0 { 1 } else { requested };
-                metadata::mark_graceful(object, metadata::add_seconds(at, requested - left), requested);
+                metadata::mark_deleting_with_grace(
+                    object,
+                    metadata::add_seconds(at, requested - left),
+                    requested,
+                );
                 Grace::Seconds(requested)
             }
             _ => Grace::Pending,
         };
     }
-    metadata::mark_graceful(object, metadata::add_seconds(now, seconds), seconds);
+    metadata::mark_deleting_with_grace(object, metadata::add_seconds(now, seconds), seconds);
     metadata::bump_generation(object);
     Grace::Seconds(seconds)
 }

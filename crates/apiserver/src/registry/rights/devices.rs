@@ -78,7 +78,7 @@ async fn require_admin_namespace(
     write: &WriteRequest<'_>,
     target: String,
 ) -> Result<FieldErrors, Status> {
-    let namespace = registry.lister().lookup("", "namespaces", "", write.namespace).await?;
+    let namespace = registry.lister().get_cached_or_latest("", "namespaces", "", write.namespace).await?;
     let namespace = namespace.and_then(|namespace| namespace.value());
     let label = namespace.as_ref().and_then(|namespace| meta::labels(namespace)?.get(ADMIN_LABEL)?.as_str());
     if label == Some("true") {

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashMap};
 use coracle_api::meta;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
-use coracle_plan::rbac::{GROUP, Rule, Target, binding_of, rules_of, uncovered};
+use coracle_plan::rbac::{GROUP, Rule, Target, binding_of, rules_of, uncovered_rules};
 use serde_json::Value;
 
 use super::WriteRequest;
@@ -52,7 +52,7 @@ pub(super) async fn confirm_no_escalation(
                 "ClusterRole" => ("clusterroles", None),
                 other => {
                     let message = format!("unsupported role reference kind: {other:?}");
-                    return Err(failure::without_reason(message));
+                    return Err(failure::internal_without_reason(message));
                 }
             };
             if is_authorized(registry, write, "bind", plural, namespace, Some(&role.name)).await {
@@ -60,19 +60,19 @@ pub(super) async fn confirm_no_escalation(
             }
             registry
                 .authorizer()
-                .role(role_namespace, &role.name)
+                .role_rules(role_namespace, &role.name)
                 .ok_or_else(|| Status::not_found(GROUP, plural, &role.name))?
         }
     };
     let held = registry.authorizer().rules(user, namespace);
     let held: Vec<&Rule> = held.iter().collect();
-    let missing = uncovered(&held, &granted);
+    let missing = uncovered_rules(&held, &granted);
     if !missing.is_empty() {
         return Err(escalation_error(plural, user, meta::name(new), &missing));
     }
     // Aggregation can pull in any rule by label, so it requires all permissions.
     let aggregates = is_aggregated(new) || write.old.is_some_and(is_aggregated);
-    if aggregates && !uncovered(&held, &wildcard_rules()).is_empty() {
+    if aggregates && !uncovered_rules(&held, &wildcard_rules()).is_empty() {
         let message = "must have cluster-admin privileges to use the aggregationRule";
         return Err(Status::forbidden(GROUP, plural, meta::name(new), message));
     }

@@ -83,8 +83,11 @@ async fn authorize_binding(
         return Ok(FieldErrors::new());
     };
     let policy = write.new.pointer("/spec/policyName").and_then(Value::as_str).unwrap_or_default();
-    let policy =
-        registry.lister().lookup(GROUP, policies, "", policy).await?.and_then(|policy| policy.value());
+    let policy = registry
+        .lister()
+        .get_cached_or_latest(GROUP, policies, "", policy)
+        .await?
+        .and_then(|policy| policy.value());
     let (group, plural) =
         param_resource(registry, policy.as_ref().and_then(|policy| policy.pointer("/spec/paramKind")));
     let given = |name: &str| Some(text(reference, name)).filter(|text| !text.is_empty());

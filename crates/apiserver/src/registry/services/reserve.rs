@@ -103,7 +103,7 @@ impl AllocationError {
         match self {
             Self::Field(error) => Status::invalid("", "Service", name, vec![error]),
             Self::Internal(reason) => Status::internal(reason),
-            Self::WithoutReason(reason) => failure::without_reason(reason),
+            Self::WithoutReason(reason) => failure::internal_without_reason(reason),
         }
     }
 }

@@ -81,7 +81,7 @@ async fn a_quota_finds_what_was_written_by_who_did_not_know_it() {
     late["metadata"]["namespace"] = json!("ns");
     let (key, stored) =
         (row.key("ns", "late").unwrap(), row.encode(&crate::resources::InternalObject(late)).unwrap());
-    registry.put(row, key.bytes(), 0, &stored, Transaction::default()).await.unwrap();
+    registry.put_if_unchanged(row, key.bytes(), 0, &stored, Transaction::default()).await.unwrap();
     for (again, used) in [(false, "0"), (true, "1")] {
         registry.sync_quota("ns", "q", again).await.unwrap();
         let quota = get(&registry, QUOTA).await.unwrap();

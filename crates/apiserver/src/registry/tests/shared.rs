@@ -2,8 +2,8 @@
 //! foreign writes never reach the caches.
 
 use coracle_store::{
-    Error, Lease, LeaseInfo, Op, PutRequest, RangeRequest, RangeResponse, StoreStatus, Tracking, TxnRequest,
-    TxnResponse, WatchRequest, WatchStream,
+    Error, Lease, LeaseInfo, Op, PutRequest, RangeRequest, RangeResponse, RevisionTracking, StoreStatus,
+    TxnRequest, TxnResponse, WatchRequest, WatchStream,
 };
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
@@ -13,12 +13,12 @@ use super::*;
 /// A shared store whose watches can be paused.
 struct SharedStore {
     inner: Arc<Embedded>,
-    tracking: Tracking,
+    tracking: RevisionTracking,
     flowing: watch::Sender<bool>,
 }
 
 impl SharedStore {
-    async fn open(tracking: Tracking) -> Arc<Self> {
+    async fn open(tracking: RevisionTracking) -> Arc<Self> {
         let inner = Embedded::open(EmbeddedConfig::default()).await.unwrap();
         Arc::new(Self { inner, tracking, flowing: watch::Sender::new(true) })
     }
@@ -59,12 +59,12 @@ impl Kv for SharedStore {
 
     fn watch_progress(&self, group: u64) -> BoxFuture<'_, Result<(), Error>> {
         match self.tracking {
-            Tracking::Progress => self.inner.watch_progress(group),
-            Tracking::Everything | Tracking::Reads => Box::pin(async { Ok(()) }),
+            RevisionTracking::Progress => self.inner.watch_progress(group),
+            RevisionTracking::Everything | RevisionTracking::Reads => Box::pin(async { Ok(()) }),
         }
     }
 
-    fn tracking(&self) -> Tracking {
+    fn tracking(&self) -> RevisionTracking {
         self.tracking
     }
 
@@ -107,7 +107,7 @@ fn names(list: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn newest_is_newest_whoever_wrote_last() {
-    for tracking in [Tracking::Progress, Tracking::Reads] {
+    for tracking in [RevisionTracking::Progress, RevisionTracking::Reads] {
         let store = SharedStore::open(tracking).await;
         let (registry, _shutdown) = registry_over(store.clone()).await;
         send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
@@ -142,7 +142,7 @@ async fn newest_is_newest_whoever_wrote_last() {
 
 #[tokio::test]
 async fn a_watch_repeats_nothing_that_a_read_of_the_store_showed() {
-    let store = SharedStore::open(Tracking::Reads).await;
+    let store = SharedStore::open(RevisionTracking::Reads).await;
     let (registry, _shutdown) = registry_over(store.clone()).await;
     send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
     assert_eq!(names(&get(&registry, MAPS).await.unwrap()), ["a"]);
@@ -166,11 +166,11 @@ async fn a_watch_repeats_nothing_that_a_read_of_the_store_showed() {
 
 #[tokio::test]
 async fn a_definition_of_another_master_is_in_effect_before_its_watch_tells() {
-    let store = SharedStore::open(Tracking::Reads).await;
+    let store = SharedStore::open(RevisionTracking::Reads).await;
     let (one, _shutdown) = registry_over(store.clone()).await;
     let flowing = watch::Sender::new(true);
     let other_store =
-        Arc::new(SharedStore { inner: store.inner.clone(), tracking: Tracking::Reads, flowing });
+        Arc::new(SharedStore { inner: store.inner.clone(), tracking: RevisionTracking::Reads, flowing });
     let other = Registry::new(other_store.clone(), Config::default());
     let shutdown = CancellationToken::new();
     other.start(shutdown.clone()).await.unwrap();

@@ -9,12 +9,12 @@ mod controllers;
 mod namespaced;
 mod roles;
 
-use coracle_plan::rbac::{GROUP, Rule, rules_of, uncovered};
+use coracle_plan::rbac::{GROUP, Rule, rules_of, uncovered_rules};
 use serde_json::{Value, json};
 
 use super::RequiredObject;
 use controllers::CONTROLLERS;
-use roles::{CLUSTER_ROLES, aggregated, rules};
+use roles::{CLUSTER_ROLES, aggregated, parse_rules};
 
 /// The label on default roles and bindings.
 const BOOTSTRAP_LABEL: (&str, &str) = ("kubernetes.io/bootstrapping", "rbac-defaults");
@@ -32,7 +32,7 @@ const AGENTS: &str = "system:bootstrappers:coracle:agents";
 pub(super) fn desired_objects() -> Vec<RequiredObject> {
     let mut all = Vec::new();
     for (name, label, text) in CLUSTER_ROLES {
-        let value = cluster_role(name, *label, &rules(text));
+        let value = cluster_role(name, *label, &parse_rules(text));
         all.push(RequiredObject {
             reconcile: add_rules,
             ..RequiredObject::create_only(GROUP, "clusterroles", value)
@@ -40,7 +40,7 @@ pub(super) fn desired_objects() -> Vec<RequiredObject> {
     }
     for (name, text) in CONTROLLERS {
         let role = format!("{CONTROLLER}{name}");
-        let value = cluster_role(&role, None, &rules(text));
+        let value = cluster_role(&role, None, &parse_rules(text));
         all.push(RequiredObject {
             reconcile: add_rules,
             ..RequiredObject::create_only(GROUP, "clusterroles", value)
@@ -195,7 +195,7 @@ fn add_rules(stored: &Value, desired: &Value) -> Option<Value> {
         let owned: Vec<&Rule> = owned.iter().collect();
         rules_of(desired)
             .into_iter()
-            .filter(|rule| !uncovered(&owned, std::slice::from_ref(rule)).is_empty())
+            .filter(|rule| !uncovered_rules(&owned, std::slice::from_ref(rule)).is_empty())
             .collect()
     };
     if missing.is_empty() {
@@ -336,12 +336,12 @@ mod tests {
 
     #[test]
     fn only_missing_rules_are_added() {
-        let desired = cluster_role("r", None, &rules("get list | core | pods"));
+        let desired = cluster_role("r", None, &parse_rules("get list | core | pods"));
         assert_eq!(add_rules(&desired, &desired), None);
         let mut more = desired.clone();
-        more["rules"] = json!(rules("get list watch | core | pods nodes"));
+        more["rules"] = json!(parse_rules("get list watch | core | pods nodes"));
         assert_eq!(add_rules(&more, &desired), None, "an operator's rules stay");
-        let mut less = cluster_role("r", None, &rules("get | core | pods"));
+        let mut less = cluster_role("r", None, &parse_rules("get | core | pods"));
         assert_eq!(rules_of(&add_rules(&less, &desired).unwrap()).len(), 2);
         less["metadata"]["annotations"][AUTOUPDATE] = "false".into();
         assert_eq!(add_rules(&less, &desired), None);

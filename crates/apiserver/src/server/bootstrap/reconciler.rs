@@ -30,10 +30,10 @@ const WATCHED: [ResourcePath<'static>; 11] = [
     ResourcePath::core("namespaces").named("kube-system"),
     ResourcePath::core("namespaces").named("kube-public"),
     ResourcePath::core("namespaces").named("kube-node-lease"),
-    ResourcePath::core("services").within("default").named("kubernetes"),
-    ResourcePath::core("endpoints").within("default").named("kubernetes"),
-    ResourcePath::v1("discovery.k8s.io", "endpointslices").within("default").named("kubernetes"),
-    ResourcePath::core("configmaps").within("kube-system").named("extension-apiserver-authentication"),
+    ResourcePath::core("services").in_namespace("default").named("kubernetes"),
+    ResourcePath::core("endpoints").in_namespace("default").named("kubernetes"),
+    ResourcePath::v1("discovery.k8s.io", "endpointslices").in_namespace("default").named("kubernetes"),
+    ResourcePath::core("configmaps").in_namespace("kube-system").named("extension-apiserver-authentication"),
     ResourcePath::v1("networking.k8s.io", "servicecidrs").named("kubernetes"),
     ResourcePath::v1("flowcontrol.apiserver.k8s.io", "flowschemas"),
     ResourcePath::v1("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations"),
@@ -63,7 +63,7 @@ impl MaintainedObject {
     /// Reconciles the object. Returns `false` if it was skipped because its revision is unchanged.
     async fn reconcile(&mut self, registry: &Registry) -> Result<bool, Status> {
         let (desired, object) = (&self.desired, &self.desired.value);
-        let lookup = registry.lister().lookup(
+        let lookup = registry.lister().get_cached_or_latest(
             desired.group,
             desired.plural,
             meta::namespace(object),

@@ -54,7 +54,7 @@ async fn try_mark_ready(registry: &Registry) -> Result<(), Status> {
         "status": "True",
         "reason": "",
         "message": "Kubernetes default Service CIDR is ready",
-        "lastTransitionTime": time::seconds(Timestamp::now()),
+        "lastTransitionTime": time::format_seconds(Timestamp::now()),
     });
     range["status"] = json!({ "conditions": [ready] });
     loopback::update(registry, path.subresource("status"), &range).await.map(drop)

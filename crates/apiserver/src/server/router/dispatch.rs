@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::call::{build_call, read_body};
 use super::{HandlerChain, proxy, streams};
-use crate::aggregator::usage;
+use crate::aggregator::resource_metrics;
 use crate::audit::{AuditContext, Level};
 use crate::endpoints::discovery::{self, Catalog};
 use crate::endpoints::negotiate::{self, Representations};
@@ -41,10 +41,10 @@ impl HandlerChain {
         {
             if extension.server.is_none() {
                 let format = negotiate::resource_format(&parts.headers, info, Representations::Text)?;
-                let metrics = usage::handle(&self.registry, info).await?;
+                let metrics = resource_metrics::handle(&self.registry, info).await?;
                 return Ok(respond::object(StatusCode::OK, &metrics, format));
             }
-            return Box::pin(proxy::delegate(&self.registry, extension, parts, &user, body)).await;
+            return Box::pin(proxy::proxy_to_extension(&self.registry, extension, parts, &user, body)).await;
         }
         if !info.is_resource {
             return match self.config.extensions.iter().find(|e| e.path() == info.path) {

@@ -16,7 +16,7 @@ use tower::Service as _;
 use super::proxy::PagePrefix;
 use super::{HandlerChain, Router, Routes, check_origin};
 use crate::audit::AuditContext;
-use crate::authentication::bearer;
+use crate::authentication::bearer_token;
 use crate::request::{Peer, RequestInfo};
 
 /// The server, as its [`crate::config::Frontend`] sees it.
@@ -55,7 +55,7 @@ impl Backend {
         if cert_user.is_some_and(|own| node_of(&own.name, &own.groups).is_some()) {
             return Err(Status::failure(403, "Forbidden", "nodes may not use the console"));
         }
-        let method = match (peer, bearer(parts)) {
+        let method = match (peer, bearer_token(parts)) {
             _ if parts.headers.contains_key("impersonate-user") => AuthenticationMethod::Impersonation,
             (Some(peer), _) => AuthenticationMethod::Certificate(peer.not_after_s),
             (None, Some(token)) => AuthenticationMethod::Token(token.to_owned()),
@@ -92,7 +92,7 @@ impl Backend {
 
     /// Cancelled when the server stops.
     #[must_use]
-    pub fn stopping(&self) -> CancellationToken {
+    pub fn shutdown_token(&self) -> CancellationToken {
         self.0.stopping.clone()
     }
 }

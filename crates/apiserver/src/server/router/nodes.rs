@@ -28,7 +28,7 @@ const PROXY: &str = "system:kube-proxy";
 
 impl HandlerChain {
     /// [`HandlerChain::dispatch`], with the restrictions applied if the client is a node.
-    pub(super) async fn dispatch_restricted(
+    pub(super) async fn dispatch_with_node_restrictions(
         &self,
         parts: &Parts,
         info: &RequestInfo,
@@ -41,7 +41,11 @@ impl HandlerChain {
             |plural| node.is_some() && user.name == PROXY && info.group.is_empty() && info.plural == plural;
         let (reads_pods, reads_secrets) = (reads("pods"), reads("secrets"));
         if reads_secrets {
-            let own = self.registry.lister().lookup("", "nodes", "", node.unwrap_or_default()).await?;
+            let own = self
+                .registry
+                .lister()
+                .get_cached_or_latest("", "nodes", "", node.unwrap_or_default())
+                .await?;
             if !own.is_some_and(|own| has_certificates(&own)) {
                 let message = format!(
                     "this node gets no certificates of gateways; see the label {GATEWAY_CERTIFICATES}"

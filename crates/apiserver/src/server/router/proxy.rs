@@ -133,7 +133,7 @@ pub(super) async fn serve(
     }
     let response = forward(stream, &links.client_host, &backend_path(parts, info), parts, body).await?;
     let response = page::rewrite(response, links).await;
-    Ok(if shares_origin { sandbox::confine(response) } else { response })
+    Ok(if shares_origin { sandbox::apply_sandbox_headers(response) } else { response })
 }
 
 /// The 503 for an unreachable backend.
@@ -215,7 +215,7 @@ pub(super) fn group_version(info: &RequestInfo) -> Option<(&str, &str)> {
 ///
 /// # Errors
 /// 503 if the server is unreachable.
-pub(super) async fn delegate(
+pub(super) async fn proxy_to_extension(
     registry: &Registry,
     extension: &Extension,
     parts: &Parts,
@@ -235,7 +235,7 @@ pub(super) async fn delegate(
     *request.headers_mut() = forwarded_headers(&parts.headers);
     request.headers_mut().extend(identity_headers(user));
     let response = registry.outbound().send(server, request).await.map_err(unreachable)?;
-    Ok(sandbox::confine(relay_response(parts, response)))
+    Ok(sandbox::apply_sandbox_headers(relay_response(parts, response)))
 }
 
 /// Builds the `X-Remote-*` headers for a user.

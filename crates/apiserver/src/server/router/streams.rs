@@ -79,7 +79,7 @@ pub(super) async fn open(
     }
     let namespace = info.namespace.as_deref().unwrap_or_default();
     let name = info.name.as_deref().unwrap_or_default();
-    let pod = loopback::get(registry, ResourcePath::core("pods").within(namespace).named(name)).await?;
+    let pod = loopback::get(registry, ResourcePath::core("pods").in_namespace(namespace).named(name)).await?;
     registry
         .admit_connection(info, user, &connect_options(info, parts.uri.query().unwrap_or_default()))
         .await?;

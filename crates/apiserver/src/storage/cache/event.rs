@@ -75,8 +75,8 @@ impl Event {
     }
 
     /// The bytes charged to the ring: the new version, or the old one for a deletion.
-    pub(crate) fn cost(&self) -> usize {
-        self.new.as_ref().or(self.old.as_ref()).map_or(0, |object| object.cost())
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.new.as_ref().or(self.old.as_ref()).map_or(0, |object| object.size_bytes())
     }
 
     /// The event type for a watch that selects by `matches`; `None` if neither version matches.
@@ -112,7 +112,7 @@ impl Event {
 
     fn deleted(&self) -> &(Bytes, Bytes) {
         self.deleted.get_or_init(|| {
-            let body = self.old.as_ref().map(|old| old.body_at(self.revision)).unwrap_or_default();
+            let body = self.old.as_ref().map(|old| old.body_with_revision(self.revision)).unwrap_or_default();
             let frame = frame_of(EventType::Deleted, &body);
             (body, frame)
         })

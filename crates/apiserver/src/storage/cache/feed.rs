@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coracle_store::{KeyRange, Kv, RangeRequest, Tracking, WatchMessage, WatchRequest, WatchStream};
+use coracle_store::{KeyRange, Kv, RangeRequest, RevisionTracking, WatchMessage, WatchRequest, WatchStream};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -130,7 +130,7 @@ impl Caches {
     }
 
     /// Every cache is complete up to this revision.
-    pub(crate) fn progress(&self) -> i64 {
+    pub(crate) fn synced_revision(&self) -> i64 {
         *self.0.progress.borrow()
     }
 
@@ -138,19 +138,19 @@ impl Caches {
     /// watch cannot report progress.
     pub(crate) async fn wait_for_revision(&self, revision: i64, timeout: Duration) -> bool {
         // Waiting is rare, so box that path.
-        self.progress() >= revision || Box::pin(self.wait_for(revision, timeout)).await
+        self.synced_revision() >= revision || Box::pin(self.wait_for(revision, timeout)).await
     }
 
     async fn wait_for(&self, revision: i64, timeout: Duration) -> bool {
         let mut progress = self.0.progress.subscribe();
         let reached = progress.wait_for(|at| *at >= revision);
         let waited = match self.0.kv.tracking() {
-            Tracking::Everything => tokio::time::timeout(timeout, reached).await,
-            Tracking::Reads => {
+            RevisionTracking::Everything => tokio::time::timeout(timeout, reached).await,
+            RevisionTracking::Reads => {
                 let timeout = timeout.min(Duration::from_millis(EVENTS_WAIT_MS));
                 tokio::time::timeout(timeout, reached).await
             }
-            Tracking::Progress => tokio::select! {
+            RevisionTracking::Progress => tokio::select! {
                 waited = tokio::time::timeout(timeout, reached) => waited,
                 never = self.request_progress() => match never {},
             },
@@ -186,8 +186,8 @@ impl Caches {
 
     async fn watch_after(&self, revision: i64) -> Result<WatchStream, coracle_store::Error> {
         let range = match self.0.kv.tracking() {
-            Tracking::Everything => KeyRange::From(Bytes::from_static(b"\0")),
-            Tracking::Progress | Tracking::Reads => KeyRange::prefix(OUR_KEYS),
+            RevisionTracking::Everything => KeyRange::From(Bytes::from_static(b"\0")),
+            RevisionTracking::Progress | RevisionTracking::Reads => KeyRange::prefix(OUR_KEYS),
         };
         let request = WatchRequest {
             start_revision: revision + 1,
@@ -217,7 +217,7 @@ impl Caches {
     async fn reopen(&self) -> WatchStream {
         loop {
             tokio::time::sleep(Duration::from_millis(REWATCH_DELAY_MS)).await;
-            let opened = match self.watch_after(self.progress()).await {
+            let opened = match self.watch_after(self.synced_revision()).await {
                 Err(coracle_store::Error::Compacted { .. }) => self.open().await,
                 other => other,
             };

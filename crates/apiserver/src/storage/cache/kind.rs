@@ -148,7 +148,7 @@ impl KindCache {
     }
 
     /// The newest revision that changed the kind.
-    pub(crate) fn changed_at(&self) -> i64 {
+    pub(crate) fn last_changed_revision(&self) -> i64 {
         self.state.read().changed_at
     }
 
@@ -184,7 +184,7 @@ impl KindCache {
             return Attached::Closed;
         }
         let Some(history) = state.ring.events_after(resume) else {
-            return Attached::TooOld { floor: state.ring.floor() };
+            return Attached::TooOld { floor: state.ring.oldest_resumable_revision() };
         };
         let mut backlog: Vec<Arc<Event>> = Vec::new();
         let mut behind = false;
@@ -258,10 +258,10 @@ impl KindCache {
             if revision == 0 {
                 revision = page.revision;
             }
-            let next = page.kvs.last().map(|kv| key::after(&kv.key));
+            let next = page.kvs.last().map(|kv| key::successor(&kv.key));
             for kv in page.kvs {
                 if let Some(object) = self.decode(&kv) {
-                    objects.insert(object.tail().clone(), Arc::new(object));
+                    objects.insert(object.key_suffix().clone(), Arc::new(object));
                 }
             }
             let rest = match &range {
@@ -348,7 +348,7 @@ impl State {
     fn apply(&mut self, revision: i64, changes: Vec<Decoded>) {
         for Decoded { tail, object } in changes {
             let old = match &object {
-                Some(new) => self.objects.insert(new.tail().clone(), new.clone()),
+                Some(new) => self.objects.insert(new.key_suffix().clone(), new.clone()),
                 None => self.objects.remove(&tail),
             };
             if object.is_none() && old.is_none() {
@@ -392,7 +392,7 @@ fn is_in_scope(event: &Event, scope: &WatcherScope) -> bool {
     match scope {
         WatcherScope::All => true,
         WatcherScope::Namespace(namespace) => object.namespace() == &**namespace,
-        WatcherScope::Object(tail) => **object.tail() == **tail,
+        WatcherScope::Object(tail) => **object.key_suffix() == **tail,
         WatcherScope::Field(value) => [&event.new, &event.old]
             .into_iter()
             .flatten()

@@ -91,7 +91,7 @@ impl Object {
     }
 
     /// `<namespace>/<name>`, or `<name>` for cluster-scoped kinds.
-    pub(crate) fn tail(&self) -> &Arc<str> {
+    pub(crate) fn key_suffix(&self) -> &Arc<str> {
         &self.tail
     }
 
@@ -117,7 +117,7 @@ impl Object {
     }
 
     /// Bytes that the object occupies, for budgets.
-    pub(crate) fn cost(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         self.frame.len() + self.tail.len() + OBJECT_OVERHEAD_BYTES
     }
 
@@ -134,7 +134,7 @@ impl Object {
             uid: String,
         }
         // The parser stops where the metadata ends.
-        let metadata = self.item().get(METADATA_OPEN.len() - 1..).unwrap_or_default();
+        let metadata = self.list_item_json().get(METADATA_OPEN.len() - 1..).unwrap_or_default();
         let mut parser = serde_json::Deserializer::from_slice(metadata);
         Identity::deserialize(&mut parser).map(|identity| identity.uid).unwrap_or_default()
     }
@@ -150,7 +150,7 @@ impl Object {
     }
 
     /// This version's JSON with another resourceVersion, for `DELETED` events.
-    pub(crate) fn body_at(&self, revision: i64) -> Bytes {
+    pub(crate) fn body_with_revision(&self, revision: i64) -> Bytes {
         let digits = revision.to_string();
         let mut out = Vec::with_capacity(self.json().len() + digits.len());
         let (head, rest) = self.json().split_at(self.version_at);
@@ -162,7 +162,7 @@ impl Object {
 
     /// The JSON from `"metadata"` on. After a `{`, this is a built-in list item, which omits `kind` and
     /// `apiVersion`.
-    pub(crate) fn item(&self) -> &[u8] {
+    pub(crate) fn list_item_json(&self) -> &[u8] {
         self.json().get(self.metadata_at..).unwrap_or_default()
     }
 }

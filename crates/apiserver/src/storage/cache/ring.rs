@@ -32,17 +32,17 @@ impl Ring {
     }
 
     /// Every event after this revision is here; a watch may not resume before it.
-    pub(crate) fn floor(&self) -> i64 {
+    pub(crate) fn oldest_resumable_revision(&self) -> i64 {
         self.floor_revision
     }
 
     /// Appends the newest event.
     pub(crate) fn push(&mut self, event: Arc<Event>) {
-        self.bytes += event.cost();
+        self.bytes += event.size_bytes();
         self.events.push_back(event);
         while self.bytes > self.bytes_max && self.events.len() > 1 {
             if let Some(oldest) = self.events.pop_front() {
-                self.bytes = self.bytes.saturating_sub(oldest.cost());
+                self.bytes = self.bytes.saturating_sub(oldest.size_bytes());
                 self.floor_revision = oldest.revision;
                 self.floor_sequence = oldest.sequence;
             }
@@ -76,7 +76,7 @@ mod tests {
             ring.push(Arc::new(Event::new(sequence, 10 + sequence as i64, None, None)));
         }
         // Events without objects cost nothing, so all of them fit.
-        assert_eq!(ring.floor(), 10);
+        assert_eq!(ring.oldest_resumable_revision(), 10);
         assert_eq!(ring.events_after(Resume::AfterRevision(11)).unwrap().count(), 2);
         assert_eq!(ring.events_after(Resume::AfterSequence(3)).unwrap().count(), 0);
         assert!(ring.events_after(Resume::AfterRevision(9)).is_none());

@@ -25,9 +25,9 @@ fn the_object_is_a_slice_of_the_frame_that_announced_it() {
     assert_eq!(frame["object"], object.value().unwrap());
     assert_eq!(frame["object"]["metadata"]["resourceVersion"], "12");
     assert_eq!((object.namespace(), object.name(), &*object.uid()), ("ns", "a", "uid-a"));
-    let gone: Value = serde_json::from_slice(&object.body_at(1234)).unwrap();
+    let gone: Value = serde_json::from_slice(&object.body_with_revision(1234)).unwrap();
     assert_eq!(gone["metadata"]["resourceVersion"], "1234");
-    assert!(object.item().starts_with(b"\"metadata\":{"));
+    assert!(object.list_item_json().starts_with(b"\"metadata\":{"));
 }
 
 #[test]

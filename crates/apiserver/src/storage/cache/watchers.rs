@@ -93,7 +93,7 @@ impl Watchers {
         let Some(object) = event.new.as_deref().or(event.old.as_deref()) else { return };
         offer(&mut self.all, event);
         offer_keyed(&mut self.namespaces, object.namespace(), event);
-        offer_keyed(&mut self.objects, object.tail().as_ref(), event);
+        offer_keyed(&mut self.objects, object.key_suffix().as_ref(), event);
         if self.fields.is_empty() {
             return;
         }

@@ -34,7 +34,7 @@ pub(super) enum Method {
 
 impl Method {
     /// The key ID stored in the envelope; never 0.
-    pub(super) fn id(self, secret: &[u8]) -> u32 {
+    pub(super) fn key_id(self, secret: &[u8]) -> u32 {
         let digest = Sha256::new();
         let digest = match self {
             Self::AesGcm => digest,

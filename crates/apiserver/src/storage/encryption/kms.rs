@@ -262,7 +262,7 @@ impl KmsProvider {
                 let key = SealingKey::new(Method::Seed, &seed).ok()?;
                 Some(Seed {
                     storage_key: storage_key.clone(),
-                    id: Method::Seed.id(&seed),
+                    id: Method::Seed.key_id(&seed),
                     key: Arc::new(key),
                 })
             }

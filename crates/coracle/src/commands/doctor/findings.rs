@@ -69,7 +69,11 @@ pub(super) struct Limits {
     pub(super) overcommit_mode: Option<u64>,
 }
 
-pub(super) fn port(port: u16, purpose: PortUse, bind: &dyn Fn(u16) -> Result<(), ErrorKind>) -> Finding {
+pub(super) fn check_port(
+    port: u16,
+    purpose: PortUse,
+    bind: &dyn Fn(u16) -> Result<(), ErrorKind>,
+) -> Finding {
     let Err(error) = bind(port) else { return ok("ports", format!("{port} is free")) };
     let text = format!("{port} cannot be opened: {error}");
     let stop = format!("Stop what has it (`ss -ltnp sport = :{port}`), or");
@@ -100,7 +104,7 @@ pub(super) fn port(port: u16, purpose: PortUse, bind: &dyn Fn(u16) -> Result<(),
     }
 }
 
-pub(super) fn disk(dir: &Path, disk: io::Result<Disk>) -> Finding {
+pub(super) fn check_disk(dir: &Path, disk: io::Result<Disk>) -> Finding {
     let disk = match disk {
         Ok(disk) => disk,
         Err(error) => {
@@ -133,7 +137,7 @@ pub(super) fn disk(dir: &Path, disk: io::Result<Disk>) -> Finding {
     }
 }
 
-pub(super) fn limits(limits: &Limits) -> Vec<Finding> {
+pub(super) fn check_limits(limits: &Limits) -> Vec<Finding> {
     let warning = |text: String, advice: &str| finding(Level::Warning, "limits", text, advice);
     let files = limits.files.filter(|files| *files < FILES_MIN).map(|files| {
         warning(
@@ -159,7 +163,7 @@ pub(super) fn limits(limits: &Limits) -> Vec<Finding> {
 }
 
 /// Checks the proxy settings. The proxy URL is not printed, since it may contain a password.
-pub(super) fn proxy(server: &str, proxies: &Matcher) -> Finding {
+pub(super) fn check_proxy(server: &str, proxies: &Matcher) -> Finding {
     let is_proxied = |url: &str| url.parse().is_ok_and(|url| proxies.intercept(&url).is_some());
     if is_proxied(server) {
         let host = server.parse::<http::Uri>().ok().and_then(|url| url.host().map(str::to_owned));
@@ -177,7 +181,7 @@ pub(super) fn proxy(server: &str, proxies: &Matcher) -> Finding {
     }
 }
 
-pub(super) fn clock(now: Timestamp, server: Option<Timestamp>) -> Finding {
+pub(super) fn check_clock_skew(now: Timestamp, server: Option<Timestamp>) -> Finding {
     let text = format!("it is {}", now.strftime("%F %T UTC"));
     match server.map(|server| now.as_second().abs_diff(server.as_second())) {
         _ if now.as_second() < EARLIEST_TIME_S => finding(Level::Problem, "clock", text, SET_CLOCK),
@@ -191,7 +195,7 @@ pub(super) fn clock(now: Timestamp, server: Option<Timestamp>) -> Finding {
 
 /// Checks certificate validity. Node certificates are normally renewed well before the last tenth of their
 /// lifetime.
-pub(super) fn certificates(certificates: &[Certificate], now: Timestamp) -> Vec<Finding> {
+pub(super) fn check_certificates(certificates: &[Certificate], now: Timestamp) -> Vec<Finding> {
     let check = |Certificate { path, not_before, not_after }: &Certificate| {
         let (path, date) = (path.display(), |time: &Timestamp| time.strftime("%F %T UTC"));
         let (level, text, advice) = if now < *not_before {
@@ -226,7 +230,7 @@ pub(super) fn unreadable_certificates(error: &anyhow::Error) -> Finding {
 }
 
 /// Checks the conditions of each Node in a NodeList.
-pub(super) fn cluster(server: &str, nodes: anyhow::Result<Value>) -> Vec<Finding> {
+pub(super) fn check_nodes(server: &str, nodes: anyhow::Result<Value>) -> Vec<Finding> {
     let nodes = match nodes {
         Ok(list) => list["items"].as_array().cloned().unwrap_or_default(),
         Err(error) => {
@@ -269,10 +273,10 @@ mod tests {
     fn each_trouble_has_its_level_and_its_advice() {
         let at = |second: i64| Timestamp::from_second(EARLIEST_TIME_S + second).unwrap();
         let space = |free_bytes, free_inodes, inodes| {
-            disk("/d".as_ref(), Ok(Disk { free_bytes, bytes: 100, free_inodes, inodes }))
+            check_disk("/d".as_ref(), Ok(Disk { free_bytes, bytes: 100, free_inodes, inodes }))
         };
         let certificate = |now| {
-            certificates(
+            check_certificates(
                 &[Certificate { path: "a.crt".into(), not_before: at(100), not_after: at(200) }],
                 at(now),
             )
@@ -284,26 +288,30 @@ mod tests {
         let node = |type_, status| {
             let conditions = json!([{"type": type_, "status": status}]);
             let list = json!({"items": [{"metadata": {"name": "n"}, "status": {"conditions": conditions}}]});
-            cluster("s", Ok(list)).remove(0)
+            check_nodes("s", Ok(list)).remove(0)
         };
         let table = [
-            (port(6443, PortUse::ApiServer, &|_| Err(ErrorKind::AddrInUse)), Level::Problem, "--port"),
-            (port(80, gateway, &low_ports), Level::Ok, "setcap"),
-            (port(80, gateway, &|_| Err(ErrorKind::PermissionDenied)), Level::Warning, "setcap"),
+            (check_port(6443, PortUse::ApiServer, &|_| Err(ErrorKind::AddrInUse)), Level::Problem, "--port"),
+            (check_port(80, gateway, &low_ports), Level::Ok, "setcap"),
+            (check_port(80, gateway, &|_| Err(ErrorKind::PermissionDenied)), Level::Warning, "setcap"),
             (space(50, 0, 0), Level::Ok, ""),
             (space(10, 50, 100), Level::Warning, "--image-gc-high-threshold"),
             (space(50, 1, 100), Level::Problem, "--eviction-hard"),
-            (limits(&Limits::default()).remove(0), Level::Ok, ""),
+            (check_limits(&Limits::default()).remove(0), Level::Ok, ""),
             (
-                limits(&Limits { files: Some(1024), ..Limits::default() }).remove(0),
+                check_limits(&Limits { files: Some(1024), ..Limits::default() }).remove(0),
                 Level::Warning,
                 "ulimit -Hn",
             ),
-            (proxy("https://192.0.2.1:6443", &proxies("")), Level::Warning, "Add 192.0.2.1 to NO_PROXY"),
-            (proxy("https://192.0.2.1:6443", &proxies("192.0.2.0/24")), Level::Ok, ""),
-            (clock(Timestamp::UNIX_EPOCH, None), Level::Problem, "timedatectl"),
-            (clock(at(0), Some(at(31))), Level::Problem, "timedatectl"),
-            (clock(at(1), Some(at(0))), Level::Ok, ""),
+            (
+                check_proxy("https://192.0.2.1:6443", &proxies("")),
+                Level::Warning,
+                "Add 192.0.2.1 to NO_PROXY",
+            ),
+            (check_proxy("https://192.0.2.1:6443", &proxies("192.0.2.0/24")), Level::Ok, ""),
+            (check_clock_skew(Timestamp::UNIX_EPOCH, None), Level::Problem, "timedatectl"),
+            (check_clock_skew(at(0), Some(at(31))), Level::Problem, "timedatectl"),
+            (check_clock_skew(at(1), Some(at(0))), Level::Ok, ""),
             (certificate(99), Level::Problem, "timedatectl"),
             (certificate(180), Level::Ok, ""),
             (certificate(195), Level::Warning, "certs rotate"),

@@ -39,25 +39,25 @@ pub(super) async fn run(arguments: DoctorArgs) -> Result<()> {
             (443, PortUse::Gateway { fallback: 8443 }),
         ];
         all.extend(ports.map(|(port, purpose)| {
-            findings::port(port, purpose, &|port| bind(port).map_err(|it| it.kind()))
+            findings::check_port(port, purpose, &|port| bind(port).map_err(|it| it.kind()))
         }));
     }
-    all.push(findings::disk(dir, disk(dir)));
-    all.extend(findings::limits(&limits()));
+    all.push(findings::check_disk(dir, disk(dir)));
+    all.extend(findings::check_limits(&limits()));
     let own = || format!("https://{}", SocketAddr::new(arguments.bind_address, arguments.port));
     let server = CurrentContext::read(&kubeconfig).map_or_else(|_| own(), |context| context.server);
-    all.push(findings::proxy(&server, &Matcher::from_env()));
+    all.push(findings::check_proxy(&server, &Matcher::from_env()));
     match dir.exists().then(|| certificates(dir)) {
-        Some(Ok(found)) => all.extend(findings::certificates(&found, now)),
+        Some(Ok(found)) => all.extend(findings::check_certificates(&found, now)),
         Some(Err(error)) => all.push(findings::unreadable_certificates(&error)),
         None => {}
     }
     let mut server_time = None;
     if (is_running && kubeconfig.exists()) || arguments.cluster.kubeconfig.as_ref() == Some(&kubeconfig) {
         let nodes = tokio::time::timeout(CLUSTER_TIMEOUT, list_nodes(&kubeconfig, &mut server_time)).await;
-        all.extend(findings::cluster(&server, nodes.context("no answer").flatten()));
+        all.extend(findings::check_nodes(&server, nodes.context("no answer").flatten()));
     }
-    all.push(findings::clock(Timestamp::now(), server_time));
+    all.push(findings::check_clock_skew(Timestamp::now(), server_time));
     report(&all)
 }
 

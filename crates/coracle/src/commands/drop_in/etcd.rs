@@ -83,7 +83,7 @@ async fn serve(flags: Flags, shutdown: impl Future<Output = Result<()>>) -> Resu
             error = tasks.first_exit() => Err(error),
         };
         stop.cancel();
-        tasks.finish(stop_deadline()).await;
+        tasks.join_or_abort(stop_deadline()).await;
         result
     };
     let served = served.await;

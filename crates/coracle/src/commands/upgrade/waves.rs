@@ -92,7 +92,7 @@ fn print_status(machines: &[Machine]) {
 /// Checks the release in `folder`, except for its signature, and pushes it to the registry.
 async fn publish(client: &kube::Client, folder: &Path, machines: &[Machine]) -> Result<Action> {
     let (checksums, signature) = read_release(folder)?;
-    let mut tarballs = release::tarballs(&checksums);
+    let mut tarballs = release::parse_tarballs(&checksums);
     tarballs.retain(|one| folder.join(&one.name).is_file());
     let first =
         tarballs.first().with_context(|| format!("{} has no tarball of its release", folder.display()))?;
@@ -111,9 +111,9 @@ fn check_skew(machines: &[Machine], version: &str) -> Result<()> {
         let current = &machine.report.version;
         if machine.is_selected {
             release::check_upgrade_path(current, version).with_context(|| machine.to_string())?;
-        } else if machine.is_master && selects_nodes && target.is_ahead_of(&current.parse()?) {
+        } else if machine.is_master && selects_nodes && target.is_later_minor_than(&current.parse()?) {
             bail!("{machine} runs {current}: upgrade the masters first");
-        } else if !machine.is_master && selects_masters && target.is_far_ahead_of(&current.parse()?) {
+        } else if !machine.is_master && selects_masters && target.skips_minor_from(&current.parse()?) {
             bail!(
                 "{machine} runs {current}, more than one minor version behind {version}: upgrade it first, or delete it"
             );

@@ -78,7 +78,7 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     fn report(&mut self, what: &str, name: &str) {
-        let text = format!("{what} field {:?}", self.path.child(name).dotted());
+        let text = format!("{what} field {:?}", self.path.child(name).with_dotted_keys());
         if self.errors.len() < REPORTED_MAX && !self.errors.contains(&text) {
             self.errors.push(text);
         }

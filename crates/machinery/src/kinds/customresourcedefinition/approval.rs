@@ -11,7 +11,7 @@ const MORE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
 /// Returns the status, reason and message of a CRD's `KubernetesAPIApprovalPolicyConformant` condition;
 /// `None` outside the protected groups.
 #[must_use]
-pub fn api_approval(definition: &Value) -> Option<(&'static str, &'static str, String)> {
+pub fn api_approval_condition(definition: &Value) -> Option<(&'static str, &'static str, String)> {
     let group = text(definition, "spec.group");
     let is_in =
         |domain: &str| group.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
@@ -47,8 +47,8 @@ fn is_url(value: &str) -> bool {
 
 /// Reports a missing or invalid approval annotation, unless `old` had the same problem.
 pub(super) fn validate(definition: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
-    let Some((_, reason, detail)) = api_approval(definition) else { return };
-    if old.and_then(api_approval).is_some_and(|(_, before, _)| before == reason) {
+    let Some((_, reason, detail)) = api_approval_condition(definition) else { return };
+    if old.and_then(api_approval_condition).is_some_and(|(_, before, _)| before == reason) {
         return;
     }
     let path = format!("metadata.annotations[{ANNOTATION}]");

@@ -42,7 +42,7 @@ pub(super) fn validate(
     if client.is_null() {
         errors.push(FieldError::required(at_client, "required when strategy is set to Webhook"));
     } else {
-        webhooks::client_config(client, &at_client, errors);
+        webhooks::validate_client_config(client, &at_client, errors);
     }
     let bundle = text(conversion, BUNDLE);
     if old.is_some_and(requires_valid_ca_bundle)
@@ -56,7 +56,7 @@ pub(super) fn validate(
     }
     let before = old.map(|old| list(at(old, "spec.conversion"), VERSIONS)).unwrap_or_default();
     let allow_unknown = !before.is_empty() && !before.iter().any(webhooks::is_supported_version);
-    webhooks::review_versions(versions, allow_unknown, &at_versions, errors);
+    webhooks::validate_review_versions(versions, allow_unknown, &at_versions, errors);
 }
 
 /// Whether the stored CRD is established with a valid or empty CA bundle. Only then must the new bundle be

@@ -23,7 +23,7 @@ const SCALE_PATHS: [(&str, &[&str], &str); 3] = [
 const SIMPLE: &str = "must be a simple json path starting with .";
 
 /// Validates a version's subresources.
-pub(super) fn subresources(subresources: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_subresources(subresources: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (scale, at_scale) = (at(subresources, "scale"), path.child("scale"));
     for (name, above, detail) in SCALE_PATHS.into_iter().filter(|_| !scale.is_null()) {
         let (json_path, at_field) = (text(scale, name), at_scale.child(name));
@@ -40,7 +40,7 @@ pub(super) fn subresources(subresources: &Value, path: &FieldPath<'_>, errors: &
 }
 
 /// Validates `additionalPrinterColumns`.
-pub(super) fn columns(columns: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_columns(columns: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (i, column) in columns.iter().enumerate() {
         let item = path.index(i);
         check::required(column, "name", &item, errors);
@@ -66,7 +66,7 @@ pub(super) fn columns(columns: &[Value], path: &FieldPath<'_>, errors: &mut Fiel
 
 /// Validates `selectableFields`. `is_stored` means that they are unchanged, which waives the limit on their
 /// number.
-pub(super) fn selectable(
+pub(super) fn validate_selectable(
     fields: &[Value],
     schema: &Value,
     is_stored: bool,

@@ -331,7 +331,7 @@ fn groups_of_the_community_need_an_approval() {
     assert!(errors_of(&in_group("https://github.com/kubernetes/enhancements/pull/1")).is_empty());
     assert!(errors_of(&in_group("unapproved, a test")).is_empty());
     assert!(told_of_update(&in_group("yes"), &in_group("no")).is_empty());
-    let state = |object: &Value| api_approval(object).map(|(status, reason, _)| (status, reason));
+    let state = |object: &Value| api_approval_condition(object).map(|(status, reason, _)| (status, reason));
     assert_eq!(state(&in_group("unapproved")), Some(("False", "UnapprovedAnnotation")));
     assert_eq!(state(&lamp_crd(json!([]))), None);
 }

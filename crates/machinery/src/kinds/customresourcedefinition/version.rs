@@ -121,17 +121,17 @@ impl<'a> Versions<'a> {
             );
         }
         if let Some(subresources) = own("subresources") {
-            fields::subresources(subresources, &path.child("subresources"), errors);
+            fields::validate_subresources(subresources, &path.child("subresources"), errors);
         }
         if let Some(columns) = own("additionalPrinterColumns").and_then(Value::as_array) {
-            fields::columns(columns, &path.child("additionalPrinterColumns"), errors);
+            fields::validate_columns(columns, &path.child("additionalPrinterColumns"), errors);
         }
         let at_fields = path.child("selectableFields");
         match (own("selectableFields").and_then(Value::as_array), schema) {
             (Some(selectable), Some(schema)) => {
                 let name = "selectableFields";
                 let is_stored = self.stored(version).is_some_and(|old| at(old, name) == at(version, name));
-                fields::selectable(selectable, schema, is_stored, &at_fields, errors);
+                fields::validate_selectable(selectable, schema, is_stored, &at_fields, errors);
             }
             (Some(_), None) => {
                 let detail = if common {

@@ -31,27 +31,27 @@ pub(super) fn validate(
     for (i, one) in configs.iter().enumerate() {
         let item = at_configs.index(i);
         check::required_one_of(one, "source", &SOURCES, &item, errors);
-        requests.references(one, &item, errors);
-        claim::opaque(one, &item, errors);
+        requests.validate_references(one, &item, errors);
+        claim::validate_opaque_config(one, &item, errors);
     }
     if has(allocation, "nodeSelector") {
-        pod::node_selector(at(allocation, "nodeSelector"), &path.child("nodeSelector"), errors);
+        pod::validate_node_selector(at(allocation, "nodeSelector"), &path.child("nodeSelector"), errors);
     }
 }
 
 fn result(result: &Value, requests: &RequestNames<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    requests.reference(text(result, "request"), &path.child("request"), errors);
-    naming::csi_driver(text(result, "driver"), &path.child("driver"), errors);
-    slice::pool_name(text(result, "pool"), &path.child("pool"), errors);
+    requests.validate_reference(text(result, "request"), &path.child("request"), errors);
+    naming::validate_csi_driver(text(result, "driver"), &path.child("driver"), errors);
+    slice::validate_pool_name(text(result, "pool"), &path.child("pool"), errors);
     let name = text(result, "device");
     check::report_invalid(name, names::dns1123_label(name), &path.child("device"), errors);
-    device::binding_conditions(result, path, errors);
-    taint::tolerations(result, path, errors);
-    share_id(result, path, errors);
+    device::validate_binding_conditions(result, path, errors);
+    taint::validate_tolerations(result, path, errors);
+    validate_share_id(result, path, errors);
 }
 
 /// A `shareID`, if set, must be a lower-case UUID.
-pub(super) fn share_id(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_share_id(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !has(device, "shareID") {
         return;
     }

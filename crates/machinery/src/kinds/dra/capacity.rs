@@ -12,7 +12,7 @@ use crate::view::{at, has, list};
 const VALUES_MAX: usize = 10;
 
 /// Validates the request policy of the capacity at `path`.
-pub(super) fn policy(capacity: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_request_policy(capacity: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (policy, path) = (at(capacity, "requestPolicy"), path.child("requestPolicy"));
     let (values, range) = (list(policy, "validValues"), at(policy, "validRange"));
     let name = match (values.is_empty(), range.is_null()) {

@@ -44,18 +44,18 @@ fn default_count(request: &mut Value) {
 }
 
 /// Validates an opaque driver config.
-pub(super) fn opaque(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_opaque_config(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let at_opaque = path.child("opaque");
     if !has(config, "opaque") {
         errors.push(FieldError::required(at_opaque, ""));
         return;
     }
-    naming::csi_driver(text(config, "opaque.driver"), &at_opaque.child("driver"), errors);
-    raw_extension(at(config, "opaque.parameters"), &at_opaque.child("parameters"), errors);
+    naming::validate_csi_driver(text(config, "opaque.driver"), &at_opaque.child("driver"), errors);
+    validate_raw_extension(at(config, "opaque.parameters"), &at_opaque.child("parameters"), errors);
 }
 
 /// Validates opaque driver data: a JSON object of limited size.
-pub(super) fn raw_extension(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_raw_extension(value: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if value.is_null() {
         errors.push(FieldError::required(path, ""));
     } else if value.to_string().len() > RAW_BYTES_MAX {
@@ -80,17 +80,17 @@ impl<'a> RequestNames<'a> {
     }
 
     /// The `requests` of a constraint or config must name requests of the claim.
-    pub(super) fn references(&self, part: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    pub(super) fn validate_references(&self, part: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let path = path.child("requests");
         let references = limit_items(list(part, "requests"), REQUESTS_MAX, &path, errors);
         for (i, reference) in references.iter().enumerate() {
-            self.reference(reference.as_str().unwrap_or_default(), &path.index(i), errors);
+            self.validate_reference(reference.as_str().unwrap_or_default(), &path.index(i), errors);
         }
         unique(references, |reference| reference.as_str().unwrap_or_default(), &path, errors);
     }
 
     /// Validates one reference: `request`, or `request/subrequest`.
-    pub(super) fn reference(&self, reference: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    pub(super) fn validate_reference(&self, reference: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let parts: Vec<&str> = reference.split('/').collect();
         if parts.len() <= 2 {
             for part in &parts {
@@ -112,7 +112,7 @@ impl<'a> RequestNames<'a> {
 }
 
 /// Validates a claim's `devices`.
-pub(super) fn devices(devices: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_devices(devices: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let known = RequestNames::new(devices);
     let at_requests = path.child("requests");
     let requests = limit_items(list(devices, "requests"), REQUESTS_MAX, &at_requests, errors);
@@ -124,15 +124,15 @@ pub(super) fn devices(devices: &Value, path: &FieldPath<'_>, errors: &mut FieldE
     let constraints = limit_items(list(devices, "constraints"), CONSTRAINTS_MAX, &at_constraints, errors);
     for (i, one) in constraints.iter().enumerate() {
         let item = at_constraints.index(i);
-        known.references(one, &item, errors);
+        known.validate_references(one, &item, errors);
         constraint(one, &item, errors);
     }
     let at_configs = path.child("config");
     for (i, one) in limit_items(list(devices, "config"), CONFIGS_MAX, &at_configs, errors).iter().enumerate()
     {
         let item = at_configs.index(i);
-        known.references(one, &item, errors);
-        opaque(one, &item, errors);
+        known.validate_references(one, &item, errors);
+        validate_opaque_config(one, &item, errors);
     }
 }
 
@@ -145,7 +145,7 @@ fn constraint(constraint: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors
         return;
     };
     let (attribute, place) = (text(constraint, name), path.child(name));
-    device::qualified_name(attribute, &place, errors);
+    device::validate_qualified_name(attribute, &place, errors);
     if !attribute.contains('/') {
         let detail = "a fully qualified name must be a domain and a name separated by a slash";
         errors.push(FieldError::invalid(place, attribute, detail));
@@ -198,7 +198,7 @@ fn exact_request(request: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors
         "All" | "ExactCount" => {}
         other => errors.push(FieldError::not_supported(path.child("allocationMode"), other, &MODES)),
     }
-    taint::tolerations(request, path, errors);
+    taint::validate_tolerations(request, path, errors);
 }
 
 #[cfg(test)]
@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(object["spec"]["devices"]["requests"][0]["exactly"]["count"], 1);
         let mut errors = FieldErrors::new();
         let spec = FieldPath::new("spec");
-        devices(at(&object, "spec.devices"), &spec.child("devices"), &mut errors);
+        validate_devices(at(&object, "spec.devices"), &spec.child("devices"), &mut errors);
         let base = "spec.devices";
         assert_eq!(
             paths(errors),

@@ -13,7 +13,7 @@ const COUNTERS_MAX: usize = 32;
 const CONSUMPTIONS_MAX: usize = 2;
 
 /// Validates a counter set whose name is in the field `name`.
-pub(super) fn set(set: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_set(set: &Value, name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let set_name = check::required(set, name, path, errors);
     if !set_name.is_empty() {
         check::report_invalid(set_name, names::dns1123_label(set_name), &path.child(name), errors);
@@ -33,11 +33,11 @@ pub(super) fn set(set: &Value, name: &str, path: &FieldPath<'_>, errors: &mut Fi
 }
 
 /// Validates a device's `consumesCounters`.
-pub(super) fn consumed(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_consumed(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("consumesCounters");
     let sets = limit_items(list(device, "consumesCounters"), CONSUMPTIONS_MAX, &path, errors);
     for (i, one) in sets.iter().enumerate() {
-        set(one, "counterSet", &path.index(i), errors);
+        validate_set(one, "counterSet", &path.index(i), errors);
     }
     unique(sets, |one| text(one, "counterSet"), &path, errors);
 }

@@ -66,26 +66,26 @@ pub(super) fn validate(
     let [attributes, capacities] = maps;
     let (at_attributes, at_capacity) = (path.child("attributes"), path.child("capacity"));
     for (name, attribute) in attributes.into_iter().flatten() {
-        qualified_name(name, &at_attributes, errors);
+        validate_qualified_name(name, &at_attributes, errors);
         attribute_value(attribute, &at_attributes.key(&truncate_key(name)), errors);
     }
     for (name, amount) in capacities.into_iter().flatten() {
-        qualified_name(name, &at_capacity, errors);
+        validate_qualified_name(name, &at_capacity, errors);
         let name = truncate_key(name);
         let item = at_capacity.key(&name);
         if flag(device, "allowMultipleAllocations") {
-            capacity::policy(amount, &item, errors);
+            capacity::validate_request_policy(amount, &item, errors);
         } else if has(amount, "requestPolicy") {
             let detail = "allowMultipleAllocations must be true";
             errors.push(FieldError::forbidden(item.child("requestPolicy"), detail));
         }
     }
     if old.is_none_or(|old| at(old, "taints") != at(device, "taints")) {
-        taint::taints(device, path, errors);
+        taint::validate_taints(device, path, errors);
     }
-    counters::consumed(device, path, errors);
+    counters::validate_consumed(device, path, errors);
     node_selection(device, per_device_nodes, path, errors);
-    binding_conditions(device, path, errors);
+    validate_binding_conditions(device, path, errors);
 }
 
 /// Elides the middle of an overlong attribute or capacity name, for error paths.
@@ -102,14 +102,14 @@ fn truncate_key(name: &str) -> Cow<'_, str> {
 
 /// Validates an attribute or capacity name: `domain/name`, or a bare name in the driver's domain. Names with
 /// more slashes pass, as in kube-apiserver.
-pub(super) fn qualified_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_qualified_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match name.split('/').collect::<Vec<_>>()[..] {
         [id] => identifier(id, path, errors),
         [domain, id] => {
             if domain.is_empty() {
                 errors.push(FieldError::invalid(path, "", "the domain must not be empty"));
             } else {
-                naming::csi_driver(domain, path, errors);
+                naming::validate_csi_driver(domain, path, errors);
             }
             if id.is_empty() {
                 errors.push(FieldError::invalid(path, "", "the name must not be empty"));
@@ -174,7 +174,7 @@ fn node_selection(device: &Value, per_device_nodes: bool, path: &FieldPath<'_>, 
     }
     if has(device, "nodeSelector") {
         set_fields.push("`nodeSelector`");
-        pod::node_selector(at(device, "nodeSelector"), &path.child("nodeSelector"), errors);
+        pod::validate_node_selector(at(device, "nodeSelector"), &path.child("nodeSelector"), errors);
     }
     if slice::true_or_unset(device, "allNodes", path, errors) {
         set_fields.push("`allNodes`");
@@ -187,7 +187,7 @@ fn node_selection(device: &Value, per_device_nodes: bool, path: &FieldPath<'_>, 
 }
 
 /// Validates `bindingConditions` and `bindingFailureConditions`.
-pub(super) fn binding_conditions(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_binding_conditions(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let [wanted, failed] = ["bindingConditions", "bindingFailureConditions"];
     for name in [wanted, failed] {
         let at_field = path.child(name);

@@ -38,7 +38,7 @@ impl Kind for DeviceClass {
         for (i, config) in
             limit_items(list(spec, "config"), claim::CONFIGS_MAX, &at_configs, errors).iter().enumerate()
         {
-            claim::opaque(config, &at_configs.index(i), errors);
+            claim::validate_opaque_config(config, &at_configs.index(i), errors);
         }
         let name = text(spec, "extendedResourceName");
         if has(spec, "extendedResourceName") && !resource::is_extended(name) {
@@ -71,7 +71,7 @@ impl Kind for ResourceClaim {
 
     fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
         let path = FieldPath::new("spec");
-        claim::devices(at(object, "spec.devices"), &path.child("devices"), errors);
+        claim::validate_devices(at(object, "spec.devices"), &path.child("devices"), errors);
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {
@@ -99,10 +99,10 @@ impl Kind for ResourceClaimTemplate {
     fn validate_create(&self, object: &Value, errors: &mut FieldErrors) {
         let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
         let at_metadata = path.child("metadata");
-        metadata::labels(at(spec, "metadata"), &at_metadata, errors);
-        metadata::annotations(at(spec, "metadata"), &at_metadata, errors);
+        metadata::validate_labels(at(spec, "metadata"), &at_metadata, errors);
+        metadata::validate_annotations(at(spec, "metadata"), &at_metadata, errors);
         let at_spec = path.child("spec");
-        claim::devices(at(spec, "spec.devices"), &at_spec.child("devices"), errors);
+        claim::validate_devices(at(spec, "spec.devices"), &at_spec.child("devices"), errors);
     }
 
     fn validate_update(&self, new: &Value, old: &Value, errors: &mut FieldErrors) {

@@ -27,7 +27,7 @@ pub(super) fn drop_empty_lists(slice: &mut Value) {
 /// Validates a slice's spec; `old` is the stored spec on update.
 pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut FieldErrors) {
     let path = FieldPath::new("spec");
-    naming::csi_driver(text(spec, "driver"), &path.child("driver"), errors);
+    naming::validate_csi_driver(text(spec, "driver"), &path.child("driver"), errors);
     let at_pool = path.child("pool");
     pool(at(spec, "pool"), &at_pool, errors);
     for (name, at_field) in [
@@ -47,7 +47,7 @@ pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut FieldErro
     let at_sets = path.child("sharedCounters");
     let sets = limit_items(list(spec, "sharedCounters"), COUNTER_SETS_MAX, &at_sets, errors);
     for (i, set) in sets.iter().enumerate() {
-        counters::set(set, "name", &at_sets.index(i), errors);
+        counters::validate_set(set, "name", &at_sets.index(i), errors);
     }
     unique(sets, |set| text(set, "name"), &at_sets, errors);
 }
@@ -67,7 +67,7 @@ fn devices(spec: &Value, old: Option<&Value>, path: &FieldPath<'_>, errors: &mut
 }
 
 fn pool(pool: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    pool_name(text(pool, "name"), &path.child("name"), errors);
+    validate_pool_name(text(pool, "name"), &path.child("name"), errors);
     let count = int(pool, "resourceSliceCount").unwrap_or_default();
     if count <= 0 {
         let at_field = path.child("resourceSliceCount");
@@ -80,7 +80,7 @@ fn pool(pool: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 /// Validates a pool name: DNS subdomains separated by slashes.
-pub(super) fn pool_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_pool_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
         return;
@@ -111,7 +111,7 @@ fn node_selection(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
     if has(spec, "nodeSelector") {
         set_fields.push("`nodeSelector`");
         let at_selector = path.child("nodeSelector");
-        pod::node_selector(at(spec, "nodeSelector"), &at_selector, errors);
+        pod::validate_node_selector(at(spec, "nodeSelector"), &at_selector, errors);
         let terms = list(spec, "nodeSelector.nodeSelectorTerms");
         if terms.len() != 1 {
             let detail = "must have exactly one node selector term";

@@ -80,11 +80,11 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
 }
 
 fn device(device: &Value, allocated: &HashSet<DeviceId<'_>>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    naming::csi_driver(text(device, "driver"), &path.child("driver"), errors);
-    slice::pool_name(text(device, "pool"), &path.child("pool"), errors);
+    naming::validate_csi_driver(text(device, "driver"), &path.child("driver"), errors);
+    slice::validate_pool_name(text(device, "pool"), &path.child("pool"), errors);
     let name = text(device, "device");
     check::report_invalid(name, names::dns1123_label(name), &path.child("device"), errors);
-    allocation::share_id(device, path, errors);
+    allocation::validate_share_id(device, path, errors);
     if !allocated.contains(&id(device)) {
         let detail = "must be an allocated device in the claim";
         errors.push(FieldError::invalid(path, id(device).join("/"), detail));
@@ -93,9 +93,9 @@ fn device(device: &Value, allocated: &HashSet<DeviceId<'_>>, path: &FieldPath<'_
     if conditions.len() > CONDITIONS_MAX {
         errors.push(FieldError::too_many(at_conditions, conditions.len(), CONDITIONS_MAX));
     }
-    counts::conditions(conditions, &at_conditions, errors);
+    counts::validate_conditions(conditions, &at_conditions, errors);
     if has(device, "data") {
-        claim::raw_extension(at(device, "data"), &path.child("data"), errors);
+        claim::validate_raw_extension(at(device, "data"), &path.child("data"), errors);
     }
     let (network, at_network) = (at(device, "networkData"), path.child("networkData"));
     for (name, max) in

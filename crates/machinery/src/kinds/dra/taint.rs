@@ -12,7 +12,7 @@ const TAINTS_MAX: usize = 16;
 const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 
 /// Validates a device's taints.
-pub(super) fn taints(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_taints(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("taints");
     for (i, taint) in limit_items(list(device, "taints"), TAINTS_MAX, &path, errors).iter().enumerate() {
         let item = path.index(i);
@@ -24,7 +24,7 @@ pub(super) fn taints(device: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
 }
 
 /// Validates the tolerations of a request or an allocation result.
-pub(super) fn tolerations(request: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_tolerations(request: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("tolerations");
     for (i, one) in list(request, "tolerations").iter().enumerate() {
         let item = path.index(i);

@@ -137,7 +137,7 @@ fn an_empty_list_of_a_slice_counts_beside_the_other() {
     ];
     for (spec, wanted) in rows {
         let mut slice = json!({ "spec": spec });
-        crate::decode::patched(&mut slice, schema).unwrap();
+        crate::decode::check_patched(&mut slice, schema).unwrap();
         ResourceSlice.prepare_create(&mut slice);
         assert_eq!(slice["spec"], wanted);
     }
@@ -175,7 +175,11 @@ fn shared_devices_give_of_their_capacity_by_rules() {
     ];
     for (policy, expected) in rows {
         let mut errors = FieldErrors::new();
-        capacity::policy(&json!({"value": "10", "requestPolicy": policy}), &path, &mut errors);
+        capacity::validate_request_policy(
+            &json!({"value": "10", "requestPolicy": policy}),
+            &path,
+            &mut errors,
+        );
         assert_eq!(paths(errors), expected, "{policy}");
     }
 }

@@ -98,7 +98,7 @@ fn resource_source(field: &str, source: &Value, path: &FieldPath<'_>, errors: &m
     if name.is_empty() {
         errors.push(FieldError::required(path.child("name"), "must specify a resource name"));
     } else if is_of_container {
-        resource::container_name(name, &path.child("name"), errors);
+        resource::validate_container_name(name, &path.child("name"), errors);
     }
     let container = text(source, "container");
     if is_of_container && container.is_empty() {
@@ -122,7 +122,7 @@ fn resource_source(field: &str, source: &Value, path: &FieldPath<'_>, errors: &m
 
 fn identifier(source: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let at_metric = path.child("metric");
-    naming::path_segment(
+    naming::validate_path_segment(
         text(source, "metric.name"),
         "must specify a metric name",
         &at_metric.child("name"),

@@ -117,8 +117,8 @@ enum ApiVersionRule {
 
 /// Validates a `CrossVersionObjectReference`.
 fn reference(reference: &Value, expected: ApiVersionRule, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    naming::path_segment(text(reference, "kind"), "", &path.child("kind"), errors);
-    naming::path_segment(text(reference, "name"), "", &path.child("name"), errors);
+    naming::validate_path_segment(text(reference, "kind"), "", &path.child("kind"), errors);
+    naming::validate_path_segment(text(reference, "name"), "", &path.child("name"), errors);
     let (version, at_version) = (text(reference, "apiVersion"), path.child("apiVersion"));
     match split_api_version(version) {
         _ if expected == ApiVersionRule::Unchanged => {}

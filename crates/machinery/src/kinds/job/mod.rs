@@ -28,7 +28,7 @@ impl Kind for Job {
         inherit_template_labels(object);
         let Some(spec) = object.get_mut("spec") else { return };
         if let Some(template) = spec.get_mut("template") {
-            template::default(template);
+            template::set_defaults(template);
         }
         let failure_policy = has(spec, "podFailurePolicy");
         let Some(spec) = spec.as_object_mut() else { return };
@@ -145,7 +145,7 @@ fn spec_with_selector(spec: &Value, errors: &mut FieldErrors) {
     } else {
         errors.push(FieldError::required(at_selector, ""));
     }
-    selector::matches_template(spec, &path, errors);
+    selector::validate_matches_template(spec, &path, errors);
 }
 
 /// Returns a warning for a very large indexed job whose spec is at `path`.

@@ -38,7 +38,7 @@ pub(in crate::kinds) fn validate(spec: &Value, path: &FieldPath<'_>, errors: &mu
     if has(spec, "managedBy") {
         let manager = text(spec, "managedBy");
         let at_field = path.child("managedBy");
-        naming::domain_prefixed_path(manager, &at_field, errors);
+        naming::validate_domain_prefixed_path(manager, &at_field, errors);
         if manager.len() > MANAGER_BYTES_MAX {
             errors.push(FieldError::too_long(at_field, MANAGER_BYTES_MAX));
         }

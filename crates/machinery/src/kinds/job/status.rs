@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use coracle_api::{FieldError, FieldErrors, FieldPath, time};
 use serde_json::Value;
 
-use super::super::counts::{self, count, is_false, is_true};
+use super::super::counts::{self, count, is_condition_false, is_condition_true};
 use super::indexes;
 use crate::view::{at, flag, has, int, list, text};
 
@@ -56,12 +56,12 @@ fn pod_counts(update: &StatusUpdate<'_>, errors: &mut FieldErrors) {
 }
 
 fn is_finished(status: &Value) -> bool {
-    is_true(status, "Complete") || is_true(status, "Failed")
+    is_condition_true(status, "Complete") || is_condition_true(status, "Failed")
 }
 
 impl StatusUpdate<'_> {
     fn condition_changed(&self, condition: &str) -> bool {
-        is_true(self.new, condition) != is_true(self.old, condition)
+        is_condition_true(self.new, condition) != is_condition_true(self.old, condition)
     }
 
     fn field_changed(&self, field: &str) -> bool {
@@ -74,13 +74,14 @@ impl StatusUpdate<'_> {
 
     /// Checks `completionTime` and the terminal conditions against each other.
     fn validate_completion(&self, errors: &mut FieldErrors) {
-        let (complete, failed) = (is_true(self.new, "Complete"), is_true(self.new, "Failed"));
+        let (complete, failed) =
+            (is_condition_true(self.new, "Complete"), is_condition_true(self.new, "Failed"));
         let completed = at(self.new, "completionTime");
         if (self.condition_changed("Complete") || self.condition_changed("Failed")) && complete && failed {
             let detail = "cannot set Complete=True and Failed=true conditions";
             errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
         }
-        let to_fail = is_true(self.new, "FailureTarget");
+        let to_fail = is_condition_true(self.new, "FailureTarget");
         if (self.condition_changed("Complete") || self.condition_changed("FailureTarget"))
             && complete
             && to_fail
@@ -110,7 +111,7 @@ impl StatusUpdate<'_> {
             let detail = "cannot set Failed=True condition without the FailureTarget=true condition";
             errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
         }
-        let met = is_true(self.new, "SuccessCriteriaMet");
+        let met = is_condition_true(self.new, "SuccessCriteriaMet");
         if (self.condition_changed("Complete") || self.condition_changed("SuccessCriteriaMet"))
             && complete
             && !met
@@ -197,8 +198,8 @@ impl StatusUpdate<'_> {
     }
 
     fn validate_success_criteria(&self, errors: &mut FieldErrors) {
-        if !is_true(self.new, "SuccessCriteriaMet") {
-            if has(self.spec, "successPolicy") && is_true(self.new, "Complete") {
+        if !is_condition_true(self.new, "SuccessCriteriaMet") {
+            if has(self.spec, "successPolicy") && is_condition_true(self.new, "Complete") {
                 let detail =
                     "cannot set Complete=True for Job with SuccessPolicy unless SuccessCriteriaMet=True";
                 errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
@@ -206,7 +207,7 @@ impl StatusUpdate<'_> {
             return;
         }
         for other in ["Failed", "FailureTarget"] {
-            if is_true(self.new, other) {
+            if is_condition_true(self.new, other) {
                 let detail = format!("cannot set SuccessCriteriaMet=True and {other}=true conditions");
                 errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
             }
@@ -216,7 +217,7 @@ impl StatusUpdate<'_> {
     /// Terminal conditions, counters and timestamps must not be reverted.
     fn validate_transition(&self, errors: &mut FieldErrors) {
         for condition in ["Failed", "Complete", "FailureTarget"] {
-            if is_true(self.old, condition) && !is_true(self.new, condition) {
+            if is_condition_true(self.old, condition) && !is_condition_true(self.new, condition) {
                 let detail = format!("cannot disable the terminal {condition}=True condition");
                 errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
             }
@@ -238,19 +239,19 @@ impl StatusUpdate<'_> {
             let detail = "completionTime cannot be mutated";
             errors.push(FieldError::invalid("status.completionTime", end.clone(), detail));
         }
-        let resumes = is_true(self.old, "Suspended") && is_false(self.new, "Suspended");
+        let resumes = is_condition_true(self.old, "Suspended") && is_condition_false(self.new, "Suspended");
         let is_running = !flag(self.spec, "suspend") && !resumes;
         if has(self.old, "startTime") && self.field_changed("startTime") && is_running {
             let detail = "field is immutable for unsuspended job once set";
             errors.push(FieldError::invalid("status.startTime", start.clone(), detail));
         }
-        let met = is_true(self.new, "SuccessCriteriaMet");
-        let was_met = is_true(self.old, "SuccessCriteriaMet");
+        let met = is_condition_true(self.new, "SuccessCriteriaMet");
+        let was_met = is_condition_true(self.old, "SuccessCriteriaMet");
         if was_met && !met {
             let detail = "cannot disable the SuccessCriteriaMet=True condition";
             errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
         }
-        if met && !was_met && is_true(self.old, "Complete") {
+        if met && !was_met && is_condition_true(self.old, "Complete") {
             let detail = "cannot set SuccessCriteriaMet=True for Job already has Complete=true conditions";
             errors.push(FieldError::invalid_without_value(CONDITIONS, detail));
         }

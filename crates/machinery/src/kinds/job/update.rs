@@ -4,7 +4,7 @@ use coracle_api::{FieldError, FieldErrors};
 use serde_json::Value;
 
 use super::super::check;
-use super::super::counts::{count, is_true};
+use super::super::counts::{count, is_condition_true};
 use crate::view::{at, flag, has, int, list_mut, text};
 
 /// Rejects changes to immutable fields.
@@ -29,7 +29,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
 fn is_template_mutable(job: &Value) -> bool {
     let status = at(job, "status");
     flag(job, "spec.suspend")
-        && (!has(status, "startTime") || is_true(status, "Suspended"))
+        && (!has(status, "startTime") || is_condition_true(status, "Suspended"))
         && count(status, "active") == 0
 }
 

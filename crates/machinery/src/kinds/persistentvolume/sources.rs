@@ -87,7 +87,7 @@ pub(super) fn validate(object: &Value, path: &FieldPath<'_>, errors: &mut FieldE
             errors.push(FieldError::forbidden(at_field, "may not specify more than 1 volume type"));
             continue;
         }
-        pod::volume_source(kind, spec, path, errors);
+        pod::validate_volume_source(kind, spec, path, errors);
         persistent_source(kind, at(spec, kind), meta::name(object), &path.child(kind), errors);
         if kind == "local" && !has(spec, "nodeAffinity") {
             let detail = "Local volume requires node affinity";

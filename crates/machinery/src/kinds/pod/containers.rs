@@ -113,7 +113,7 @@ fn ephemeral(pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors
     for (i, container) in containers.iter().enumerate() {
         let item = path.index(i);
         common(container, pod, &item, errors);
-        trimmed_image(container, &item, errors);
+        validate_image_trimmed(container, &item, errors);
         unique_name(container, &mut names, &item, errors);
         let target = text(container, "targetContainerName");
         if !target.is_empty() && !others.contains(&target) {
@@ -178,14 +178,14 @@ fn common(container: &Value, pod: PodContext<'_>, path: &FieldPath<'_>, errors: 
     env::validate(container, path, errors);
     mounts::validate(container, pod.volumes, path, errors);
     check::required_one_of(container, "imagePullPolicy", &["Always", "IfNotPresent", "Never"], path, errors);
-    resources::container(at(container, "resources"), pod.claims, &path.child("resources"), errors);
-    resources::resize_policy(container, pod.spec, path, errors);
+    resources::validate_container(at(container, "resources"), pod.claims, &path.child("resources"), errors);
+    resources::validate_resize_policy(container, pod.spec, path, errors);
     let context = at(container, "securityContext");
-    security::container(context, pod.spec, &path.child("securityContext"), errors);
+    security::validate_container(context, pod.spec, &path.child("securityContext"), errors);
 }
 
 /// A pod's image must have no surrounding whitespace. Templates are exempt for compatibility.
-pub(super) fn trimmed_image(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_image_trimmed(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let image = text(container, "image");
     if image.trim() != image {
         let detail = "must not have leading or trailing whitespace";
@@ -277,7 +277,12 @@ fn host_ports(containers: &[Value], path: &FieldPath<'_>, errors: &mut FieldErro
 
 /// With `hostNetwork`, `hostPort` must equal `containerPort`. A template may omit it: it is defaulted in the
 /// pod.
-pub(super) fn host_network(spec: &Value, in_pod: bool, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_host_network_ports(
+    spec: &Value,
+    in_pod: bool,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     if !crate::view::flag(spec, "hostNetwork") {
         return;
     }

@@ -131,13 +131,13 @@ fn pod_resources(spec: &mut Value) {
     if limits.is_empty() && requests.is_empty() {
         return;
     }
-    for (name, sum) in container_sums(spec, "limits") {
+    for (name, sum) in sum_container_resources(spec, "limits") {
         if is_huge_pages(name) && !requests.contains_key(name) {
             limits.entry(name).or_insert_with(|| sum.to_string().into());
         }
     }
     if !limits.is_empty() {
-        for (name, sum) in container_sums(spec, "requests") {
+        for (name, sum) in sum_container_resources(spec, "requests") {
             if matches!(name, "cpu" | "memory") {
                 requests.entry(name).or_insert_with(|| sum.to_string().into());
             }
@@ -157,7 +157,7 @@ fn pod_resources(spec: &mut Value) {
 
 /// Aggregates the containers' `requests` or `limits` per resource. Sidecars run alongside the regular
 /// containers; other init containers run before them, one at a time.
-pub(super) fn container_sums<'a>(spec: &'a Value, kind: &str) -> HashMap<&'a str, Quantity> {
+pub(super) fn sum_container_resources<'a>(spec: &'a Value, kind: &str) -> HashMap<&'a str, Quantity> {
     let mut sums: HashMap<&str, [Quantity; 3]> = HashMap::new();
     for container in list(spec, "containers") {
         for (name, amount) in amounts(container, kind) {

@@ -89,8 +89,8 @@ fn value_from(variable: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
     for kind in &given {
         let (reference, at_field) = (at(source, kind), path.child(kind));
         match *kind {
-            "fieldRef" => field_reference(reference, &FIELDS, &at_field, errors),
-            "resourceFieldRef" => resource_reference(reference, false, &at_field, errors),
+            "fieldRef" => validate_field_reference(reference, &FIELDS, &at_field, errors),
+            "resourceFieldRef" => validate_resource_reference(reference, false, &at_field, errors),
             "fileKeyRef" => file_reference(reference, &at_field, errors),
             _ => key_reference(reference, &at_field, errors),
         }
@@ -131,7 +131,7 @@ fn file_reference(reference: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
 }
 
 /// A `fileKeyRef` must name an `emptyDir` volume of the pod.
-pub(super) fn file_volumes(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_file_key_volumes(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let volumes = LazyCell::new(|| {
         let named = list(spec, "volumes").iter().map(|volume| (text(volume, "name"), volume));
         named.collect::<HashMap<_, _>>()
@@ -159,7 +159,7 @@ pub(super) fn file_volumes(spec: &Value, path: &FieldPath<'_>, errors: &mut Fiel
 }
 
 /// A reference to a field of the pod, which must be one of `known`.
-pub(super) fn field_reference(
+pub(super) fn validate_field_reference(
     reference: &Value,
     known: &[&str],
     path: &FieldPath<'_>,
@@ -206,7 +206,7 @@ fn subscript(field: &str) -> Option<(&str, &str)> {
 }
 
 /// A reference to a container's resource; in a volume the container must be named.
-pub(super) fn resource_reference(
+pub(super) fn validate_resource_reference(
     reference: &Value,
     in_volume: bool,
     path: &FieldPath<'_>,

@@ -36,10 +36,10 @@ mod windows;
 
 pub(super) use defaults::default_spec;
 pub(super) use disks::{PORTAL_BYTES_MAX, PORTAL_TOO_LONG};
-pub(super) use resources::container as container_resources;
-pub(super) use scheduling::{node_selector, tolerations};
-pub(super) use sources::volume_source;
-pub(super) use spec::{Owner, annotations, validate_spec};
+pub(super) use resources::validate_container as container_resources;
+pub(super) use scheduling::{validate_node_selector, validate_tolerations};
+pub(super) use sources::validate_volume_source;
+pub(super) use spec::{Owner, validate_annotations, validate_spec};
 pub(super) use warnings::{DEPRECATED_VOLUMES, label_deprecation, node_term_warnings, warnings};
 
 /// The annotation that marks the mirror pod of a static pod.
@@ -97,7 +97,7 @@ impl Kind for Pod {
 
     fn validate(&self, object: &Value, errors: &mut FieldErrors) {
         let (metadata, spec) = (FieldPath::new("metadata"), at(object, "spec"));
-        annotations(at(object, "metadata"), spec, &metadata.child("annotations"), errors);
+        validate_annotations(at(object, "metadata"), spec, &metadata.child("annotations"), errors);
         validate_spec(spec, Owner::Pod, &FieldPath::new("spec"), errors);
         spec::validate_pod_only(object, errors);
     }
@@ -124,7 +124,7 @@ impl Kind for Pod {
         self.validate(new, errors);
         match subresource {
             subresources::EPHEMERAL => {
-                update::annotations(new, old, errors);
+                update::validate_annotations(new, old, errors);
                 subresources::validate_ephemeral(new, old, errors);
             }
             subresources::RESIZE => resize::validate(new, old, errors),

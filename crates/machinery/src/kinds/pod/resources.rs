@@ -6,7 +6,7 @@ use coracle_api::quantity::Quantity;
 use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
-use super::defaults::container_sums;
+use super::defaults::sum_container_resources;
 use crate::check;
 use crate::kinds::resource;
 use crate::view::{at, entries, has, list, text};
@@ -19,27 +19,32 @@ const LISTED_CHARS_MAX: usize = 1_000;
 type NameRule = fn(&str, &FieldPath<'_>, &mut FieldErrors);
 
 /// Validates a container's resources; `claims` are the pod's resource claims.
-pub(in crate::kinds) fn container(
+pub(in crate::kinds) fn validate_container(
     resources: &Value,
     claims: &BTreeSet<&str>,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
 ) {
-    requirements(resources, resource::container_name, claims, path, errors);
+    requirements(resources, resource::validate_container_name, claims, path, errors);
 }
 
 /// Validates a pod's `overhead`.
-pub(super) fn overhead(overhead: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_overhead(overhead: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let limits = path.child("limits");
     for (name, value) in overhead.as_object().into_iter().flatten() {
         let at_field = limits.key(name);
-        resource::container_name(name, &at_field, errors);
-        resource::amount(name, value, &at_field, errors);
+        resource::validate_container_name(name, &at_field, errors);
+        resource::validate_quantity(name, value, &at_field, errors);
     }
 }
 
 /// Validates the pod-level resources; `at_spec` is the spec's path.
-pub(super) fn pod(spec: &Value, claims: &BTreeSet<&str>, at_spec: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_pod(
+    spec: &Value,
+    claims: &BTreeSet<&str>,
+    at_spec: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     let (resources, path) = (at(spec, "resources"), at_spec.child("resources"));
     if !resources.is_object() {
         return;
@@ -72,7 +77,7 @@ pub(super) fn pod(spec: &Value, claims: &BTreeSet<&str>, at_spec: &FieldPath<'_>
 
 /// Pod-level requests and huge page limits must be at least the containers' total.
 fn covers_containers(spec: &Value, kind: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let (path, sums) = (path.child(kind), container_sums(spec, kind));
+    let (path, sums) = (path.child(kind), sum_container_resources(spec, kind));
     for (name, value) in entries(at(spec, "resources"), kind) {
         let is_summed = kind == "requests" || resource::is_huge_pages(name);
         let sum = sums.get(name.as_str()).filter(|_| is_summed);
@@ -86,7 +91,7 @@ fn covers_containers(spec: &Value, kind: &str, path: &FieldPath<'_>, errors: &mu
 
 /// Only CPU, memory and huge pages are allowed at pod level.
 fn pod_resource_name(name: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    resource::name(name, path, errors);
+    resource::validate_name(name, path, errors);
     if !matches!(name, "cpu" | "memory") && !resource::is_huge_pages(name) {
         errors.push(FieldError::not_supported(path, name, &["cpu", "hugepages-", "memory"]));
     }
@@ -104,7 +109,7 @@ fn requirements(
     let mut has_cpu_or_memory = false;
     let mut check_entry = |name: &str, value: &Value, at_field: &FieldPath<'_>, errors: &mut FieldErrors| {
         name_rule(name, at_field, errors);
-        let amount = resource::amount(name, value, at_field, errors);
+        let amount = resource::validate_quantity(name, value, at_field, errors);
         has_pages |= resource::is_huge_pages(name);
         has_cpu_or_memory |= matches!(name, "cpu" | "memory");
         amount
@@ -112,7 +117,7 @@ fn requirements(
     for (name, value) in entries(resources, "limits") {
         let at_field = limits.key(name);
         if let Some(limit) = check_entry(name, value, &at_field, errors) {
-            resource::huge_pages(name, limit, &at_field, errors);
+            resource::validate_huge_pages(name, limit, &at_field, errors);
         }
     }
     for (name, value) in entries(resources, "requests") {
@@ -120,7 +125,7 @@ fn requirements(
         let Some(request) = check_entry(name, value, &at_field, errors) else { continue };
         let limit = at(resources, "limits").get(name).and_then(|v| Quantity::from_value(v).ok());
         request_within_limit(name, request, limit, (&limits, &requests), errors);
-        resource::huge_pages(name, request, &at_field, errors);
+        resource::validate_huge_pages(name, request, &at_field, errors);
     }
     if has_pages && !has_cpu_or_memory {
         errors.push(FieldError::forbidden(path, "HugePages require cpu or memory"));
@@ -193,7 +198,7 @@ fn claims(resources: &Value, known: &BTreeSet<&str>, path: &FieldPath<'_>, error
 }
 
 /// Validates the pod's `resourceClaims` and returns their names.
-pub(super) fn pod_claims<'a>(
+pub(super) fn validate_pod_claims<'a>(
     spec: &'a Value,
     path: &FieldPath<'_>,
     errors: &mut FieldErrors,
@@ -226,7 +231,12 @@ pub(super) fn pod_claims<'a>(
 }
 
 /// Validates a container's `resizePolicy`; `spec` is the pod's.
-pub(super) fn resize_policy(container: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_resize_policy(
+    container: &Value,
+    spec: &Value,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     let path = path.child("resizePolicy");
     let mut seen: HashSet<&str> = HashSet::new();
     for (i, policy) in list(container, "resizePolicy").iter().enumerate() {

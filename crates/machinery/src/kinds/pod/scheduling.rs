@@ -13,7 +13,7 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 /// Validates `schedulingGates`.
-pub(super) fn gates(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_gates(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("schedulingGates");
     let mut seen: HashSet<&str> = HashSet::new();
     for (i, gate) in list(spec, "schedulingGates").iter().enumerate() {
@@ -27,7 +27,7 @@ pub(super) fn gates(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors
 }
 
 /// Validates `readinessGates`.
-pub(super) fn readiness_gates(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_readiness_gates(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("readinessGates");
     for (i, gate) in list(spec, "readinessGates").iter().enumerate() {
         let name = text(gate, "conditionType");
@@ -37,7 +37,7 @@ pub(super) fn readiness_gates(spec: &Value, path: &FieldPath<'_>, errors: &mut F
 }
 
 /// Validates `tolerations`.
-pub(in crate::kinds) fn tolerations(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(in crate::kinds) fn validate_tolerations(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("tolerations");
     for (i, toleration) in list(spec, "tolerations").iter().enumerate() {
         self::toleration(toleration, &path.index(i), errors);
@@ -81,7 +81,7 @@ fn toleration(toleration: &Value, item: &FieldPath<'_>, errors: &mut FieldErrors
 }
 
 /// Validates `topologySpreadConstraints`.
-pub(super) fn topology_spread(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_topology_spread(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let path = path.child("topologySpreadConstraints");
     let all = list(spec, "topologySpreadConstraints");
     let pair = |constraint| (text(constraint, "topologyKey"), text(constraint, "whenUnsatisfiable"));
@@ -163,12 +163,12 @@ fn label_keys(owner: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 /// Validates node affinity, pod affinity and pod anti-affinity.
-pub(super) fn affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_affinity(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (affinity, path) = (at(spec, "affinity"), path.child("affinity"));
     let at_nodes = path.child("nodeAffinity");
     let nodes = at(affinity, "nodeAffinity");
     if has(nodes, REQUIRED) {
-        node_selector(at(nodes, REQUIRED), &at_nodes.child(REQUIRED), errors);
+        validate_node_selector(at(nodes, REQUIRED), &at_nodes.child(REQUIRED), errors);
     }
     let preferred = at_nodes.child(PREFERRED);
     for (i, term) in list(nodes, PREFERRED).iter().enumerate() {
@@ -214,7 +214,11 @@ fn pod_term(term: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 /// Validates a node selector; PersistentVolumes have one too.
-pub(in crate::kinds) fn node_selector(selector: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(in crate::kinds) fn validate_node_selector(
+    selector: &Value,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     let path = path.child("nodeSelectorTerms");
     let terms = list(selector, "nodeSelectorTerms");
     if terms.is_empty() {

@@ -14,7 +14,7 @@ const PROFILES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
 const PROFILE_BYTES_MAX: usize = 4095;
 
 /// Validates a pod's security context.
-pub(super) fn pod(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_pod(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (context, path) = (at(spec, "securityContext"), path.child("securityContext"));
     let has_pid_conflict = flag(spec, "shareProcessNamespace") && flag(spec, "hostPID");
     // Most contexts are empty.
@@ -38,7 +38,7 @@ pub(super) fn pod(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
     sysctls(list(context, "sysctls"), spec, &path, errors);
     check::one_of(context, "fsGroupChangePolicy", &["Always", "OnRootMismatch"], &path, errors);
     seccomp(at(context, "seccompProfile"), &path.child("seccompProfile"), errors);
-    windows::options(context, &path, errors);
+    windows::validate_options(context, &path, errors);
     app_armor(at(context, "appArmorProfile"), &path.child("appArmorProfile"), errors);
     check::one_of(context, "supplementalGroupsPolicy", &["Merge", "Strict"], &path, errors);
     // The other policy, MountOption, is behind a feature gate that is off.
@@ -46,7 +46,7 @@ pub(super) fn pod(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) 
 }
 
 /// A pod with `hostUsers: false` must not use host namespaces or volume devices.
-pub(super) fn host_users(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_host_users(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if at(spec, "hostUsers") != &Value::Bool(false) {
         return;
     }
@@ -65,7 +65,12 @@ pub(super) fn host_users(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldE
 }
 
 /// Validates a container's security context; `spec` is the pod's.
-pub(super) fn container(context: &Value, spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_container(
+    context: &Value,
+    spec: &Value,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     if context.is_null() {
         return;
     }
@@ -90,7 +95,7 @@ pub(super) fn container(context: &Value, spec: &Value, path: &FieldPath<'_>, err
             errors.push(FieldError::invalid(path, context.clone(), detail));
         }
     }
-    windows::options(context, path, errors);
+    windows::validate_options(context, path, errors);
     app_armor(at(context, "appArmorProfile"), &path.child("appArmorProfile"), errors);
 }
 

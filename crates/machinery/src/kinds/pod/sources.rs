@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, names};
 use serde_json::Value;
 
 use super::disks;
-use super::env::{VOLUME_FIELDS, field_reference, resource_reference};
+use super::env::{VOLUME_FIELDS, validate_field_reference, validate_resource_reference};
 use crate::check;
 use crate::kinds::{naming, persistentvolumeclaim};
 use crate::view::{at, int, list, present_fields, text};
@@ -69,7 +69,7 @@ const REQUIRED: [(&str, &[&str]); 14] = [
 const PROJECTIONS: [&str; 4] = ["secret", "configMap", "downwardAPI", "serviceAccountToken"];
 
 /// Validates a volume's source of type `kind`.
-pub(in crate::kinds) fn volume_source(
+pub(in crate::kinds) fn validate_volume_source(
     kind: &str,
     volume: &Value,
     path: &FieldPath<'_>,
@@ -114,7 +114,7 @@ pub(in crate::kinds) fn volume_source(
             check::file_mode(source, "defaultMode", path, errors);
             projected(source, path, errors);
         }
-        "csi" => naming::csi_driver(text(source, "driver"), &path.child("driver"), errors),
+        "csi" => naming::validate_csi_driver(text(source, "driver"), &path.child("driver"), errors),
         "ephemeral" => persistentvolumeclaim::validate_template(source, path, errors),
         "image" => {
             check::one_of(source, "pullPolicy", &["Always", "IfNotPresent", "Never"], path, errors);
@@ -164,13 +164,13 @@ fn downward_file(file: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (field, resource) = (at(file, "fieldRef"), at(file, "resourceFieldRef"));
     match (field.is_null(), resource.is_null()) {
         (false, is_alone) => {
-            field_reference(field, &VOLUME_FIELDS, &path.child("fieldRef"), errors);
+            validate_field_reference(field, &VOLUME_FIELDS, &path.child("fieldRef"), errors);
             if !is_alone {
                 let detail = "fieldRef and resourceFieldRef can not be specified simultaneously";
                 errors.push(FieldError::invalid(path, "resource", detail));
             }
         }
-        (true, false) => resource_reference(resource, true, &path.child("resourceFieldRef"), errors),
+        (true, false) => validate_resource_reference(resource, true, &path.child("resourceFieldRef"), errors),
         (true, true) => {
             errors.push(FieldError::required(path, "one of fieldRef and resourceFieldRef is required"));
         }

@@ -33,21 +33,21 @@ const CONTAINERS: &[&str] = &["containers", "initContainers", "ephemeralContaine
 /// forty fields, so the validators of unset ones are skipped.
 const RULES: [(&[&str], Rule); 20] = [
     (&["nodeSelector"], |spec, path, errors| {
-        metadata::label_map(at(spec, "nodeSelector"), &path.child("nodeSelector"), errors);
+        metadata::validate_label_map(at(spec, "nodeSelector"), &path.child("nodeSelector"), errors);
     }),
-    (&["securityContext", "shareProcessNamespace"], security::pod),
-    (&["affinity"], scheduling::affinity),
+    (&["securityContext", "shareProcessNamespace"], security::validate_pod),
+    (&["affinity"], scheduling::validate_affinity),
     (&["dnsPolicy", "dnsConfig"], dns),
-    (&["readinessGates"], scheduling::readiness_gates),
-    (&["schedulingGates"], scheduling::gates),
-    (&["topologySpreadConstraints"], scheduling::topology_spread),
-    (CONTAINERS, windows::host_process),
-    (&["hostUsers"], security::host_users),
+    (&["readinessGates"], scheduling::validate_readiness_gates),
+    (&["schedulingGates"], scheduling::validate_gates),
+    (&["topologySpreadConstraints"], scheduling::validate_topology_spread),
+    (CONTAINERS, windows::validate_host_process),
+    (&["hostUsers"], security::validate_host_users),
     (&["hostnameOverride"], hostname_override),
     (&["serviceAccountName", "nodeName"], |spec, path, errors| name_fields(spec, &REFERENCES, path, errors)),
     (&["activeDeadlineSeconds"], deadline),
     (&["hostname", "subdomain"], |spec, path, errors| name_fields(spec, &HOST_NAMES, path, errors)),
-    (&["tolerations"], scheduling::tolerations),
+    (&["tolerations"], scheduling::validate_tolerations),
     (&["hostAliases"], aliases),
     (&["priorityClassName", "runtimeClassName"], |spec, path, errors| {
         name_fields(spec, &CLASSES, path, errors)
@@ -56,10 +56,10 @@ const RULES: [(&[&str], Rule); 20] = [
         check::one_of(spec, "preemptionPolicy", &["PreemptLowerPriority", "Never"], path, errors);
     }),
     (&["overhead"], |spec, path, errors| {
-        resources::overhead(at(spec, "overhead"), &path.child("overhead"), errors);
+        resources::validate_overhead(at(spec, "overhead"), &path.child("overhead"), errors);
     }),
-    (&["os"], windows::os),
-    (CONTAINERS, env::file_volumes),
+    (&["os"], windows::validate_os_fields),
+    (CONTAINERS, env::validate_file_key_volumes),
 ];
 
 /// The annotation that ranks pods for deletion on scale-down.
@@ -86,10 +86,10 @@ pub(in crate::kinds) fn validate_spec(
     errors: &mut FieldErrors,
 ) {
     let volumes = volumes::validate(spec, path, errors);
-    let claims = resources::pod_claims(spec, path, errors);
+    let claims = resources::validate_pod_claims(spec, path, errors);
     containers::validate(PodContext { spec, volumes: &volumes, claims: &claims }, path, errors);
-    resources::pod(spec, &claims, path, errors);
-    containers::host_network(spec, owner == Owner::Pod, path, errors);
+    resources::validate_pod(spec, &claims, path, errors);
+    containers::validate_host_network_ports(spec, owner == Owner::Pod, path, errors);
     check::required_one_of(spec, "restartPolicy", &["Always", "OnFailure", "Never"], path, errors);
     let policies = ["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"];
     check::required_one_of(spec, "dnsPolicy", &policies, path, errors);
@@ -115,12 +115,12 @@ fn hostname_override(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldError
 /// Checks that apply to pods but not to templates, which predate them.
 pub(super) fn validate_pod_only(object: &Value, errors: &mut FieldErrors) {
     let (spec, path) = (at(object, "spec"), FieldPath::new("spec"));
-    volumes::ephemeral_claims(object, &path, errors);
-    volumes::tokens(spec, &path, errors);
+    volumes::validate_ephemeral_claims(object, &path, errors);
+    volumes::validate_projected_tokens(spec, &path, errors);
     for kind in ["containers", "initContainers"] {
         let lists = path.child(kind);
         for (i, container) in list(spec, kind).iter().enumerate() {
-            containers::trimmed_image(container, &lists.index(i), errors);
+            containers::validate_image_trimmed(container, &lists.index(i), errors);
         }
     }
 }
@@ -139,7 +139,7 @@ pub(super) fn validate_create(object: &Value, errors: &mut FieldErrors) {
 }
 
 /// Validates the well-known pod annotations; `path` is that of the annotations.
-pub(in crate::kinds) fn annotations(
+pub(in crate::kinds) fn validate_annotations(
     metadata: &Value,
     spec: &Value,
     path: &FieldPath<'_>,

@@ -43,7 +43,7 @@ fn by_name<'a>(items: &'a [Value], key: &str) -> HashMap<&'a str, &'a Value> {
 
 /// Validates a status update.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
-    super::update::annotations(new, old, errors);
+    super::update::validate_annotations(new, old, errors);
     let path = FieldPath::new("status");
     let (status, before) = (at(new, "status"), at(old, "status"));
     conditions(status, &path, errors);

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::kinds::{
-    create, update_status, update_subresource, validate_create, validate_status, validate_subresource,
-    validate_update,
+    prepare_create, prepare_status, prepare_subresource, validate_create, validate_status,
+    validate_subresource, validate_update,
 };
 use coracle_api::schema::Schema;
 use coracle_api::{Resource, resource, schema};
@@ -21,7 +21,7 @@ fn pod_schema() -> &'static Schema {
 fn made(spec: Value) -> Value {
     let mut pod = json!({"metadata": {"name": "p", "namespace": "d"}, "spec": spec});
     crate::defaults::apply(&mut pod, pod_schema());
-    create(&Pod, pod_schema(), &mut pod);
+    prepare_create(&Pod, pod_schema(), &mut pod);
     pod
 }
 
@@ -218,7 +218,7 @@ fn ephemeral_containers_are_only_added() {
         let mut new = old.clone();
         new["spec"]["ephemeralContainers"] = list;
         new["spec"]["activeDeadlineSeconds"] = json!(9);
-        update_subresource(&Pod, pod_schema(), "ephemeralcontainers", &mut new, old);
+        prepare_subresource(&Pod, pod_schema(), "ephemeralcontainers", &mut new, old);
         let errors = validate_subresource(&Pod, row(), "ephemeralcontainers", &new, old);
         (errors.into_iter().map(|e| e.path).collect::<Vec<_>>(), new)
     };
@@ -241,7 +241,7 @@ fn resizes_keep_the_class_and_what_was_limited() {
         let mut new = old.clone();
         new["spec"]["containers"][0]["resources"] = resources;
         new["spec"]["containers"][0]["image"] = json!("y");
-        update_subresource(&Pod, pod_schema(), "resize", &mut new, &old);
+        prepare_subresource(&Pod, pod_schema(), "resize", &mut new, &old);
         assert_eq!(new["spec"]["containers"][0]["image"], "x:1");
         let errors = validate_subresource(&Pod, row(), "resize", &new, &old);
         errors.into_iter().map(|e| e.path).collect::<Vec<_>>()
@@ -262,7 +262,7 @@ fn a_status_is_whole_and_sound() {
         new["status"] = status;
         crate::defaults::apply(&mut new, pod_schema());
         Pod.default(&mut new);
-        update_status(&Pod, pod_schema(), &mut new, &old);
+        prepare_status(&Pod, pod_schema(), &mut new, &old);
         let errors = validate_status(&Pod, row(), &new, &old);
         (errors.into_iter().map(|e| e.path).collect::<Vec<_>>(), new["status"].clone())
     };

@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath};
 use serde_json::Value;
 
 use super::MIRROR;
-use super::containers::trimmed_image;
+use super::containers::validate_image_trimmed;
 use super::profiles::APP_ARMOR;
 use super::scheduling;
 use crate::check;
@@ -17,7 +17,7 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
 /// Rejects changes to immutable fields.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
-    annotations(new, old, errors);
+    validate_annotations(new, old, errors);
     let (new, old) = (at(new, "spec"), at(old, "spec"));
     let path = FieldPath::new("spec");
     for kind in ["containers", "initContainers"] {
@@ -29,7 +29,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
         }
         for (i, container) in list(new, kind).iter().enumerate() {
             check::required(container, "image", &at_field.index(i), errors);
-            trimmed_image(container, &at_field.index(i), errors);
+            validate_image_trimmed(container, &at_field.index(i), errors);
         }
     }
     if !deadline(new, old, &path, errors) {
@@ -51,7 +51,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
 
 /// The AppArmor and mirror pod annotations are immutable. All annotations are then validated a second time,
 /// as in kube-apiserver.
-pub(super) fn annotations(new: &Value, old: &Value, errors: &mut FieldErrors) {
+pub(super) fn validate_annotations(new: &Value, old: &Value, errors: &mut FieldErrors) {
     let metadata = FieldPath::new("metadata");
     let path = metadata.child("annotations");
     let fixed = |key: &str| match key {
@@ -71,7 +71,7 @@ pub(super) fn annotations(new: &Value, old: &Value, errors: &mut FieldErrors) {
             errors.push(FieldError::forbidden(path.key(key), format!("may not add {what}")));
         }
     }
-    super::annotations(at(new, "metadata"), at(new, "spec"), &path, errors);
+    super::validate_annotations(at(new, "metadata"), at(new, "spec"), &path, errors);
 }
 
 /// Validates a change of `activeDeadlineSeconds`. Returns whether validation should continue.
@@ -112,7 +112,7 @@ fn tolerations(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut Fiel
             return;
         }
     }
-    scheduling::tolerations(new, path, errors);
+    scheduling::validate_tolerations(new, path, errors);
 }
 
 fn gates(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {

@@ -6,7 +6,7 @@ use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
 use super::disks::{PORTAL_BYTES_MAX, PORTAL_TOO_LONG};
-use super::sources::{VOLUME_SOURCES, volume_source};
+use super::sources::{VOLUME_SOURCES, validate_volume_source};
 use crate::check;
 use crate::view::{at, has, list, present_fields, text};
 
@@ -42,7 +42,7 @@ fn sources(volume: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         errors.push(FieldError::required(path, "must specify a volume type"));
         return;
     };
-    volume_source(kind, volume, path, errors);
+    validate_volume_source(kind, volume, path, errors);
     inline_source(kind, volume, path, errors);
     for other in kinds {
         // Two source types are reported under other names, as in kube-apiserver.
@@ -77,7 +77,7 @@ fn inline_source(kind: &str, volume: &Value, path: &FieldPath<'_>, errors: &mut 
 }
 
 /// The PVCs generated for ephemeral volumes need valid names, and other volumes must not reference them.
-pub(super) fn ephemeral_claims(pod: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_ephemeral_claims(pod: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (all, path, pod) = (list(pod, "spec.volumes"), path.child("volumes"), meta::name(pod));
     let claim_of = |volume: &Value| format!("{pod}-{}", text(volume, "name"));
     let generated: HashSet<String> =
@@ -103,7 +103,7 @@ pub(super) fn ephemeral_claims(pod: &Value, path: &FieldPath<'_>, errors: &mut F
 }
 
 /// Projected tokens require a `serviceAccountName`.
-pub(super) fn tokens(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_projected_tokens(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !text(spec, "serviceAccountName").is_empty() {
         return;
     }

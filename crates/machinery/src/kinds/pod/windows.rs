@@ -53,7 +53,7 @@ const NOT_IN_USERS: &str = "\"/\\:;|=,+*?<>@[]";
 const NOT_IN_NETBIOS: &str = "\\/:*?\"<>|";
 
 /// Rejects fields that the pod's operating system does not support.
-pub(super) fn os(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_os_fields(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if !has(spec, "os") {
         return;
     }
@@ -75,7 +75,7 @@ pub(super) fn os(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
 }
 
 /// Either all or none of a pod's containers are HostProcess containers, and they require `hostNetwork`.
-pub(super) fn host_process(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_host_process(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let pod_level = at(spec, HOST_PROCESS).as_bool();
     let (mut all, mut hosted) = (0, 0);
     containers::for_each(spec, path, &mut |container, path| {
@@ -105,7 +105,7 @@ pub(super) fn host_process(spec: &Value, path: &FieldPath<'_>, errors: &mut Fiel
 }
 
 /// Validates the `windowsOptions` of a security context.
-pub(super) fn options(context: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_options(context: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (options, path) = (at(context, "windowsOptions"), path.child("windowsOptions"));
     if let Some(name) = at(options, "gmsaCredentialSpecName").as_str() {
         check::report_invalid(

@@ -20,7 +20,7 @@ pub(super) fn validate(new: &Value, old: &Value, path: &FieldPath<'_>, errors: &
     if is_load_balancer(new) && is_load_balancer(old) && class != text(old, "loadBalancerClass") {
         errors.push(FieldError::invalid(path.child("loadBalancerClass"), class, SET_ONCE));
     }
-    rules::balancer_class(new, path, errors);
+    rules::validate_load_balancer_class(new, path, errors);
     let port = "healthCheckNodePort";
     if needs_health_check(new) && needs_health_check(old) && at(new, port) != at(old, port) {
         errors.push(FieldError::forbidden(path.child(port), IMMUTABLE));

@@ -33,7 +33,7 @@ pub(super) fn validate(object: &Value, old: &Value, errors: &mut FieldErrors) {
     }
     type_requirements(spec, &path, errors);
     ports(spec, &path, errors);
-    metadata::label_map(at(spec, "selector"), &path.child("selector"), errors);
+    metadata::validate_label_map(at(spec, "selector"), &path.child("selector"), errors);
     affinity(spec, &path, errors);
     if !is_external_name(spec) {
         addresses::validate(spec, before, errors);
@@ -54,7 +54,7 @@ pub(super) fn validate(object: &Value, old: &Value, errors: &mut FieldErrors) {
         errors
             .push(FieldError::forbidden(path.child("allocateLoadBalancerNodePorts"), ONLY_FOR_LOAD_BALANCER));
     }
-    balancer_class(spec, &path, errors);
+    validate_load_balancer_class(spec, &path, errors);
     traffic(spec, &path, errors);
 }
 
@@ -188,7 +188,7 @@ fn source_ranges(object: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut
 }
 
 /// Only load balancers have a class.
-pub(super) fn balancer_class(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+pub(super) fn validate_load_balancer_class(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (class, at_field) = (text(spec, "loadBalancerClass"), path.child("loadBalancerClass"));
     if !has(spec, "loadBalancerClass") {
         return;

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{extension, nested, put_text, schema};
-use crate::protobuf::wire::{put_bytes, put_number};
+use crate::protobuf::wire::{put_bytes, put_varint_field};
 
 /// The operations of a path, and their numbers.
 const METHODS: [(&str, u32); 5] = [("get", 2), ("put", 3), ("post", 4), ("delete", 5), ("patch", 8)];
@@ -66,7 +66,7 @@ fn parameter(out: &mut Vec<u8>, parameter: &Value) {
             return nested(out, 1, |out| {
                 put_text(out, 2, parameter.get("name"));
                 put_text(out, 3, parameter.get("in"));
-                put_number(out, 4, required);
+                put_varint_field(out, 4, required);
                 nested(out, 5, |out| schema(out, &parameter["schema"]));
             });
         }
@@ -75,11 +75,11 @@ fn parameter(out: &mut Vec<u8>, parameter: &Value) {
     };
     nested(out, 2, |out| {
         nested(out, variant, |out| {
-            put_number(out, 1, required);
+            put_varint_field(out, 1, required);
             put_text(out, 2, parameter.get("in"));
             put_text(out, 4, parameter.get("name"));
             put_text(out, kind, parameter.get("type"));
-            put_number(out, unique, u64::from(parameter["uniqueItems"] == true));
+            put_varint_field(out, unique, u64::from(parameter["uniqueItems"] == true));
         });
     });
 }

@@ -22,7 +22,7 @@ const NO_NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoS
 
 /// A node's eligibility for a daemon pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Fit {
+pub(super) struct Eligibility {
     /// A new pod should be created there.
     pub(super) should_run: bool,
     /// An existing pod may keep running.
@@ -47,11 +47,11 @@ pub(super) fn add_daemon_tolerations(spec: &mut PodSpec) {
 }
 
 /// Checks `node`'s eligibility for `spec`, which must include the daemon tolerations.
-pub(super) fn fit(spec: &PodSpec, node: &Node) -> Fit {
+pub(super) fn check_eligibility(spec: &PodSpec, node: &Node) -> Eligibility {
     let named = spec.node_name.as_deref().filter(|name| !name.is_empty());
     if named.is_some_and(|name| Some(name) != node.metadata.name.as_deref()) || !matches_required(spec, node)
     {
-        return Fit { should_run: false, may_keep_running: false };
+        return Eligibility { should_run: false, may_keep_running: false };
     }
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
     let has_untolerated = |effects: &[&str]| {
@@ -62,7 +62,7 @@ pub(super) fn fit(spec: &PodSpec, node: &Node) -> Fit {
     };
     // Skip nodes that are away even if all taints are tolerated: a rollout would wait for them.
     let should_run = !has_untolerated(&["NoSchedule", "NoExecute"]) && !is_node_away(node);
-    Fit { should_run, may_keep_running: !has_untolerated(&["NoExecute"]) }
+    Eligibility { should_run, may_keep_running: !has_untolerated(&["NoExecute"]) }
 }
 
 /// Pins a pod to `node`. Replaces the template's required node affinity, which was already checked.

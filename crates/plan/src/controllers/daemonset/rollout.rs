@@ -16,7 +16,8 @@ impl<'a> Cx<'a> {
         let strategy = self.spec.update_strategy.as_ref();
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.clone()).unwrap_or_default();
         let scaled = |value: Option<IntOrString>, default: i32| {
-            let count = object::scaled(&value.unwrap_or(IntOrString::Int(default)), desired, true);
+            let count =
+                object::resolve_int_or_percent(&value.unwrap_or(IntOrString::Int(default)), desired, true);
             usize::try_from(count).unwrap_or(0)
         };
         let surge = scaled(rolling.max_surge, 0);
@@ -42,7 +43,7 @@ impl<'a> Cx<'a> {
 
     /// Returns the excess pods of one node. Two are allowed only during a surge, while the old pod is
     /// available and the new one is not.
-    pub(super) fn surplus(&self, running: &[&'a Pod], plan: &mut Plan) -> Vec<&'a Pod> {
+    pub(super) fn excess_pods(&self, running: &[&'a Pod], plan: &mut Plan) -> Vec<&'a Pod> {
         if running.len() <= 1 {
             return Vec::new();
         }
@@ -85,7 +86,10 @@ impl<'a> Cx<'a> {
         }
         let budget = unavailable.saturating_sub(down + broken.len());
         if !broken.is_empty() || !healthy.is_empty() {
-            plan.note(Reason::PodsAreOutdated { pods: broken.len() + healthy.len(), nodes_without: down });
+            plan.add_reason(Reason::PodsAreOutdated {
+                pods: broken.len() + healthy.len(),
+                nodes_without: down,
+            });
         }
         broken.extend(healthy.into_iter().take(budget));
         broken

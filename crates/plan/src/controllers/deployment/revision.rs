@@ -78,7 +78,7 @@ pub(super) fn new_replica_set(deployment: &Deployment, spec: &DeploymentSpec, na
 }
 
 /// Copies the Deployment's annotations to the new ReplicaSet and raises its revision number.
-pub(super) fn annotate(planned: &mut PlannedSet, deployment: &Deployment, revision: i64) {
+pub(super) fn sync_annotations(planned: &mut PlannedSet, deployment: &Deployment, revision: i64) {
     for (key, value) in deployment.metadata.annotations.iter().flatten() {
         if !SKIPPED_ANNOTATIONS.contains(&key.as_str()) {
             planned.annotate(key, value);
@@ -108,7 +108,7 @@ fn extend_history(history: &str, revision: i64) -> String {
 }
 
 /// Records the Deployment's replica counts on a ReplicaSet, for proportional scaling later.
-pub(super) fn annotate_size(planned: &mut PlannedSet, limits: Limits) {
+pub(super) fn set_replicas_annotations(planned: &mut PlannedSet, limits: Limits) {
     planned.annotate(DESIRED_REPLICAS, &limits.desired.to_string());
     planned.annotate(MAX_REPLICAS, &limits.desired.saturating_add(limits.surge).to_string());
 }

@@ -53,7 +53,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Plans the next scaling or rollout step.
-    pub(super) fn decide(&mut self) {
+    pub(super) fn plan_next_step(&mut self) {
         let paused = self.spec.paused == Some(true);
         self.refresh_new();
         if paused || self.is_scaling() {
@@ -91,7 +91,7 @@ impl<'a> Rollout<'a> {
     fn refresh_new(&mut self) {
         let next = self.next_revision();
         let Some(new) = self.new.as_mut() else { return };
-        revision::annotate(new, &self.snapshot.deployment, next);
+        revision::sync_annotations(new, &self.snapshot.deployment, next);
         let min_ready = self.spec.min_ready_seconds;
         if let Some(spec) = new.set.spec.as_mut()
             && spec.min_ready_seconds.unwrap_or(0) != min_ready.unwrap_or(0)
@@ -117,9 +117,9 @@ impl<'a> Rollout<'a> {
         }
         self.report.push(Reason::CreatesReplicaSet(name.to_string()));
         let mut planned = PlannedSet { set, old_size: None, changed: true };
-        revision::annotate(&mut planned, deployment, self.next_revision());
+        revision::sync_annotations(&mut planned, deployment, self.next_revision());
         planned.set_size(self.scaled_up_size(0));
-        revision::annotate_size(&mut planned, self.limits);
+        revision::set_replicas_annotations(&mut planned, self.limits);
         self.new = Some(planned);
     }
 
@@ -277,7 +277,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Turns what was decided into actions, and adds the status.
-    pub(super) fn finish(self, mut plan: Plan) -> Plan {
+    pub(super) fn into_plan(self, mut plan: Plan) -> Plan {
         let deployment = &*self.snapshot.deployment;
         let regarding = object::reference(deployment);
         // Scale down first, so that quotas and node capacity are not briefly exceeded.
@@ -299,7 +299,7 @@ fn age_key(set: &ReplicaSet) -> (Option<Timestamp>, String) {
 
 fn resize(planned: &mut PlannedSet, size: i32, limits: Limits) {
     planned.set_size(size);
-    revision::annotate_size(planned, limits);
+    revision::set_replicas_annotations(planned, limits);
 }
 
 /// The replicas that a ReplicaSet gains or loses in proportional scaling.

@@ -120,7 +120,11 @@ fn of_cluster(meta: ObjectMeta) -> ObjectMeta {
 }
 
 fn messages(observed: &Observed) -> Vec<String> {
-    observed.cross_namespace.iter().map(|(dependent, owner)| invalid_namespace(dependent, owner)).collect()
+    observed
+        .cross_namespace
+        .iter()
+        .map(|(dependent, owner)| invalid_namespace_message(dependent, owner))
+        .collect()
 }
 
 #[test]

@@ -15,7 +15,7 @@ use k8s_openapi::api::autoscaling::v2::{
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 use serde_json::Value;
 
-use super::samples::{Sample, milli, pod_samples, resource_samples, to_quantity, total};
+use super::samples::{Sample, milli, pod_samples, resource_samples, sum_milli, to_quantity};
 use crate::object;
 
 /// The default tolerance of the usage ratio around 1.0.
@@ -241,7 +241,7 @@ impl<'a> ReplicaCalculator<'a> {
 }
 
 /// Computes a metric's proposal from the metrics API's response.
-pub(super) fn propose(
+pub(super) fn propose_replicas(
     metric: &MetricSpec,
     response: &Result<Value, String>,
     calculator: &ReplicaCalculator<'_>,
@@ -282,7 +282,7 @@ pub(super) fn propose(
         ("FailedGetPodsMetric", format!("pods metric {}", source.metric.name), outcome)
     } else if let Some(source) = &metric.object {
         let outcome = response_body(response).and_then(|list| {
-            let (size, current) = calculator.replicas_for_total(total(list)?, &source.target)?;
+            let (size, current) = calculator.replicas_for_total(sum_milli(list)?, &source.target)?;
             status.object = Some(ObjectMetricStatus {
                 current,
                 described_object: source.described_object.clone(),
@@ -297,7 +297,7 @@ pub(super) fn propose(
         )
     } else if let Some(source) = &metric.external {
         let outcome = response_body(response).and_then(|list| {
-            let (size, current) = calculator.replicas_for_total(total(list)?, &source.target)?;
+            let (size, current) = calculator.replicas_for_total(sum_milli(list)?, &source.target)?;
             status.external = Some(ExternalMetricStatus { current, metric: source.metric.clone() });
             Ok(size)
         });

@@ -58,7 +58,7 @@ fn parse_sample(item: &Value, milli: i64) -> Sample {
 }
 
 /// Sums a metric value list (custom.metrics.k8s.io, external.metrics.k8s.io), in milli-units.
-pub(super) fn total(list: &Value) -> Result<i64, String> {
+pub(super) fn sum_milli(list: &Value) -> Result<i64, String> {
     let values: Vec<i64> = items(list).iter().filter_map(|item| value_milli(item.get("value")?)).collect();
     if values.is_empty() { Err("no metrics were returned".to_owned()) } else { Ok(values.iter().sum()) }
 }

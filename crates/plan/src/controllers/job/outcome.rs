@@ -34,13 +34,13 @@ pub(super) fn decide(
     tally: &Tally<'_>,
     now: Timestamp,
 ) -> Option<Verdict> {
-    recorded(status)
+    recorded_verdict(status)
         .or_else(|| failed_by_policy(spec, pods))
         .or_else(|| failed_by_limits(spec, status, tally, now))
         .or_else(|| succeeded(spec, tally))
 }
 
-pub(super) fn recorded(status: &JobStatus) -> Option<Verdict> {
+pub(super) fn recorded_verdict(status: &JobStatus) -> Option<Verdict> {
     let condition = status.conditions.iter().flatten().find(|condition| {
         matches!(condition.type_.as_str(), "SuccessCriteriaMet" | "FailureTarget")
             && condition.status == "True"
@@ -152,7 +152,7 @@ fn failed_by_policy(spec: &JobSpec, pods: &[&Pod]) -> Option<Verdict> {
 }
 
 /// Whether the Job's failure policy says that this pod's failure does not count.
-pub(super) fn is_ignored(spec: &JobSpec, pod: &Pod) -> bool {
+pub(super) fn is_failure_ignored(spec: &JobSpec, pod: &Pod) -> bool {
     object::phase(pod) == "Failed"
         && matching_rule(spec, pod).is_some_and(|(_, rule)| rule.action == "Ignore")
 }

@@ -17,14 +17,14 @@ use crate::object;
 pub(super) const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 
 /// The `backoffLimitPerIndex` of an Indexed Job, if set.
-pub(super) fn limit(spec: &JobSpec) -> Option<i32> {
+pub(super) fn backoff_limit(spec: &JobSpec) -> Option<i32> {
     spec.backoff_limit_per_index.filter(|_| spec.completion_mode.as_deref() == Some("Indexed"))
 }
 
 /// The failure count of a pod's index, including this pod.
-pub(super) fn failures(spec: &JobSpec, pod: &Pod) -> i32 {
+pub(super) fn failure_count(spec: &JobSpec, pod: &Pod) -> i32 {
     let before = object::annotation(&pod.metadata, FAILURES).and_then(|text| text.parse().ok()).unwrap_or(0);
-    let counts = object::phase(pod) == "Failed" && !outcome::is_ignored(spec, pod);
+    let counts = object::phase(pod) == "Failed" && !outcome::is_failure_ignored(spec, pod);
     i32::from(counts).saturating_add(before)
 }
 
@@ -35,15 +35,16 @@ pub(super) fn failed_indexes<'a>(
     pods: &'a [&Pod],
 ) -> impl Iterator<Item = u32> + 'a {
     let failed = pods.iter().filter(|pod| object::phase(pod) == "Failed");
-    let exhausted = failed.filter(move |pod| failures(spec, pod) > limit || outcome::fails_index(spec, pod));
+    let exhausted =
+        failed.filter(move |pod| failure_count(spec, pod) > limit || outcome::fails_index(spec, pod));
     exhausted.filter_map(|pod| index_of(pod))
 }
 
 /// Whether no replacement has inherited a failed pod's count yet.
-pub(super) fn is_latest(spec: &JobSpec, pod: &Pod, pods: &[&Pod]) -> bool {
+pub(super) fn is_latest_attempt(spec: &JobSpec, pod: &Pod, pods: &[&Pod]) -> bool {
     let rank = |pod: &Pod| {
         let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
-        (object::is_active(pod), failures(spec, pod), created, pod.metadata.uid.clone())
+        (object::is_active(pod), failure_count(spec, pod), created, pod.metadata.uid.clone())
     };
     let (index, own) = (index_of(pod), rank(pod));
     !pods.iter().any(|other| index_of(other) == index && rank(other) > own)
@@ -55,7 +56,7 @@ pub(super) fn predecessor<'a>(kept: &[&'a Pod], index: u32) -> Option<&'a Pod> {
 }
 
 /// Returns the free indexes whose backoff has expired, and the next expiry among the rest.
-pub(super) fn due(
+pub(super) fn indexes_past_backoff(
     free: BTreeSet<u32>,
     now: Timestamp,
     backoff_until: impl Fn(u32) -> Option<Timestamp>,

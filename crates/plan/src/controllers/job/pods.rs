@@ -22,7 +22,7 @@ const CONTROLLER_UID: [&str; 2] = ["batch.kubernetes.io/controller-uid", "contro
 pub(super) const JOB_NAME: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
 
 /// The writes that bring the number of active pods to what it should be.
-pub(super) fn manage(
+pub(super) fn reconcile_active(
     job: &Job,
     spec: &JobSpec,
     pods: &[&Pod],
@@ -57,7 +57,7 @@ pub(super) fn manage(
         surplus.extend(rest.into_iter().take(fitting - desired));
     }
     if !surplus.is_empty() {
-        plan.note(Reason::TooManyPods { active, desired, deleted: surplus.len() });
+        plan.add_reason(Reason::TooManyPods { active, desired, deleted: surplus.len() });
         return deletions(job, &surplus);
     }
     let only_failed = spec.pod_replacement_policy.as_deref() == Some("Failed");
@@ -66,15 +66,15 @@ pub(super) fn manage(
     if missing == 0 {
         return Vec::new();
     }
-    if per_index::limit(spec).is_some() {
+    if per_index::backoff_limit(spec).is_some() {
         return create_per_index(job, spec, tally, missing, now, plan);
     }
     if let Some(at) = backoff_until(pods).filter(|at| *at > now) {
-        plan.note(Reason::BacksOffUntil(at));
+        plan.add_reason(Reason::BacksOffUntil(at));
         plan.requeue(at);
         return Vec::new();
     }
-    plan.note(Reason::TooFewPods { active, desired, created: missing });
+    plan.add_reason(Reason::TooFewPods { active, desired, created: missing });
     if indexed {
         let free = free_indexes(spec, tally).take(missing);
         free.map(|index| creation(job, spec, Some(index), None)).collect()
@@ -93,14 +93,14 @@ fn create_per_index(
     plan: &mut Plan,
 ) -> Vec<Write> {
     let before = |index| per_index::predecessor(&tally.awaiting_replacement, index);
-    let failures = |index| before(index).map_or(0, |pod| per_index::failures(spec, pod));
+    let failures = |index| before(index).map_or(0, |pod| per_index::failure_count(spec, pod));
     let until = |index| Some(object::after(finished_at(before(index)?), backoff_s(failures(index))));
-    let (ready, next) = per_index::due(free_indexes(spec, tally).collect(), now, until);
+    let (ready, next) = per_index::indexes_past_backoff(free_indexes(spec, tally).collect(), now, until);
     if let Some(at) = next {
         plan.requeue(at);
     }
     let ready: Vec<u32> = ready.into_iter().take(missing).collect();
-    plan.note(Reason::RetriesIndexes { active: tally.active.len(), created: ready.len() });
+    plan.add_reason(Reason::RetriesIndexes { active: tally.active.len(), created: ready.len() });
     ready.into_iter().map(|index| creation(job, spec, Some(index), Some(failures(index)))).collect()
 }
 

@@ -54,7 +54,7 @@ impl<'a> Tally<'a> {
         let counted_failed = status.failed.unwrap_or(0) + newly_failed;
 
         let mut completed = indexes::parse(status.completed_indexes.as_deref().unwrap_or_default());
-        let limit = per_index::limit(spec);
+        let limit = per_index::backoff_limit(spec);
         let mut failed_indexes = indexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
         if let Some(limit) = limit {
             failed_indexes.extend(
@@ -62,7 +62,7 @@ impl<'a> Tally<'a> {
             );
             failed_indexes.retain(|index| !completed.contains(index));
         }
-        let counts_indexes = limit.is_some() && outcome::recorded(status).is_none();
+        let counts_indexes = limit.is_some() && outcome::recorded_verdict(status).is_none();
         let mut tally = Tally {
             active: Vec::new(),
             terminating: Vec::new(),
@@ -96,7 +96,7 @@ impl<'a> Tally<'a> {
             let open = index_of(pod).is_some_and(|index| {
                 is_in_range(index, spec) && !completed.contains(&index) && !failed_indexes.contains(&index)
             });
-            if counts_indexes && phase == "Failed" && open && per_index::is_latest(spec, pod, pods) {
+            if counts_indexes && phase == "Failed" && open && per_index::is_latest_attempt(spec, pod, pods) {
                 tally.awaiting_replacement.push(pod);
                 continue;
             }
@@ -106,7 +106,7 @@ impl<'a> Tally<'a> {
                 completed.extend(index_of(pod).filter(|index| is_in_range(*index, spec)));
             } else if phase == "Succeeded" {
                 tally.record(succeeded, pod);
-            } else if !outcome::is_ignored(spec, pod) {
+            } else if !outcome::is_failure_ignored(spec, pod) {
                 tally.record(failed, pod);
             }
         }
@@ -153,7 +153,7 @@ impl<'a> Tally<'a> {
     }
 
     /// Whether every pod that has ended is in the counters.
-    pub(super) fn is_counted(&self) -> bool {
+    pub(super) fn all_finished_counted(&self) -> bool {
         !self.has_uncounted
     }
 }

@@ -57,7 +57,7 @@ fn indexed(pod: MakePod, index: u32) -> MakePod {
 /// Plans, and gives the Job the status that the plan wrote.
 fn step(job: &mut Job, pods: Vec<MakePod>, now: i64) -> (Plan, Vec<String>) {
     let pods: Vec<Arc<Pod>> = pods.into_iter().map(MakePod::build).collect();
-    let uncounted = pods.iter().filter(|pod| counted_by(pod).is_some()).cloned().collect();
+    let uncounted = pods.iter().filter(|pod| tracking_job_name(pod).is_some()).cloned().collect();
     let plan = plan(&Snapshot { job: Some(Arc::new(job.clone())), pods, uncounted }, at(now));
     for write in plan.writes() {
         if let Write::Update { object, .. } = write {
@@ -214,9 +214,9 @@ fn nobody_waits_to_be_counted_by_a_job_that_is_gone() {
     let running = pod(&one, "running", "Running").build();
     let orphan =
         named(pod(&one, "orphan", "Running").with(|pod| pod.metadata.owner_references = None)).build();
-    assert_eq!([counted_by(&running), counted_by(&orphan)], [Some("job"); 2]);
+    assert_eq!([tracking_job_name(&running), tracking_job_name(&orphan)], [Some("job"); 2]);
     let counted = released(pod(&one, "counted", "Succeeded")).build();
-    assert_eq!(counted_by(&counted), None);
+    assert_eq!(tracking_job_name(&counted), None);
 
     let uncounted = vec![running, orphan];
     let writes = |job: Option<Job>| {

@@ -25,7 +25,7 @@ pub(super) fn evict(snapshot: &Snapshot, now: Timestamp, plan: &mut Plan) {
 }
 
 /// Records events for the pending evictions that removing the last taint cancels.
-pub(super) fn cancel(snapshot: &Snapshot, plan: &mut Plan) {
+pub(super) fn record_cancellations(snapshot: &Snapshot, plan: &mut Plan) {
     let taints = no_execute(snapshot);
     if taints.is_empty() {
         return;

@@ -138,7 +138,7 @@ pub struct Zones {
 
 impl Zones {
     /// Counts the nodes of each zone and sets its eviction rate.
-    pub fn review(&mut self, nodes: &[Arc<Node>], now: Timestamp) -> Outcome {
+    pub fn update_eviction_rates(&mut self, nodes: &[Arc<Node>], now: Timestamp) -> Outcome {
         let was_cut_off = self.is_fully_disrupted(|zone| zone.state != ZoneState::Initial, |zone| zone.state);
         self.count(nodes);
         let is_cut_off = self.is_fully_disrupted(|_| true, Zone::computed_state);
@@ -189,7 +189,7 @@ impl Zones {
     }
 
     /// The nodes that wait for an eviction permit.
-    pub fn waiting(&self) -> impl Iterator<Item = &str> {
+    pub fn nodes_awaiting_permit(&self) -> impl Iterator<Item = &str> {
         self.unready.iter().filter(|(_, node)| !node.is_granted).map(|(name, _)| name.as_str())
     }
 
@@ -307,7 +307,8 @@ mod tests {
         let mut times = Vec::new();
         for second in from..to {
             for node in nodes {
-                let waits = zones.waiting().any(|name| Some(name) == node.metadata.name.as_deref());
+                let waits =
+                    zones.nodes_awaiting_permit().any(|name| Some(name) == node.metadata.name.as_deref());
                 if waits && zones.request_permit(node, at(second)) == EvictionPermit::Granted {
                     times.push(second);
                 }
@@ -330,7 +331,7 @@ mod tests {
         ];
         for (size, unready, expected) in rows {
             let (mut zones, nodes) = (Zones::default(), zone("a", size, unready));
-            assert_eq!(zones.review(&nodes, at(100)), Outcome::Steady);
+            assert_eq!(zones.update_eviction_rates(&nodes, at(100)), Outcome::Steady);
             assert_eq!(admitted(&mut zones, &nodes, 100, 250), expected, "{unready} of {size}");
         }
     }
@@ -339,18 +340,18 @@ mod tests {
     fn a_dead_zone_is_emptied_while_another_lives() {
         let mut zones = Zones::default();
         let nodes = [zone("a", 3, 3), zone("b", 3, 0)].concat();
-        assert_eq!(zones.review(&nodes, at(100)), Outcome::Steady);
+        assert_eq!(zones.update_eviction_rates(&nodes, at(100)), Outcome::Steady);
         assert_eq!(admitted(&mut zones, &nodes, 100, 130), [100, 110, 120]);
     }
 
     #[test]
     fn who_is_cut_off_evicts_nobody_and_begins_anew_when_the_link_is_back() {
         let mut zones = Zones::default();
-        zones.review(&zone("a", 4, 1), at(0));
+        zones.update_eviction_rates(&zone("a", 4, 1), at(0));
         assert_eq!(zones.request_permit(&node("a0", "a", false), at(0)), EvictionPermit::Granted);
 
         let dead = zone("a", 4, 4);
-        assert_eq!(zones.review(&dead, at(100)), Outcome::Stopped);
+        assert_eq!(zones.update_eviction_rates(&dead, at(100)), Outcome::Stopped);
         let EvictionPermit::Withheld { until: None, event: Some((reason, message)) } =
             zones.request_permit(&dead[0], at(100))
         else {
@@ -366,26 +367,26 @@ mod tests {
             EvictionPermit::Withheld { until: None, event: None },
             "told once"
         );
-        assert_eq!(zones.review(&dead, at(105)), Outcome::Steady);
+        assert_eq!(zones.update_eviction_rates(&dead, at(105)), Outcome::Steady);
         assert!(admitted(&mut zones, &dead, 100, 1000).is_empty());
 
         // They come back one by one.
-        assert_eq!(zones.review(&zone("a", 4, 3), at(1000)), Outcome::Resumed);
+        assert_eq!(zones.update_eviction_rates(&zone("a", 4, 3), at(1000)), Outcome::Resumed);
         assert!(admitted(&mut zones, &zone("a", 4, 3), 1000, 1100).is_empty());
-        assert_eq!(zones.review(&zone("a", 4, 1), at(1100)), Outcome::Steady);
+        assert_eq!(zones.update_eviction_rates(&zone("a", 4, 1), at(1100)), Outcome::Steady);
         assert_eq!(admitted(&mut zones, &zone("a", 4, 1), 1100, 1200), [1110]);
     }
 
     #[test]
     fn a_node_is_judged_only_after_a_review_counted_it() {
         let mut zones = Zones::default();
-        zones.review(&zone("a", 2, 0), at(0));
+        zones.update_eviction_rates(&zone("a", 2, 0), at(0));
         let silent = node("a0", "a", false);
         assert_eq!(
             zones.request_permit(&silent, at(1)),
             EvictionPermit::Withheld { until: None, event: None }
         );
-        zones.review(&zone("a", 2, 1), at(5));
+        zones.update_eviction_rates(&zone("a", 2, 1), at(5));
         assert_eq!(zones.request_permit(&silent, at(5)), EvictionPermit::Granted);
     }
 
@@ -396,14 +397,14 @@ mod tests {
         nodes.extend(zone("b", 1, 0));
         let excluded = Arc::make_mut(nodes.last_mut().unwrap());
         excluded.metadata.labels = Some(labels(&[(EXCLUDED, "")]));
-        assert_eq!(zones.review(&nodes, at(0)), Outcome::Stopped);
+        assert_eq!(zones.update_eviction_rates(&nodes, at(0)), Outcome::Stopped);
     }
 
     #[test]
     fn metrics_tell_the_health_of_zones() {
         let mut zones = Zones::default();
         let nodes = zone("a", 4, 1);
-        zones.review(&nodes, at(0));
+        zones.update_eviction_rates(&nodes, at(0));
         zones.request_permit(&nodes[0], at(0));
         let mut text = String::new();
         zones.render_metrics(&mut text);

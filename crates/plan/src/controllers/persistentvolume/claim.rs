@@ -71,7 +71,7 @@ fn sync_unbound(view: &ClaimView, plan: &mut Plan) {
         return bind_named(view, plan);
     }
     if let (false, Some(class)) = (has_explicit_class(claim), &view.default_class) {
-        plan.note(Reason::TakesDefaultClass);
+        plan.add_reason(Reason::TakesDefaultClass);
         let mut chosen = claim.clone();
         chosen.spec.get_or_insert_default().storage_class_name = Some(class.clone());
         return plan.write(Write::update(&chosen));
@@ -112,7 +112,7 @@ fn bind_named(view: &ClaimView, plan: &mut Plan) {
     let claim = &*view.claim;
     let name = volume_of(claim);
     let Some(volume) = find_volume(view, name) else {
-        return plan.note(Reason::WaitsForVolume(name.to_owned()));
+        return plan.add_reason(Reason::WaitsForVolume(name.to_owned()));
     };
     let is_free = volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none());
     if !is_free && !is_prebound(volume, claim) {

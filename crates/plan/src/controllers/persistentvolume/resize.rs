@@ -13,7 +13,7 @@ use super::{ClaimView, status_patch};
 use crate::action::{Plan, Write};
 use crate::object;
 use crate::reason::Reason;
-use crate::storage::claim::{capacity_bytes, requested_bytes, status_bytes};
+use crate::storage::claim::{capacity_bytes, requested_bytes, status_capacity_bytes};
 use crate::storage::local_path::{self, ProvisionError};
 
 /// Delay before retrying an expansion for which the node has no space.
@@ -29,9 +29,9 @@ pub(super) fn plan(view: &ClaimView, volume: &PersistentVolume, now: Timestamp, 
         return;
     }
     let (desired, current) = (requested_bytes(claim), capacity_bytes(volume));
-    if desired <= current && desired <= status_bytes(claim) {
+    if desired <= current && desired <= status_capacity_bytes(claim) {
         if is_resizing(claim) {
-            plan.note(Reason::ResizeIsNotNeeded);
+            plan.add_reason(Reason::ResizeIsNotNeeded);
             plan.write(finish_resize(claim));
         }
         return;
@@ -69,8 +69,11 @@ fn start_resize(claim: &PersistentVolumeClaim, volume: &PersistentVolume, now: T
 
 /// The patch that raises a claim's capacity to its request and clears the resize status.
 fn finish_resize(claim: &PersistentVolumeClaim) -> Write {
-    let storage =
-        if requested_bytes(claim) > status_bytes(claim) { requested(claim) } else { status_capacity(claim) };
+    let storage = if requested_bytes(claim) > status_capacity_bytes(claim) {
+        requested(claim)
+    } else {
+        status_capacity(claim)
+    };
     let status = json!({
         "capacity": { "storage": storage },
         "allocatedResources": { "storage": storage },

@@ -19,9 +19,9 @@ pub(super) fn plan(volume: &PersistentVolume, claim: Option<&PersistentVolumeCla
         None => reclaim(volume, plan),
         Some(claim) => match volume_of(claim) {
             name if name == object::name(&volume.metadata) => set_phase(volume, "Bound", None, plan),
-            "" => plan.note(Reason::ClaimIsAboutToBind),
+            "" => plan.add_reason(Reason::ClaimIsAboutToBind),
             _ if object::annotation(&volume.metadata, PROVISIONED_BY).is_some() => {
-                plan.note(Reason::VolumeIsOfAnotherClaim);
+                plan.add_reason(Reason::VolumeIsOfAnotherClaim);
                 reclaim(volume, plan);
             }
             _ => plan.write(unbind(volume)),

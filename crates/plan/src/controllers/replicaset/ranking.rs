@@ -15,7 +15,7 @@ const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// `Less` if `a` goes before `b`: unassigned, then pending, then unready, then cheap, then from
 /// crowded nodes, then recently ready, then often restarted, then young ones. Ages are compared
 /// by order of magnitude, so that a scale-down does not always hit the newest zone.
-pub(super) fn compare(
+pub(super) fn deletion_order(
     a: &Pod,
     b: &Pod,
     related_per_node: &HashMap<String, usize>,

@@ -161,7 +161,7 @@ fn rescale(plan: &mut Plan, workload: &Workload, replicas: i32, concurrency: u64
         reason,
         format!("New size: {replicas}; reason: {cause}"),
     );
-    plan.note(Reason::Rescales { from: workload.replicas, to: replicas, cause });
+    plan.add_reason(Reason::Rescales { from: workload.replicas, to: replicas, cause });
 }
 
 pub(super) fn after(since: Timestamp, time: Duration) -> Timestamp {

@@ -37,7 +37,7 @@ pub fn can_activate(service: &Service) -> bool {
 
 /// The reason why a pod cannot be scheduled or started, if any.
 #[must_use]
-pub fn blocker(pod: &Pod) -> Option<String> {
+pub fn blocked_reason(pod: &Pod) -> Option<String> {
     let describe = |reason: &str, message: &Option<String>| match message {
         Some(message) => format!("{reason}: {message}"),
         None => reason.to_owned(),
@@ -82,7 +82,7 @@ fn blocked(workloads: &[(Workload, Vec<Arc<Pod>>)]) -> Option<(&Workload, String
         return None;
     }
     workloads.iter().filter(|(workload, _)| workload.replicas > 0).find_map(|(workload, pods)| {
-        let pod_reason = pods.iter().filter(|pod| object::is_active(pod)).find_map(|pod| blocker(pod));
+        let pod_reason = pods.iter().filter(|pod| object::is_active(pod)).find_map(|pod| blocked_reason(pod));
         let reason = pod_reason.or_else(|| workload.failure.as_deref().map(creation_failure))?;
         Some((workload, reason.chars().take(REASON_CHARS_MAX).collect()))
     })

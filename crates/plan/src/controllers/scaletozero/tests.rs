@@ -219,8 +219,8 @@ fn a_service_tells_why_no_pod_comes() {
 #[test]
 fn a_report_expires() {
     let report = Lease { metadata: meta("load"), spec: None };
-    let early = plan_report(&report, at(0), at(29));
+    let early = plan_report_expiry(&report, at(0), at(29));
     assert_eq!((early.writes().count(), early.requeue_at), (0, Some(at(30))));
-    let late = plan_report(&report, at(0), at(30));
+    let late = plan_report_expiry(&report, at(0), at(30));
     assert!(matches!(late.writes().next(), Some(Write::Delete { resource_version: Some(_), .. })));
 }

@@ -20,7 +20,7 @@ pub(super) fn ordinal_of(set: &StatefulSet, pod: &Pod) -> Option<i32> {
 }
 
 /// Builds the pod with this ordinal.
-pub(super) fn pod(
+pub(super) fn new_pod(
     set: &StatefulSet,
     spec: &StatefulSetSpec,
     template: &PodTemplateSpec,
@@ -38,7 +38,7 @@ pub(super) fn pod(
     let pod_spec = pod.spec.get_or_insert_default();
     pod_spec.hostname = Some(name);
     pod_spec.subdomain = spec.service_name.clone().filter(|name| !name.is_empty());
-    let claims = claims(set, spec, ordinal);
+    let claims = new_claims(set, spec, ordinal);
     if !claims.is_empty() {
         let mut volumes: Vec<Volume> =
             claims.iter().map(|(volume, claim)| claim_volume(volume, claim)).collect();
@@ -50,7 +50,7 @@ pub(super) fn pod(
 }
 
 /// Builds the claims for this ordinal, each with the name of its volume.
-pub(super) fn claims(
+pub(super) fn new_claims(
     set: &StatefulSet,
     spec: &StatefulSetSpec,
     ordinal: i32,

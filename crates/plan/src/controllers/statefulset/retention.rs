@@ -21,7 +21,7 @@ pub(super) fn update_claim_owners(
     for pod in pods {
         let Some(ordinal) = identity::ordinal_of(set, pod) else { continue };
         let desired = desired_owner(set, spec, pod, is_surplus(ordinal));
-        for (_, claim) in identity::claims(set, spec, ordinal) {
+        for (_, claim) in identity::new_claims(set, spec, ordinal) {
             let stored = claims.get(object::name(&claim.metadata));
             if let Some(stored) = stored.filter(|stored| !object::is_deleting(&stored.metadata))
                 && let Some(write) = owner_update(set, pod, stored, desired.as_ref())

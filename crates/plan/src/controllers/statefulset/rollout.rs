@@ -25,7 +25,7 @@ pub(super) struct Rollout<'a> {
 
 impl Rollout<'_> {
     /// The desired replica count.
-    pub(super) fn size(&self) -> i32 {
+    pub(super) fn desired_replicas(&self) -> i32 {
         self.spec.replicas.unwrap_or(1).max(0)
     }
 
@@ -39,7 +39,8 @@ impl Rollout<'_> {
 
     /// Whether an ordinal is outside the desired range.
     pub(super) fn is_surplus(&self, ordinal: i32) -> bool {
-        !(self.start_ordinal()..self.start_ordinal().saturating_add(self.size())).contains(&ordinal)
+        !(self.start_ordinal()..self.start_ordinal().saturating_add(self.desired_replicas()))
+            .contains(&ordinal)
     }
 
     /// The next creations and deletions; empty if the set is converged or waiting.
@@ -56,7 +57,7 @@ impl Rollout<'_> {
 
     /// Creates missing pods and deletes finished or stuck ones. Returns whether the next step may run.
     fn ensure_replicas(&self, pods: &[&Pod], writes: &mut Vec<Write>, plan: &mut Plan) -> bool {
-        for at in 0..self.size() {
+        for at in 0..self.desired_replicas() {
             let ordinal = self.start_ordinal().saturating_add(at);
             let Some(pod) = find(self.set, pods, ordinal) else {
                 self.create(at, ordinal, writes, plan);
@@ -70,7 +71,7 @@ impl Rollout<'_> {
             }
             let name = object::name(&pod.metadata);
             if object::is_deleting(&pod.metadata) {
-                plan.note(Reason::WaitsForEnd(name.to_string()));
+                plan.add_reason(Reason::WaitsForEnd(name.to_string()));
             } else if object::is_finished(pod) {
                 let (reason, word) = match object::phase(pod) {
                     "Failed" => ("RecreatingFailedPod", "failed"),
@@ -83,12 +84,12 @@ impl Rollout<'_> {
                 writes.push(self.delete(pod));
             } else if self.is_ordered() && self.is_updatable(at) && self.is_outdated(at, pod) && is_stuck(pod)
             {
-                plan.note(Reason::ReplacesBrokenPod(name.to_string()));
+                plan.add_reason(Reason::ReplacesBrokenPod(name.to_string()));
                 writes.push(self.delete(pod));
             } else if self.is_available(pod, plan) {
                 continue;
             } else {
-                plan.note(Reason::WaitsForAvailable(name.to_string()));
+                plan.add_reason(Reason::WaitsForAvailable(name.to_string()));
                 if object::phase(pod) == "Pending" {
                     // It may wait for a claim that somebody deleted.
                     writes.extend(self.missing_claims(ordinal, plan).unwrap_or_default());
@@ -122,7 +123,7 @@ impl Rollout<'_> {
             }
             // If one with a lower ordinal is unavailable too, that one must recover first.
             if self.is_ordered() && !self.is_available(pod, plan) && first_unhealthy != Some(ordinal) {
-                plan.note(Reason::WaitsForPodsBefore(object::name(&pod.metadata).to_owned()));
+                plan.add_reason(Reason::WaitsForPodsBefore(object::name(&pod.metadata).to_owned()));
                 return false;
             }
             writes.push(self.delete(pod));
@@ -140,10 +141,13 @@ impl Rollout<'_> {
             self.spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
         let max_unavailable = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
         let ordinal = |at: i32| self.start_ordinal().saturating_add(at);
-        let all = (0..self.size()).rev().filter_map(|at| Some((at, find(self.set, pods, ordinal(at))?)));
+        let all = (0..self.desired_replicas())
+            .rev()
+            .filter_map(|at| Some((at, find(self.set, pods, ordinal(at))?)));
         let all: Vec<(i32, &Pod)> = all.filter(|(_, pod)| !is_pod_away(pod)).collect();
         let Some(max_unavailable) = max_unavailable else { return self.replace_next(&all, writes, plan) };
-        let max_unavailable = object::scaled(max_unavailable, self.size(), false).max(1);
+        let max_unavailable =
+            object::resolve_int_or_percent(max_unavailable, self.desired_replicas(), false).max(1);
         let unavailable = all.iter().filter(|(_, pod)| !self.is_available(pod, plan)).count();
         let mut budget = max_unavailable.saturating_sub(i32::try_from(unavailable).unwrap_or(i32::MAX));
         for (at, pod) in all {
@@ -157,7 +161,7 @@ impl Rollout<'_> {
                 }
                 budget -= 1;
             }
-            plan.note(Reason::UpdatesPod(object::name(&pod.metadata).to_owned()));
+            plan.add_reason(Reason::UpdatesPod(object::name(&pod.metadata).to_owned()));
             writes.push(self.delete(pod));
         }
     }
@@ -167,11 +171,11 @@ impl Rollout<'_> {
         for (at, pod) in all.iter().filter(|(at, _)| self.is_updatable(*at)) {
             let name = object::name(&pod.metadata);
             if self.is_outdated(*at, pod) && !object::is_deleting(&pod.metadata) {
-                plan.note(Reason::UpdatesPod(name.to_string()));
+                plan.add_reason(Reason::UpdatesPod(name.to_string()));
                 return writes.push(self.delete(pod));
             }
             if !self.is_available(pod, plan) {
-                return plan.note(Reason::WaitsWithUpdate(name.to_string()));
+                return plan.add_reason(Reason::WaitsWithUpdate(name.to_string()));
             }
         }
     }
@@ -219,7 +223,7 @@ impl Rollout<'_> {
         let revision = self.revision(at);
         let template = history::template_of(revision).unwrap_or_else(|| self.spec.template.clone());
         let name = object::name(&revision.metadata);
-        let pod = identity::pod(self.set, self.spec, &template, name, ordinal);
+        let pod = identity::new_pod(self.set, self.spec, &template, name, ordinal);
         writes.push(Write::create(&pod).with_events(OutcomeEvents {
             regarding: object::reference(self.set),
             succeeded: ("SuccessfulCreate", "created Pod "),
@@ -231,10 +235,10 @@ impl Rollout<'_> {
     fn missing_claims(&self, ordinal: i32, plan: &mut Plan) -> Option<Vec<Write>> {
         let pod_name = format!("{}-{ordinal}", object::name(&self.set.metadata));
         let mut missing = Vec::new();
-        for (_, claim) in identity::claims(self.set, self.spec, ordinal) {
+        for (_, claim) in identity::new_claims(self.set, self.spec, ordinal) {
             match self.claims.get(object::name(&claim.metadata)) {
                 Some(existing) if retention::is_stale(existing, &pod_name) => {
-                    plan.note(Reason::WaitsForClaimOf(pod_name));
+                    plan.add_reason(Reason::WaitsForClaimOf(pod_name));
                     return None;
                 }
                 Some(_) => {}

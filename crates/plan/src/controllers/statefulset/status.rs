@@ -26,7 +26,7 @@ pub(super) fn compute(
             on_update += i32::from(revision_of(pod) == Some(update));
         }
     }
-    let size = rollout.size();
+    let size = rollout.desired_replicas();
     let on_delete =
         rollout.spec.update_strategy.as_ref().is_some_and(|s| s.type_.as_deref() == Some("OnDelete"));
     let is_complete = !on_delete && [on_update, ready, replicas].iter().all(|count| *count == size);

@@ -23,9 +23,9 @@ impl<'a> Assignments<'a> {
         for (gateway, class) in objects.our_gateways() {
             let named = requested_addresses(gateway);
             named_by_any.extend(named.iter().flatten().flatten().copied());
-            let Ok(Some(range)) = range(class) else { continue };
+            let Ok(Some(range)) = address_pool(class) else { continue };
             let is_named = |address: IpAddr| named.iter().flatten().any(|it| *it == Some(address));
-            let kept = published(gateway).find(|it| range.contains(it) && !is_named(*it));
+            let kept = status_addresses(gateway).find(|it| range.contains(it) && !is_named(*it));
             // A Gateway with invalid addresses gets no new one, but keeps the one it has.
             if named.map_or(kept.is_some(), |named| named.contains(&None)) {
                 candidates.push((gateway, range, kept));
@@ -51,7 +51,7 @@ impl<'a> Assignments<'a> {
         class: &GatewayClass,
     ) -> Result<Vec<Option<IpAddr>>, Fault> {
         let named = requested_addresses(gateway)?;
-        if range(class)?.is_none() {
+        if address_pool(class)?.is_none() {
             return Ok(named);
         }
         let assigned = self.0.get(&(gateway.namespace(), gateway.name())).copied();
@@ -61,7 +61,7 @@ impl<'a> Assignments<'a> {
 }
 
 /// Parses a class's address range, if it has one. IPv4 only, like that of load balancers.
-pub(super) fn range(class: &GatewayClass) -> Result<Option<IpNet>, Fault> {
+pub(super) fn address_pool(class: &GatewayClass) -> Result<Option<IpNet>, Fault> {
     let parse = |text: &str| {
         let range = text.parse::<Ipv4Net>().ok().filter(|range| !range.network().is_unspecified());
         let message = || format!("The class's {RANGE} must be a range of IPv4, such as 127.0.2.0/24");
@@ -91,7 +91,7 @@ fn requested_addresses(gateway: &Gateway) -> Result<Vec<Option<IpAddr>>, Fault> 
 }
 
 /// The addresses in a Gateway's status.
-pub(super) fn published(gateway: &Gateway) -> impl Iterator<Item = IpAddr> {
+pub(super) fn status_addresses(gateway: &Gateway) -> impl Iterator<Item = IpAddr> {
     let entries = gateway.status["addresses"].as_array().into_iter().flatten();
     entries.filter_map(|entry| entry["value"].as_str()?.parse().ok())
 }

@@ -50,7 +50,7 @@ pub(super) fn service_port(
         let message = format!("A backend must be a Service, not kind {} of group {:?}", to.kind, to.group);
         return Err(Fault::new("InvalidKind", message));
     }
-    resolver.authorize(from, to)?;
+    resolver.check_reference_grant(from, to)?;
     let (namespace, name, port) = (to.namespace_or(from.namespace), &to.name, to.port.unwrap_or_default());
     let fault = |reason, problem: &str| Fault::new(reason, format!("Service {namespace}/{name} {problem}"));
     let service =

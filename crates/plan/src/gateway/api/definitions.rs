@@ -60,7 +60,7 @@ pub fn names() -> impl Iterator<Item = String> {
 
 /// Creates the definitions that are not in `existing`, and upgrades those that an older Coracle installed.
 /// Each is built lazily: together they take megabytes, which the process would not give back.
-pub fn writes(existing: &[ObjectMeta]) -> impl Iterator<Item = Write> + Send {
+pub fn install_or_upgrade(existing: &[ObjectMeta]) -> impl Iterator<Item = Write> + Send {
     DEFINITIONS.iter().filter_map(|definition| {
         let old = existing.iter().find(|old| name(old) == definition.name());
         if old.is_some_and(|old| !is_ours_and_older(old)) {
@@ -178,7 +178,7 @@ mod tests {
             let meta =
                 |name| serde_json::from_value(json!({ "name": name, "annotations": annotations })).unwrap();
             let existing: Vec<_> = names().skip(1).map(meta).collect();
-            let verbs: Vec<_> = writes(&existing).map(|write| write.verb()).collect();
+            let verbs: Vec<_> = install_or_upgrade(&existing).map(|write| write.verb()).collect();
             let expected: Vec<_> = ["create"].into_iter().chain([verb; 7].into_iter().flatten()).collect();
             assert_eq!(verbs, expected, "{case}");
         }
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn every_type_and_default_of_the_text_is_known() {
-        for write in writes(&[]) {
+        for write in install_or_upgrade(&[]) {
             let Write::Create { object, .. } = &write else { panic!("{write:?}") };
             assert!(!object.to_string().contains(":null"), "{object}");
         }

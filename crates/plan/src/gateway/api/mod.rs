@@ -19,5 +19,5 @@ pub mod status;
 mod tests;
 mod translation;
 
-pub use references::{Lookup, Purpose, Validity};
+pub use references::{CertificateCheck, Lookup, Purpose};
 pub use translation::Translation;

@@ -56,7 +56,7 @@ pub(super) fn collect<'a>(objects: &'a Objects, resolver: &mut Resolver<'_>) -> 
 pub(super) fn class_rejection(class: &GatewayClass) -> Option<Fault> {
     let message = "Coracle's gateway takes no parameters: remove the parametersRef of the GatewayClass";
     let parameters = class.spec.parameters_ref.as_ref().map(|_| Fault::new("InvalidParameters", message));
-    parameters.or_else(|| addresses::range(class).err())
+    parameters.or_else(|| addresses::address_pool(class).err())
 }
 
 impl<'a> Parent<'a> {
@@ -66,7 +66,7 @@ impl<'a> Parent<'a> {
         assignments: &Assignments<'_>,
         resolver: &mut Resolver<'_>,
     ) -> Self {
-        let (addresses, range) = (assignments.addresses(gateway, class), addresses::range(class));
+        let (addresses, range) = (assignments.addresses(gateway, class), addresses::address_pool(class));
         let parameters = gateway.spec.infrastructure.parameters_ref.as_ref().map(|_| {
             Fault::new("InvalidParameters", "Coracle's gateway takes no parameters: remove the parametersRef")
         });
@@ -92,7 +92,7 @@ impl<'a> Parent<'a> {
 
     fn with_set(&self, set: &'a ListenerSet, resolver: &Resolver<'_>) -> Self {
         let allowed = &self.gateway.spec.allowed_listeners.namespaces;
-        let rejection = if resolver.allows(allowed, self.gateway.namespace(), set.namespace()) {
+        let rejection = if resolver.allows_namespace(allowed, self.gateway.namespace(), set.namespace()) {
             self.rejection.as_ref().map(|_| Fault::new("ParentNotAccepted", "The Gateway is not accepted"))
         } else {
             Some(Fault::new("NotAllowed", "The Gateway's allowedListeners do not include this namespace"))

@@ -24,7 +24,7 @@ pub trait Lookup {
 }
 
 /// Whether gateways can use a certificate for a purpose; `None` if they do not have it.
-pub type Validity<'a> = &'a dyn Fn(&Reference, Purpose) -> Option<bool>;
+pub type CertificateCheck<'a> = &'a dyn Fn(&Reference, Purpose) -> Option<bool>;
 
 /// How a referenced certificate is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -52,7 +52,7 @@ pub(super) struct Reasons {
 /// Resolves references and collects the certificates that they are permitted to use.
 pub(super) struct Resolver<'a> {
     pub(super) lookup: &'a dyn Lookup,
-    pub(super) validity: Validity<'a>,
+    pub(super) validity: CertificateCheck<'a>,
     pub(super) grants: &'a [Arc<ReferenceGrant>],
     pub(super) certificates: BTreeSet<Reference>,
 }
@@ -66,7 +66,7 @@ impl Resolver<'_> {
         purpose: Purpose,
         reasons: Reasons,
     ) -> Result<Reference, Fault> {
-        self.authorize(from, to)?;
+        self.check_reference_grant(from, to)?;
         let kind = match (to.group.as_str(), to.kind.as_str(), purpose) {
             ("", "Secret", _) => ReferenceKind::Secret,
             ("", "ConfigMap", Purpose::Authority) => ReferenceKind::ConfigMap,
@@ -88,7 +88,7 @@ impl Resolver<'_> {
     }
 
     /// Refuses a reference into another namespace that has no ReferenceGrant for it.
-    pub(super) fn authorize(&self, from: Referrer<'_>, to: &ObjectRef) -> Result<(), Fault> {
+    pub(super) fn check_reference_grant(&self, from: Referrer<'_>, to: &ObjectRef) -> Result<(), Fault> {
         let namespace = to.namespace_or(from.namespace);
         let is_source = |it: &ObjectRef| it.is(GROUP, from.kind) && it.namespace_or("") == from.namespace;
         let is_target =
@@ -107,7 +107,7 @@ impl Resolver<'_> {
     }
 
     /// Whether an object in `own` that allows these namespaces allows `other`.
-    pub(super) fn allows(&self, allowed: &Namespaces, own: &str, other: &str) -> bool {
+    pub(super) fn allows_namespace(&self, allowed: &Namespaces, own: &str, other: &str) -> bool {
         match (allowed.from.as_str(), &allowed.selector) {
             ("All", _) => true,
             ("Same", _) => own == other,

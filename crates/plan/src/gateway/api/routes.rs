@@ -116,7 +116,7 @@ impl<'a> ResolvedRoute<'a> {
         let allows = |listener: &ResolvedListener<'_>| {
             let namespaces = &listener.spec.allowed_routes.namespaces;
             listener.kinds.contains(&self.source.kind)
-                && resolver.allows(namespaces, parent.referrer().namespace, &self.source.namespace)
+                && resolver.allows_namespace(namespaces, parent.referrer().namespace, &self.source.namespace)
         };
         let shares_host = |listener: &ResolvedListener<'_>| {
             self.hosts.iter().any(|host| hosts::intersection(host, &listener.host).is_some())

@@ -11,7 +11,7 @@ use super::hosts;
 use super::listeners::{self, ResolvedListener};
 use super::objects::Objects;
 use super::parents::{self, Parent};
-use super::references::{Lookup, Resolver, Validity};
+use super::references::{CertificateCheck, Lookup, Resolver};
 use super::routes::{self, ResolvedRoute, Rules};
 use crate::gateway::table::{Host, Listener, Protocol, Reference, Route, ServerTls, TlsRoute};
 
@@ -29,7 +29,7 @@ pub struct Translation<'a> {
 impl<'a> Translation<'a> {
     /// Resolves every reference and every conflict.
     #[must_use]
-    pub fn new(objects: &'a Objects, lookup: &dyn Lookup, validity: Validity<'_>) -> Self {
+    pub fn new(objects: &'a Objects, lookup: &dyn Lookup, validity: CertificateCheck<'_>) -> Self {
         let mut resolver =
             Resolver { lookup, validity, grants: &objects.grants, certificates: BTreeSet::new() };
         let parents = parents::collect(objects, &mut resolver);

@@ -86,13 +86,13 @@ impl Annotations {
 }
 
 /// The length of the path that a regex was built from.
-pub(super) fn path_bytes(regex: &str) -> usize {
+pub(super) fn original_path_len(regex: &str) -> usize {
     regex.len().saturating_sub(REGEX_START.len() + 1)
 }
 
 /// A regex for everything that a backend might treat as `path` or below it: any case, repeated slashes, any
 /// suffix. If `path` is itself a regex, its literal prefix is used.
-pub(super) fn guard_regex(path: &str) -> String {
+pub(super) fn loose_prefix_regex(path: &str) -> String {
     let literal =
         path.split(|it: char| !it.is_ascii_alphanumeric() && !"/-_".contains(it)).next().unwrap_or_default();
     format!("{REGEX_START}/+{})", literal.trim_matches('/').replace('/', "/+"))

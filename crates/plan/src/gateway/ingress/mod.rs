@@ -103,12 +103,12 @@ fn precedence(path: &PathMatch) -> (bool, Reverse<usize>) {
         // Count the implied trailing slash.
         PathMatch::Prefix(prefix) => (true, Reverse(prefix.len() + 1)),
         PathMatch::StartsWith(text) => (true, Reverse(text.len())),
-        PathMatch::Regex(regex) => (true, Reverse(annotations::path_bytes(regex))),
+        PathMatch::Regex(regex) => (true, Reverse(annotations::original_path_len(regex))),
     }
 }
 
 /// The Secrets that an Ingress names for TLS.
-pub fn secrets(ingress: &Ingress) -> impl Iterator<Item = Reference> {
+pub fn tls_secrets(ingress: &Ingress) -> impl Iterator<Item = Reference> {
     let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
     entries.filter_map(|tls| secret(ingress, tls.secret_name.as_deref()))
 }
@@ -157,7 +157,9 @@ impl Translator<'_> {
         let matched = match path.path_type.as_str() {
             "Exact" => PathMatch::Exact(text.to_owned()),
             // Another Ingress may lead to the same Service by a shorter path.
-            _ if self.annotations.needs_access_control => PathMatch::Regex(annotations::guard_regex(text)),
+            _ if self.annotations.needs_access_control => {
+                PathMatch::Regex(annotations::loose_prefix_regex(text))
+            }
             _ if self.annotations.uses_regex => match annotations::path_regex(text) {
                 Ok(regex) => PathMatch::Regex(regex),
                 Err(error) => return self.report("InvalidPath", format!("path {text} is left out: {error}")),

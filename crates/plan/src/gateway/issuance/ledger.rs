@@ -85,7 +85,7 @@ impl Ledger {
 
     /// Records an order about to be placed and drops expired entries. Returns the number of earlier
     /// consecutive failures for these hosts.
-    pub fn begin(&mut self, hosts: &BTreeSet<String>, is_renewal: bool, now: Timestamp) -> u32 {
+    pub fn record_order(&mut self, hosts: &BTreeSet<String>, is_renewal: bool, now: Timestamp) -> u32 {
         let (at, earlier) = (now.as_second(), self.latest(hosts).map_or(0, |latest| latest.failures));
         self.0.retain(|it| match it.is_issued {
             // A failure outlives the short windows only as the state of a back-off.
@@ -99,14 +99,14 @@ impl Ledger {
     }
 
     /// Records that the latest order was issued.
-    pub fn succeed(&mut self, now: Timestamp) {
+    pub fn record_success(&mut self, now: Timestamp) {
         if let Some(last) = self.0.last_mut() {
             (last.at, last.is_issued, last.failures, last.retry_at) = (now.as_second(), Some(true), 0, 0);
         }
     }
 
     /// Records that the latest order failed, with the server's `Retry-After` in seconds.
-    pub fn fail(&mut self, retry_after_s: u64, now: Timestamp) {
+    pub fn record_failure(&mut self, retry_after_s: u64, now: Timestamp) {
         if let Some(last) = self.0.last_mut() {
             let delay_s =
                 (last.retry_at - last.at).max(retry_after_s.try_into().unwrap_or(WEEK_S).min(WEEK_S));

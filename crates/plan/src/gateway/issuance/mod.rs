@@ -233,7 +233,12 @@ impl Request {
 
     /// Stores a certificate as cert-manager does, in a new Secret or in the one that [`Self::decide`] saw.
     #[must_use]
-    pub fn store(&self, authority: Authority<'_>, existing: Option<&Secret>, issued: &Issued) -> Write {
+    pub fn write_secret(
+        &self,
+        authority: Authority<'_>,
+        existing: Option<&Secret>,
+        issued: &Issued,
+    ) -> Write {
         let mut secret = existing.cloned().unwrap_or_default();
         (secret.metadata.namespace, secret.metadata.name) =
             (Some(self.namespace.clone()), Some(self.secret.clone()));
@@ -279,7 +284,7 @@ pub struct Issued {
 
 /// The name of the Secret that has the account at the ACME server with this directory.
 #[must_use]
-pub fn account_name(directory: &str) -> String {
+pub fn account_secret_name(directory: &str) -> String {
     format!("coracle-acme-{}", &digest(directory.as_bytes())[..16])
 }
 

@@ -36,7 +36,7 @@ fn inspect(chain: &[u8]) -> Option<CertificateInfo> {
 
 fn stored(names: &str, authority: Authority<'_>) -> Secret {
     let issued = Issued { chain_pem: names.into(), key_pem: "key".into(), authority_pem: String::new() };
-    let Write::Create { object, .. } = request(names).store(authority, None, &issued) else {
+    let Write::Create { object, .. } = request(names).write_secret(authority, None, &issued) else {
         panic!("no creation")
     };
     serde_json::from_value(object).unwrap()
@@ -116,7 +116,7 @@ fn order_times(
         let hosts = hosts(&names(index));
         now = ledger.delay(&hosts, false, now).map_or(now, |delay| delay.until);
         assert_eq!(ledger.delay(&hosts, false, now), None);
-        ledger.begin(&hosts, false, now);
+        ledger.record_order(&hosts, false, now);
         end(&mut ledger, now);
         ledger = serde_json::from_slice(&ledger.to_json()).unwrap();
         now.as_second() - 1
@@ -126,25 +126,25 @@ fn order_times(
 
 #[test]
 fn orders_stay_within_the_limits() {
-    let fail = |ledger: &mut Ledger, now| ledger.fail(0, now);
+    let fail = |ledger: &mut Ledger, now| ledger.record_failure(0, now);
     let same = |_| "a.example.com".to_owned();
     let failing = order_times(40, same, fail);
     assert_eq!(failing[..6], [0, 60, 180, 420, 900, 3600]);
     assert_eq!(failing[39] - failing[38], DAY_S);
-    assert_eq!(order_times(2, same, |ledger, now| ledger.fail(5000, now)), [0, 5000]);
+    assert_eq!(order_times(2, same, |ledger, now| ledger.record_failure(5000, now)), [0, 5000]);
     assert_eq!(order_times(6, |index| format!("a.example.com {index}.example.org"), fail)[4..], [0, 3600]);
-    assert_eq!(order_times(6, same, Ledger::succeed)[4..], [0, 7 * DAY_S]);
+    assert_eq!(order_times(6, same, Ledger::record_success)[4..], [0, 7 * DAY_S]);
     assert_eq!(
         order_times(6, same, |_, _| {})[5],
         7 * DAY_S,
         "orders whose end nobody saw may have been issued"
     );
     assert_eq!(
-        order_times(51, |index| format!("{index}.example.com"), Ledger::succeed)[49..],
+        order_times(51, |index| format!("{index}.example.com"), Ledger::record_success)[49..],
         [0, 7 * DAY_S]
     );
     assert_eq!(
-        order_times(301, |index| format!("example-{index}.com"), Ledger::succeed)[299..],
+        order_times(301, |index| format!("example-{index}.com"), Ledger::record_success)[299..],
         [0, 3 * 3600]
     );
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::scheduler::cluster::Cluster;
 use crate::scheduler::framework::{ExtensionPoints, Plugin, PostFilter, Rejection};
 use crate::scheduler::pod_info::PodInfo;
-use crate::scheduler::schedule::histogram;
+use crate::scheduler::schedule::format_reason_counts;
 
 const NEVER: &str = "preemption: not eligible due to preemptionPolicy=Never.";
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
@@ -37,6 +37,6 @@ impl PostFilter for DefaultPreemption {
             let reason = if rejection.resolvable { NO_VICTIMS } else { NOT_HELPFUL };
             *reasons.entry(reason).or_default() += 1;
         }
-        format!("preemption: 0/{} nodes are available: {}.", cluster.len(), histogram(&reasons))
+        format!("preemption: 0/{} nodes are available: {}.", cluster.len(), format_reason_counts(&reasons))
     }
 }

@@ -60,7 +60,7 @@ impl Filter for NodeResourcesFit {
 
 impl Score for NodeResourcesFit {
     fn score(&self, _state: &CycleState, pod: &PodInfo, node: &NodeInfo, _cluster: &Cluster) -> i64 {
-        let (allocatable, used) = (node.allocatable(), node.usage());
+        let (allocatable, used) = (node.allocatable(), node.non_zero_requested());
         let cpu = share_left(allocatable.milli_cpu, used.milli_cpu, pod.usage.milli_cpu);
         let memory = share_left(allocatable.memory, used.memory, pod.usage.memory);
         match (cpu, memory) {

@@ -105,7 +105,7 @@ impl PreFilter for VolumeBinding {
             return Ok(PreFiltered::Skip);
         }
         if !pod_claims.unbound.is_empty() {
-            pod_claims.local_bytes = cluster.storage().local_bytes();
+            pod_claims.local_bytes = cluster.storage().local_path_bytes_by_node();
         }
         state.write(NAME, pod_claims);
         Ok(PreFiltered::Any)
@@ -290,7 +290,7 @@ mod tests {
             let pod = MakePod::new("p").namespace("ns").claim("c").info();
             let placed =
                 schedule(&framework, &self.0, &pod, &mut 0, 0).map_err(|reason| reason.to_string())?;
-            let mut actions = framework.binding(&placed.state, &pod, &placed.node);
+            let mut actions = framework.binding_actions(&placed.state, &pod, &placed.node);
             actions.pop();
             Ok((placed.node.to_string(), actions))
         }

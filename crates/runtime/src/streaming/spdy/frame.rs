@@ -53,7 +53,7 @@ impl FrameHeader {
 }
 
 /// Validates a control frame's length before allocating for it.
-pub(super) fn control_length(length: usize) -> Result<usize, FrameError> {
+pub(super) fn check_control_length(length: usize) -> Result<usize, FrameError> {
     if length > CONTROL_BYTES_MAX { Err(FrameError::TooLarge(length)) } else { Ok(length) }
 }
 

@@ -61,7 +61,7 @@ impl Stream {
 impl Drop for Stream {
     fn drop(&mut self) {
         // Discard further data, so that it does not block the connection.
-        self.input.close();
+        self.input.close_read();
     }
 }
 
@@ -113,7 +113,7 @@ struct Reader<R> {
 impl<R: AsyncRead + Unpin> Reader<R> {
     async fn run(mut self) -> Result<(), ConnectionError> {
         let outcome = self.read_frames().await;
-        self.inputs.values().for_each(Pipe::finish);
+        self.inputs.values().for_each(Pipe::close_write);
         outcome
     }
 
@@ -129,7 +129,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                     self.read_data(stream, is_last, length).await?
                 }
                 FrameHeader::Control { kind, flags, length } => {
-                    let length = frame::control_length(length)?;
+                    let length = frame::check_control_length(length)?;
                     let mut content = vec![0; length];
                     self.from.read_exact(&mut content).await?;
                     let Some(control) = Control::parse(kind, flags, content.into())? else { continue };
@@ -158,7 +158,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             }
         }
         if is_last && let Some(input) = self.inputs.remove(&stream) {
-            input.finish();
+            input.close_write();
         }
         Ok(())
     }
@@ -176,7 +176,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             }
             Control::RstStream { stream, .. } => {
                 if let Some(input) = self.inputs.remove(&stream) {
-                    input.finish();
+                    input.close_write();
                 }
             }
             // The client's pings have odd numbers.
@@ -200,7 +200,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         };
         let input = Pipe::default();
         match is_last {
-            true => input.finish(),
+            true => input.close_write(),
             false => drop(self.inputs.insert(id, input.clone())),
         }
         let replied = self.reply.send(Control::SynReply { stream: id }).await.is_ok();

@@ -5,7 +5,7 @@
 
 use coracle_plan::rbac::GROUP;
 
-use super::roles::rules;
+use super::roles::parse_rules;
 use super::{RequiredObject, account, add_rules, add_subjects, binding, cluster_role, user};
 
 /// Namespace, name, and rules.
@@ -101,7 +101,7 @@ const BINDINGS: &[Binding] = &[
 pub(super) fn desired_objects() -> Vec<RequiredObject> {
     let mut all = Vec::new();
     for (namespace, name, text) in ROLES {
-        let mut value = cluster_role(name, None, &rules(text));
+        let mut value = cluster_role(name, None, &parse_rules(text));
         value["kind"] = "Role".into();
         value["metadata"]["namespace"] = (*namespace).into();
         all.push(RequiredObject {

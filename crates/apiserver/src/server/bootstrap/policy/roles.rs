@@ -277,7 +277,7 @@ pub(super) fn aggregated() -> [(&'static str, Option<&'static str>, Vec<Rule>); 
         CLUSTER_ROLES
             .iter()
             .filter(|(_, to, _)| *to == Some(target))
-            .flat_map(|(.., text)| rules(text))
+            .flat_map(|(.., text)| parse_rules(text))
             .collect()
     };
     let view = aggregate([&labelled("view")[..]]);
@@ -287,7 +287,7 @@ pub(super) fn aggregated() -> [(&'static str, Option<&'static str>, Vec<Rule>); 
 }
 
 /// Parses rules from the table format.
-pub(super) fn rules(text: &str) -> Vec<Rule> {
+pub(super) fn parse_rules(text: &str) -> Vec<Rule> {
     let words = |part: &str| -> Vec<String> { part.split_whitespace().map(str::to_owned).collect() };
     text.lines()
         .map(|line| {
@@ -321,7 +321,7 @@ mod tests {
     fn the_table_is_well_formed() {
         let controllers = CONTROLLERS.iter().map(|(name, text)| (name, text));
         for (name, text) in CLUSTER_ROLES.iter().map(|(name, _, text)| (name, text)).chain(controllers) {
-            for rule in rules(text) {
+            for rule in parse_rules(text) {
                 assert!(!rule.verbs.is_empty(), "{name}: {rule:?}");
                 let paths = !rule.non_resource_urls.is_empty();
                 assert!(
@@ -349,8 +349,9 @@ mod tests {
 
     #[test]
     fn a_line_is_a_rule() {
-        let read =
-            rules("get list | core apps | pods x/status\nget | /a /b/*\nevents\nsign | c | signers | a/b");
+        let read = parse_rules(
+            "get list | core apps | pods x/status\nget | /a /b/*\nevents\nsign | c | signers | a/b",
+        );
         assert_eq!(read[0].api_groups, ["", "apps"]);
         assert_eq!(read[0].resources, ["pods", "x/status"]);
         assert_eq!(read[1].non_resource_urls, ["/a", "/b/*"]);

@@ -60,9 +60,9 @@ async fn what_is_in_order_is_not_written_again() {
 async fn what_is_deleted_is_told_of_and_comes_back() {
     let (registry, mut reconciler, masters) = cluster().await;
     let deleted = [
-        ResourcePath::core("services").within("default").named("kubernetes"),
-        ResourcePath::core("endpoints").within("default").named("kubernetes"),
-        ResourcePath::v1("discovery.k8s.io", "endpointslices").within("default").named("kubernetes"),
+        ResourcePath::core("services").in_namespace("default").named("kubernetes"),
+        ResourcePath::core("endpoints").in_namespace("default").named("kubernetes"),
+        ResourcePath::v1("discovery.k8s.io", "endpointslices").in_namespace("default").named("kubernetes"),
         ResourcePath::v1("flowcontrol.apiserver.k8s.io", "flowschemas").named("catch-all"),
         ResourcePath::v1("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations").named("workload-low"),
     ];
@@ -82,7 +82,7 @@ async fn what_is_deleted_is_told_of_and_comes_back() {
 #[tokio::test]
 async fn endpoints_that_lead_elsewhere_are_put_right_and_a_users_flow_schema_stays() {
     let (registry, mut reconciler, masters) = cluster().await;
-    let endpoints = ResourcePath::core("endpoints").within("default").named("kubernetes");
+    let endpoints = ResourcePath::core("endpoints").in_namespace("default").named("kubernetes");
     let mut stored = loopback::get(&registry, endpoints).await.unwrap();
     let wanted = stored["subsets"].clone();
     stored["subsets"][0]["ports"][0]["port"] = 1.into();

@@ -35,7 +35,7 @@ pub(super) fn reject_same_origin_code(parts: &Parts) -> Result<(), Status> {
 }
 
 /// Adds the sandbox CSP and strips origin-wide headers. The backend's own CSP stays; browsers enforce both.
-pub(super) fn confine(mut response: Response<Body>) -> Response<Body> {
+pub(super) fn apply_sandbox_headers(mut response: Response<Body>) -> Response<Body> {
     let headers = response.headers_mut();
     for name in ORIGIN_WIDE {
         headers.remove(name);

@@ -127,7 +127,7 @@ async fn serve(flags: ServerFlags) -> Result<()> {
         };
         tokio::select! {
             never = watch => match never {},
-            error = cluster.failed() => Err(error),
+            error = cluster.wait_for_failure() => Err(error),
             signalled = stop => signalled,
         }
     };

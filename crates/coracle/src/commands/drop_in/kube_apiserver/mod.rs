@@ -63,12 +63,13 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
         let identity =
             Identity::new(&serving_credential(&flags, server.pki())?).context("the serving certificate")?;
         let authorities = format!("{}{client_ca_pem}", server.pki().ca_pem());
-        let tls = tls::server_as(&identity, Some(&authorities), &tls_policy).context("--client-ca-file")?;
+        let tls =
+            tls::rotating_server(&identity, Some(&authorities), &tls_policy).context("--client-ca-file")?;
         println!("API server: https://{}", listener.local_addr()?);
         // The task stops with the API server.
         tokio::spawn(server.api().serve_on(listener, Arc::new(tls)));
         tokio::select! {
-            error = cluster.failed() => Err(error),
+            error = cluster.wait_for_failure() => Err(error),
             signalled = stop => signalled,
         }
     };

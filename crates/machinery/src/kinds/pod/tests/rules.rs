@@ -228,7 +228,7 @@ fn only_processors_and_memory_are_resized() {
     let change = |pointer: &str, value: Value| {
         let mut new = old.clone();
         *new.pointer_mut(pointer).unwrap() = value;
-        update_subresource(&Pod, pod_schema(), "resize", &mut new, &old);
+        prepare_subresource(&Pod, pod_schema(), "resize", &mut new, &old);
         let errors = validate_subresource(&Pod, row(), "resize", &new, &old);
         (errors.into_iter().map(|e| e.path).collect::<Vec<_>>(), new)
     };
@@ -248,7 +248,7 @@ fn statuses_name_what_the_pod_has() {
     let told = |status: Value| {
         let mut new = old.clone();
         new["status"] = status;
-        update_status(&Pod, pod_schema(), &mut new, &old);
+        prepare_status(&Pod, pod_schema(), &mut new, &old);
         validate_status(&Pod, row(), &new, &old).into_iter().map(|e| e.path).collect::<Vec<_>>()
     };
     let devices = |name: &str| {

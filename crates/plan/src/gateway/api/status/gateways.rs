@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::patch::StatusPatch;
 use crate::action::Kind;
-use crate::gateway::api::addresses::published;
+use crate::gateway::api::addresses::status_addresses;
 use crate::gateway::api::conditions::{Fault, condition, true_because, true_unless};
 use crate::gateway::api::hosts;
 use crate::gateway::api::listeners::ResolvedListener;
@@ -49,7 +49,7 @@ pub(super) fn parent_patch(
     if let Some(set) = parent.set {
         let conditions = [accepted, true_unless("Programmed", rejection.or(pending).as_ref())];
         let status = json!({ "conditions": conditions, "listeners": statuses });
-        return StatusPatch::owned(Kind::of::<ListenerSet>(), set, status);
+        return StatusPatch::for_whole_status(Kind::of::<ListenerSet>(), set, status);
     }
     let addresses = addresses(parent, nodes);
     let unprogrammed =
@@ -58,7 +58,8 @@ pub(super) fn parent_patch(
         vec![accepted, true_unless("Programmed", unprogrammed.as_ref()), resolved_refs(parent, &own)];
     conditions.extend(insecure_mode(parent.gateway));
     // Keep the published address while the configuration is invalid, so that fixing it reassigns nothing.
-    let addresses = if parent.keeps_published { Ok(published(parent.gateway).collect()) } else { addresses };
+    let addresses =
+        if parent.keeps_published { Ok(status_addresses(parent.gateway).collect()) } else { addresses };
     let addresses = addresses.iter().flatten().take(ADDRESSES_MAX);
     let status = json!({
         "conditions": conditions,
@@ -66,7 +67,7 @@ pub(super) fn parent_patch(
         "addresses": addresses.map(|it| json!({ "type": "IPAddress", "value": it })).collect::<Value>(),
         "attachedListenerSets": attached_sets(translation, parent),
     });
-    StatusPatch::owned(Kind::of::<Gateway>(), parent.gateway, status)
+    StatusPatch::for_whole_status(Kind::of::<Gateway>(), parent.gateway, status)
 }
 
 fn listener_status(translation: &Translation<'_>, index: usize, nodes: &[GatewayNode]) -> Value {

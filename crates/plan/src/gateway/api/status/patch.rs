@@ -36,7 +36,7 @@ pub fn plan(patches: &[StatusPatch], now: Timestamp) -> Plan {
 
 impl StatusPatch {
     /// The patch for an object whose status only we write.
-    pub(super) fn owned<S>(kind: Kind, object: &Object<S>, mut status: Value) -> Option<Self> {
+    pub(super) fn for_whole_status<S>(kind: Kind, object: &Object<S>, mut status: Value) -> Option<Self> {
         let generation = object.metadata.generation;
         carry_over(&mut status, &object.status, generation);
         for listener in status.get_mut("listeners").and_then(Value::as_array_mut).into_iter().flatten() {
@@ -48,7 +48,7 @@ impl StatusPatch {
 
     /// The patch for a status list shared between controllers. Entries keep their positions, or two
     /// controllers would reorder the list for ever.
-    pub(super) fn shared<S>(
+    pub(super) fn for_shared_list<S>(
         kind: Kind,
         object: &Object<S>,
         (list, entries_max): (&str, usize),

@@ -30,7 +30,12 @@ pub(super) fn writer<'a>(row: &'a ResourceRow, manager: &'a str, subresource: &'
         subresource,
         reset: match subresource {
             "status" if row.is_custom() => ResetFields::Only(&[&["status"]]),
-            _ => ResetFields::for_resource(&resource.group, &resource.plural, subresource, row.has_status()),
+            _ => ResetFields::for_resource(
+                &resource.group,
+                &resource.plural,
+                subresource,
+                row.has_status_subresource(),
+            ),
         },
         now: crate::clock::now(),
     }

@@ -108,7 +108,7 @@ async fn prepare(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, a
     let mut ready = true;
     match mounted {
         None => {}
-        Some(Ok(())) if workers.config.has_machine() => state.mark_mounted(),
+        Some(Ok(())) if workers.config.is_real_node() => state.mark_mounted(),
         // A fake node has no volume contents to refresh.
         Some(Ok(())) => state.memory.volumes = Volumes::Mounted,
         Some(Err(error)) if state.refresh_at.is_some() => {
@@ -195,7 +195,7 @@ async fn clean_up(
             Ok(())
         }
         Action::UnmountVolumes => {
-            if workers.config.has_machine() {
+            if workers.config.is_real_node() {
                 let (config, uid) = (workers.config.clone(), entry.id.uid.clone());
                 tokio::task::spawn_blocking(move || volumes::tear_down(&config, &uid)).await??;
             }
@@ -245,11 +245,11 @@ async fn resize(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, id
 
 /// Removes the log and termination message of a removed container. Leftovers are deleted with the pod.
 async fn remove_container_files(workers: &PodWorkers, entry: &PodEntry, container: String, attempt: u32) {
-    if !workers.config.has_machine() {
+    if !workers.config.is_real_node() {
         return;
     }
     let dir = entry.id.log_dir(&workers.config.log_dir);
-    let message_file = termination_message::file(&workers.config, &entry.id.uid, &container, attempt);
+    let message_file = termination_message::host_path(&workers.config, &entry.id.uid, &container, attempt);
     let task = tokio::task::spawn_blocking(move || {
         // Not every container has such a file.
         let _ = std::fs::remove_file(message_file);
@@ -270,7 +270,7 @@ async fn delete_pod(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState
     match with_timeout(DELETE_TIMEOUT, api.delete(&entry.id.name, &params)).await {
         // 404: already deleted. 409: another pod has the name now.
         Err(error) if !matches!(error.code(), Some(404 | 409)) => {
-            state.delete_failed(error.to_string());
+            state.record_delete_failure(error.to_string());
             Err(error)
         }
         _ => {
@@ -299,7 +299,7 @@ fn record_start_failure(
     } else if state.memory.failures.get(container).is_none_or(|last| last.reason != reason) {
         workers.events.pod_event(&entry.id, path, Type::Normal, reason, &message);
     }
-    state.memory.start_failed(container, reason, message, state.clock.now());
+    state.memory.record_start_failure(container, reason, message, state.clock.now());
     if let Some(failure) = state.memory.failures.get_mut(container) {
         failure.volume_image = volume_image;
     }

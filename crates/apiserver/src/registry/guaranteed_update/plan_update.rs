@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{ExistingObject, ObjectPart, ObjectUpdate, UpdateAction, UpdateTarget};
 use crate::admission::{AdmissionOutput, Attributes, Operation};
-use crate::registry::fields::{self, FieldTracking};
+use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::rights::WriteRequest;
 use crate::registry::scale::{scale_of, set_scale};
 use crate::registry::services::Reservation;
@@ -60,14 +60,14 @@ impl Registry {
         prepare(target, &mut new, old)?;
         let scale = scale.map(|_| scale_of(row, &new));
         warnings.extend(create::dedup_owner_references(&mut new));
-        let strategy = strategy::of(&row.stored).strategy;
+        let strategy = strategy::settings_of(&row.stored).strategy;
         let reservation = if target.part == ObjectPart::Object {
             strategy.reserve(self, Some(&old.0), Some(&mut new.0), target.dry_run).await?
         } else {
             None
         };
         let mut errors = validate(target, &new, old);
-        errors.extend(fields::validate(&managed_fields));
+        errors.extend(managed_fields::validate(&managed_fields));
         errors.extend(row.validate_custom(&new, Some(&old.0), &mut warnings)?);
         let (part, verb, user) = (target.part, target.verb, target.user);
         let write = WriteRequest { row, part, verb, user, namespace, new: &new, old: Some(&old.0) };
@@ -84,7 +84,7 @@ impl Registry {
         if target.part == ObjectPart::Status {
             warnings.extend(row.rules.warnings_on_status(&new));
         }
-        fields::put(&mut new, managed_fields);
+        managed_fields::put(&mut new, managed_fields);
         Ok((update_action(new, current, row, reservation), warnings))
     }
 }
@@ -102,7 +102,7 @@ fn check_preconditions(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> R
     let (group, plural) = (&*row.resource.group, &*row.resource.plural);
     if requested == 0
         && target.is_replace
-        && (row.is_custom() || !strategy::of(&row.stored).allow_unconditional_update)
+        && (row.is_custom() || !strategy::settings_of(&row.stored).allow_unconditional_update)
     {
         let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
         return Err(Status::invalid(group, plural, name, vec![error]));
@@ -125,7 +125,7 @@ fn parse_resource_version(object: &Value) -> Result<u64, Status> {
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| is_number).ok_or_else(|| {
         let reason = if is_number { "value out of range" } else { "invalid syntax" };
-        failure::without_reason(format!("strconv.ParseUint: parsing {text:?}: {reason}"))
+        failure::internal_without_reason(format!("strconv.ParseUint: parsing {text:?}: {reason}"))
     })
 }
 
@@ -139,9 +139,14 @@ fn default_and_track(
     defaults::apply(new, row.internal_schema()?);
     row.rules.default(new);
     if let FieldTracking::Track(manager) = target.tracking {
-        fields::track(row, &fields::writer(row, manager, target.part.as_str()), Some(old), new)?;
+        managed_fields::track(
+            row,
+            &managed_fields::writer(row, manager, target.part.as_str()),
+            Some(old),
+            new,
+        )?;
     }
-    Ok(fields::take(new))
+    Ok(managed_fields::take(new))
 }
 
 /// Resets the fields that the targeted subresource may not change (upstream's `PrepareForUpdate`).
@@ -154,21 +159,21 @@ fn prepare(target: &UpdateTarget<'_>, new: &mut Value, old: &Value) -> Result<()
             custom::prepare_update(row, new, old);
         }
         ObjectPart::Object | ObjectPart::Scale => {
-            kinds::update(row.rules, schema, new, old);
+            kinds::prepare_update(row.rules, schema, new, old);
         }
         ObjectPart::Status if row.is_custom() => {
             custom::prepare_status(new, old);
             defaults::apply(new, schema);
         }
-        ObjectPart::Status => kinds::update_status(row.rules, schema, new, old),
+        ObjectPart::Status => kinds::prepare_status(row.rules, schema, new, old),
         ObjectPart::EphemeralContainers | ObjectPart::Resize => {
-            kinds::update_subresource(row.rules, schema, target.part.as_str(), new, old);
+            kinds::prepare_subresource(row.rules, schema, target.part.as_str(), new, old);
         }
         // Only one kind has each of these.
         ObjectPart::Approval | ObjectPart::Finalize => {}
         ObjectPart::Server => return Ok(()),
     }
-    strategy::of(&row.stored).strategy.prepare_for_update(target.part, new, old);
+    strategy::settings_of(&row.stored).strategy.prepare_for_update(target.part, new, old);
     Ok(())
 }
 
@@ -195,9 +200,11 @@ fn update_action(
     row: &ResourceRow,
     reservation: Option<Reservation>,
 ) -> UpdateAction {
-    if metadata::is_finalized(&new) && strategy::of(&row.stored).strategy.is_finalized(&new) {
+    if metadata::is_finalized(&new) && strategy::settings_of(&row.stored).strategy.is_finalized(&new) {
         UpdateAction::Remove(new)
-    } else if row.stored.is_current(&current.body) && managed::equal_ignoring_times(&new, &current.value) {
+    } else if row.stored.is_in_storage_version(&current.body)
+        && managed::equal_ignoring_times(&new, &current.value)
+    {
         UpdateAction::Unchanged
     } else {
         UpdateAction::Write(new, reservation)

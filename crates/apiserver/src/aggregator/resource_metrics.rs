@@ -141,7 +141,7 @@ fn pod_metrics(pod: &Value, summary: &Value) -> Option<Value> {
 /// Builds the fields common to NodeMetrics and PodMetrics.
 fn metrics_object(kind: &str, source: &Value, stats: &Value) -> Value {
     let mut metadata =
-        json!({ "name": meta::name(source), "creationTimestamp": time::seconds(Timestamp::now()) });
+        json!({ "name": meta::name(source), "creationTimestamp": time::format_seconds(Timestamp::now()) });
     for key in ["namespace", "labels"] {
         if let Some(value) = source["metadata"].get(key) {
             metadata[key] = value.clone();

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_apiserver::Extension;
-use coracle_pki::nodes::renewed_subject;
+use coracle_pki::nodes::validate_renewal;
 use coracle_pki::{Pki, Usage};
 use coracle_plan::controllers::certificates::LIFETIME_S;
 use coracle_plan::node_access::node_of;
@@ -64,7 +64,7 @@ impl NodeCertRenewer {
 
     async fn renew(&self, renewal: RenewalRequest) -> Result<String, Status> {
         let unauthorized = |message: String| Status::failure(401, "Unauthorized", message);
-        let subject = renewed_subject(self.pki.ca_pem(), &renewal.certificate, &renewal.request);
+        let subject = validate_renewal(self.pki.ca_pem(), &renewal.certificate, &renewal.request);
         let subject = subject.map_err(|error| unauthorized(error.to_string()))?;
         let Some((name, uid)) = node_of(&subject.user, &subject.groups).zip(subject.uid.as_deref()) else {
             return Err(unauthorized(
