@@ -272,7 +272,7 @@ mod tests {
         let request = Request {
             namespace: "ns".to_owned(),
             secret: "tls".to_owned(),
-            hosts: ["a.example.com".to_owned()].into(),
+            hosts: ["a.localhost".to_owned()].into(),
             issuer: Ok(Issuer::Cluster),
             regarding: ObjectReference::default(),
         };
