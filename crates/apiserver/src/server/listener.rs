@@ -270,7 +270,7 @@ async fn serve_uplink(
         }
     };
     tokio::select! {
-        () = shared.hub.serve(Box::new(stream), caller, Box::new(api)) => {}
+        () = shared.hub.serve(stream, caller, Box::new(api)) => {}
         () = lapsed => {}
         () = shared.shutdown.cancelled() => {}
     }

@@ -256,7 +256,7 @@ pub fn containers(spec: &PodSpec) -> impl Iterator<Item = (ContainerKind, &Conta
 /// The ephemeral containers of a pod as containers: they have the same fields.
 pub fn ephemeral_containers(spec: &PodSpec) -> Vec<Container> {
     let all = spec.ephemeral_containers.iter().flatten();
-    all.filter_map(|one| crate::object::from_value(&serde_json::to_value(one).ok()?).ok()).collect()
+    all.filter_map(|one| serde_json::from_str(&serde_json::to_string(one).ok()?).ok()).collect()
 }
 
 /// The `fieldPath` for a container's events: `spec.containers{web}`.

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{EnvVar, Pod, PodTemplateSpec};
 
-use super::tally::{Tally, index_of, is_in_range};
+use super::tally::{Tally, index_of, is_in_range, replaces_only_failed};
 use super::{BURST_PODS_MAX, COMPLETION_INDEX, TRACKING_FINALIZER, per_index};
 use crate::action::{OutcomeEvents, Plan, Write};
 use crate::controllers::replicaset;
@@ -60,8 +60,7 @@ pub(super) fn reconcile_active(
         plan.add_reason(Reason::TooManyPods { active, desired, deleted: surplus.len() });
         return deletions(job, &surplus);
     }
-    let only_failed = spec.pod_replacement_policy.as_deref() == Some("Failed");
-    let held = if only_failed { active + tally.terminating.len() } else { active };
+    let held = if replaces_only_failed(spec) { active + tally.terminating.len() } else { active };
     let missing = desired.saturating_sub(held).min(BURST_PODS_MAX);
     if missing == 0 {
         return Vec::new();
@@ -134,7 +133,7 @@ fn invalid_index_pods<'a>(spec: &JobSpec, tally: &Tally<'a>) -> Vec<&'a Pod> {
 
 fn free_indexes(spec: &JobSpec, tally: &Tally<'_>) -> impl Iterator<Item = u32> {
     let mut taken: BTreeSet<u32> = tally.active.iter().filter_map(|pod| index_of(pod)).collect();
-    if spec.pod_replacement_policy.as_deref() == Some("Failed") {
+    if replaces_only_failed(spec) {
         taken.extend(tally.terminating.iter().filter_map(|pod| index_of(pod)));
     }
     let all = 0..u32::try_from(spec.completions.unwrap_or(0)).unwrap_or(0);

@@ -36,7 +36,7 @@ impl<'a> Tally<'a> {
     /// Counts `pods` and brings `status` up to date with the result.
     pub(super) fn of(spec: &JobSpec, pods: &[&'a Pod], status: &mut JobStatus) -> Self {
         let indexed = spec.completion_mode.as_deref() == Some("Indexed");
-        let by_failure_only = spec.pod_replacement_policy.as_deref() == Some("Failed");
+        let by_failure_only = replaces_only_failed(spec);
         let tracked: HashSet<&str> =
             pods.iter().filter(|pod| is_tracked(pod)).map(|pod| object::uid(&pod.metadata)).collect();
         let mut uncounted = status.uncounted_terminated_pods.take().unwrap_or_default();
@@ -171,4 +171,9 @@ pub(super) fn index_of(pod: &Pod) -> Option<u32> {
 /// Whether an index is one of the Job's.
 pub(super) fn is_in_range(index: u32, spec: &JobSpec) -> bool {
     i64::from(index) < i64::from(spec.completions.unwrap_or(0))
+}
+
+/// Whether a terminating pod is replaced only once it has failed (KEP-3939).
+pub(super) fn replaces_only_failed(spec: &JobSpec) -> bool {
+    spec.pod_replacement_policy.as_deref() == Some("Failed")
 }
