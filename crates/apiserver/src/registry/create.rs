@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use coracle_api::meta;
+use coracle_api::schema::Schema;
 use coracle_api::status::Status;
 use coracle_machinery::{defaults, kinds};
 use serde_json::{Value, json};
@@ -106,13 +107,7 @@ impl Registry {
         managers: FieldTracking<'_>,
     ) -> Result<(InternalObject, Vec<String>, Option<Reservation>), Status> {
         let schema = row.internal_schema()?;
-        let mut object = row.to_internal(object)?;
-        defaults::apply(&mut object, schema);
-        row.rules.default(&mut object);
-        if let FieldTracking::Track(manager) = managers {
-            managed_fields::track(row, &managed_fields::writer(row, manager, ""), None, &mut object)?;
-        }
-        let managers = managed_fields::take(&mut object);
+        let (mut object, managers) = default_and_track(row, schema, object, managers)?;
         let (given, prefix) = (meta::name(&object).to_owned(), meta::generate_name(&object).to_owned());
         let options = call.write_options();
         let mut attributes = Attributes {
@@ -137,12 +132,7 @@ impl Registry {
         if given.is_empty() {
             attributes.name = &name;
         }
-        kinds::prepare_create(row.rules, schema, &mut object);
-        metadata::init_system_fields(&mut object, namespace, crate::clock::now());
-        row.rules.derive_from_identity(&mut object);
-        if row.is_custom() {
-            custom::prepare_create(row, &mut object);
-        }
+        init_server_fields(row, schema, namespace, &mut object);
         let strategy = strategy::settings_of(&row.stored).strategy;
         strategy.prepare_for_create(&mut object, &call.user);
         let mut warnings = dedup_owner_references(&mut object);
@@ -251,6 +241,33 @@ impl Registry {
             }
             other => Ok(other?),
         }
+    }
+}
+
+/// Converts and defaults a new object. Returns it and, separately, its `managedFields`.
+fn default_and_track(
+    row: &ResourceRow,
+    schema: &Schema,
+    object: ServedObject,
+    managers: FieldTracking<'_>,
+) -> Result<(InternalObject, Value), Status> {
+    let mut object = row.to_internal(object)?;
+    defaults::apply(&mut object, schema);
+    row.rules.default(&mut object);
+    if let FieldTracking::Track(manager) = managers {
+        managed_fields::track(row, &managed_fields::writer(row, manager, ""), None, &mut object)?;
+    }
+    let managers = managed_fields::take(&mut object);
+    Ok((object, managers))
+}
+
+/// Resets the fields that a client may not set on create, and fills in those that the server assigns.
+fn init_server_fields(row: &ResourceRow, schema: &Schema, namespace: &str, object: &mut Value) {
+    kinds::prepare_create(row.rules, schema, object);
+    metadata::init_system_fields(object, namespace, crate::clock::now());
+    row.rules.derive_from_identity(object);
+    if row.is_custom() {
+        custom::prepare_create(row, object);
     }
 }
 

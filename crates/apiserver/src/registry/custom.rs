@@ -447,6 +447,34 @@ fn without_versions(definition: &Value) -> Value {
 /// Decides which names a definition gets and writes that into its status; true when it is
 /// established. Names once accepted stay accepted.
 fn accept_names(definition: &mut Value, index: &ResourceIndex, now: Timestamp) -> bool {
+    let (accepted, conflict) = available_names(definition, index);
+    let was_established = condition(definition, "Established") == Some("True");
+    let established = conflict.is_none() || was_established;
+    let approval = kinds::api_approval_condition(definition);
+    definition["status"]["acceptedNames"] = accepted;
+    let mut set = |kind: &str, value: &str, reason: &str, message: &str| {
+        let condition = json!({"type": kind, "status": value, "reason": reason, "message": message});
+        set_condition(definition, condition, now);
+    };
+    match conflict {
+        None => set("NamesAccepted", "True", "NoConflicts", "no conflicts found"),
+        Some((reason, taken)) => {
+            set("NamesAccepted", "False", reason, &format!("{taken:?} is already in use"));
+        }
+    }
+    if established {
+        set("Established", "True", "InitialNamesAccepted", "the initial names have been accepted");
+    } else {
+        set("Established", "False", "NotAccepted", "not all names are accepted");
+    }
+    if let Some((value, reason, message)) = approval {
+        set("KubernetesAPIApprovalPolicyConformant", value, reason, &message);
+    }
+    established
+}
+
+/// The requested names that no other resource of the group uses, and the reason and name of the last conflict.
+fn available_names(definition: &Value, index: &ResourceIndex) -> (Value, Option<(&'static str, String)>) {
     let name = meta::name(definition).to_owned();
     let group = definition.pointer("/spec/group").and_then(Value::as_str).unwrap_or_default().to_owned();
     let others: Vec<&Arc<ResourceRow>> = index
@@ -498,29 +526,7 @@ fn accept_names(definition: &mut Value, index: &ResourceIndex, now: Timestamp) -
     if let Some(categories) = names.get("categories") {
         accepted["categories"] = categories.clone();
     }
-    let was_established = condition(definition, "Established") == Some("True");
-    let established = conflict.is_none() || was_established;
-    let approval = kinds::api_approval_condition(definition);
-    definition["status"]["acceptedNames"] = accepted;
-    let mut set = |kind: &str, value: &str, reason: &str, message: &str| {
-        let condition = json!({"type": kind, "status": value, "reason": reason, "message": message});
-        set_condition(definition, condition, now);
-    };
-    match conflict {
-        None => set("NamesAccepted", "True", "NoConflicts", "no conflicts found"),
-        Some((reason, taken)) => {
-            set("NamesAccepted", "False", reason, &format!("{taken:?} is already in use"));
-        }
-    }
-    if established {
-        set("Established", "True", "InitialNamesAccepted", "the initial names have been accepted");
-    } else {
-        set("Established", "False", "NotAccepted", "not all names are accepted");
-    }
-    if let Some((value, reason, message)) = approval {
-        set("KubernetesAPIApprovalPolicyConformant", value, reason, &message);
-    }
-    established
+    (accepted, conflict)
 }
 
 #[cfg(test)]

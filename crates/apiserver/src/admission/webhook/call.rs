@@ -92,13 +92,7 @@ pub(super) async fn call(
         return Err(invalid(format!("expected response.uid={uid:?}, got {:?}", text(&response, "uid"))));
     }
     check_patch(&response, version == "v1", is_mutating).map_err(|message| invalid(message.to_owned()))?;
-    for warning in items(&response, "warnings").iter().filter_map(Value::as_str) {
-        attributes.output.warn(warning.to_owned());
-    }
-    for (key, value) in response.get("auditAnnotations").and_then(Value::as_object).into_iter().flatten() {
-        let value = value.as_str().unwrap_or_default();
-        audit::annotate(format!("{}/{key}", hook.policy.name), || value.to_owned());
-    }
+    record_warnings_and_annotations(hook, attributes, &response);
     if response.get("allowed") == Some(&Value::Bool(true)) {
         return Ok(response);
     }
@@ -110,6 +104,17 @@ pub(super) async fn call(
         status.details = status.details.or(forbidden.details);
     }
     Err(CallError::Denied(Box::new(status)))
+}
+
+/// Passes a response's warnings to the client and its annotations to the audit log.
+fn record_warnings_and_annotations(hook: &Webhook, attributes: &Attributes<'_>, response: &Value) {
+    for warning in items(response, "warnings").iter().filter_map(Value::as_str) {
+        attributes.output.warn(warning.to_owned());
+    }
+    for (key, value) in response.get("auditAnnotations").and_then(Value::as_object).into_iter().flatten() {
+        let value = value.as_str().unwrap_or_default();
+        audit::annotate(format!("{}/{key}", hook.policy.name), || value.to_owned());
+    }
 }
 
 /// Runs a policy component on a review.

@@ -106,10 +106,8 @@ fn schemas() -> Vec<RequiredObject> {
     let group = |name: &str| json!({ "kind": "Group", "group": { "name": name } });
     let account = |name: &str| json!({ "kind": "ServiceAccount", "serviceAccount": { "namespace": "kube-system", "name": name } });
     let everybody = || vec![group("system:unauthenticated"), group("system:authenticated")];
-    let anything = || vec![rule(&["*"], "*", &["*"], true)];
     let (manager, scheduler) = ("system:kube-controller-manager", "system:kube-scheduler");
     let (by_user, by_namespace) = (Some("ByUser"), Some("ByNamespace"));
-    let paths = Some(json!([{ "verbs": ["*"], "nonResourceURLs": ["*"] }]));
     let probes = Some(json!([{ "verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"] }]));
     let leader = vec![rule(&["get", "create", "update"], "coordination.k8s.io", &["leases"], false)];
     let nodes = vec![
@@ -128,53 +126,26 @@ fn schemas() -> Vec<RequiredObject> {
             None,
         ),
         schema("system-node-high", 400, "node-high", by_user, vec![group("system:nodes")], nodes, None),
-        schema(
-            "system-nodes",
-            500,
-            "system",
-            by_user,
-            vec![group("system:nodes")],
-            anything(),
-            paths.clone(),
-        ),
-        schema(
-            "kube-controller-manager",
-            800,
-            "workload-high",
-            by_namespace,
-            vec![user(manager)],
-            anything(),
-            paths.clone(),
-        ),
-        schema(
-            "kube-scheduler",
-            800,
-            "workload-high",
-            by_namespace,
-            vec![user(scheduler)],
-            anything(),
-            paths.clone(),
-        ),
-        schema(
-            "kube-system-service-accounts",
-            900,
-            "workload-high",
-            by_namespace,
-            vec![account("*")],
-            anything(),
-            paths.clone(),
-        ),
-        schema(
-            "service-accounts",
-            9000,
-            "workload-low",
-            by_user,
-            vec![group("system:serviceaccounts")],
-            anything(),
-            paths.clone(),
-        ),
-        schema("global-default", 9900, "global-default", by_user, everybody(), anything(), paths),
+        match_all("system-nodes", 500, "system", by_user, vec![group("system:nodes")]),
+        match_all("kube-controller-manager", 800, "workload-high", by_namespace, vec![user(manager)]),
+        match_all("kube-scheduler", 800, "workload-high", by_namespace, vec![user(scheduler)]),
+        match_all("kube-system-service-accounts", 900, "workload-high", by_namespace, vec![account("*")]),
+        match_all("service-accounts", 9000, "workload-low", by_user, vec![group("system:serviceaccounts")]),
+        match_all("global-default", 9900, "global-default", by_user, everybody()),
     ]
+}
+
+/// A FlowSchema that matches every request of its subjects.
+fn match_all(
+    name: &str,
+    precedence: u32,
+    level: &str,
+    distinguisher: Option<&str>,
+    subjects: Vec<Value>,
+) -> RequiredObject {
+    let resources = vec![rule(&["*"], "*", &["*"], true)];
+    let paths = Some(json!([{ "verbs": ["*"], "nonResourceURLs": ["*"] }]));
+    schema(name, precedence, level, distinguisher, subjects, resources, paths)
 }
 
 /// A rule for resources in any namespace, and for cluster-scoped ones if `cluster_wide`.

@@ -18,7 +18,7 @@ use crate::endpoints::discovery::{self, Catalog};
 use crate::endpoints::negotiate::{self, Representations};
 use crate::endpoints::respond;
 use crate::registry::Reply;
-use crate::request::{Encoding, RequestInfo, Verb};
+use crate::request::{Call, Encoding, RequestInfo, Verb};
 use crate::resources::{ResourceIndex, ResourceRow};
 use crate::server::config::Extension;
 
@@ -59,15 +59,7 @@ impl HandlerChain {
             index = self.registry.resources();
         }
         if !index.serves(&info.group, &info.version) {
-            // An unknown group gets a plain 404; an unknown version of a built-in group gets a `Status`.
-            let extensions = self.aggregation.current();
-            let catalog = Catalog { index: &index, extensions: &extensions };
-            let is_ours = !is_custom_group(&index, &info.group);
-            return if is_ours && (info.group.is_empty() || discovery::serves_group(catalog, &info.group)) {
-                Err(Status::no_such_path())
-            } else {
-                Ok(respond::page_not_found())
-            };
+            return self.unserved_group_version(&index, info);
         }
         let row = index.find(&info.group, &info.version, &info.plural);
         if let Some(row) = row.filter(|row| is_scope_mismatch(row, info)) {
@@ -89,28 +81,35 @@ impl HandlerChain {
             // Boxed, since few requests come here, and some lead to nodes or other servers.
             return Box::pin(self.virtual_resources.handle(resource, &call)).await;
         }
-        let custom = row.is_some_and(|row| row.is_custom()) && info.subresource.as_deref() != Some("scale");
-        let representations = if custom { Representations::Text } else { Representations::All };
-        let format = negotiate::resource_format(&parts.headers, info, representations)?;
+        let format = negotiate::resource_format(&parts.headers, info, representations(row, info))?;
         let body = read_body(parts, body).await?;
         let mut call = build_call(parts, info, user, body, format)?;
         let audit = AuditContext::from_parts(parts);
-        if let Some(audit) = audit.filter(|audit| audit.is_enabled(Level::Request) && !call.body.is_empty()) {
-            audit.set_request(decode_for_audit(&call.body, call.content_type.as_deref(), row));
-        }
+        audit_request(audit, &call, row);
         if matches!(info.verb, Verb::Update | Verb::Patch) && info.subresource.is_none() {
             // Either may create a missing object.
             let as_create = RequestInfo { verb: Verb::Create, ..info.clone() };
             call.create_denial = self.authorize(&call.user, &as_create).await.err().map(Box::new);
         }
         let reply = self.registry.handle(&call).await?;
-        if let Some(audit) = audit.filter(|audit| audit.is_enabled(Level::RequestResponse))
-            && let Reply::Object { body, encoding, .. } = &reply
-        {
-            let media_type = if *encoding == Encoding::Protobuf { PROTOBUF } else { "application/json" };
-            audit.set_response(decode_for_audit(&body.clone().into_bytes(), Some(media_type), row));
-        }
+        audit_response(audit, &reply, row);
         Ok(respond::reply(reply, format, negotiate::compression(&parts.headers, info)))
+    }
+
+    /// An unknown group gets a plain 404; an unknown version of a built-in group gets a `Status`.
+    fn unserved_group_version(
+        &self,
+        index: &ResourceIndex,
+        info: &RequestInfo,
+    ) -> Result<Response<Body>, Status> {
+        let extensions = self.aggregation.current();
+        let catalog = Catalog { index, extensions: &extensions };
+        let is_ours = !is_custom_group(index, &info.group);
+        if is_ours && (info.group.is_empty() || discovery::serves_group(catalog, &info.group)) {
+            Err(Status::no_such_path())
+        } else {
+            Ok(respond::page_not_found())
+        }
     }
 
     /// Handles requests that are proxied to a node, pod or Service.
@@ -131,6 +130,29 @@ impl HandlerChain {
             true => streams::open(&self.config, &self.registry, parts, info, user).await,
             false => proxy::serve(&self.registry, parts, info, user, body).await,
         }
+    }
+}
+
+/// Custom resources have no protobuf representation, except for their `scale` subresource.
+fn representations(row: Option<&Arc<ResourceRow>>, info: &RequestInfo) -> Representations {
+    let custom = row.is_some_and(|row| row.is_custom()) && info.subresource.as_deref() != Some("scale");
+    if custom { Representations::Text } else { Representations::All }
+}
+
+/// Records the request body if the audit level includes it.
+fn audit_request(audit: Option<&Arc<AuditContext>>, call: &Call, row: Option<&Arc<ResourceRow>>) {
+    if let Some(audit) = audit.filter(|audit| audit.is_enabled(Level::Request) && !call.body.is_empty()) {
+        audit.set_request(decode_for_audit(&call.body, call.content_type.as_deref(), row));
+    }
+}
+
+/// Records the response body if the audit level includes it.
+fn audit_response(audit: Option<&Arc<AuditContext>>, reply: &Reply, row: Option<&Arc<ResourceRow>>) {
+    if let Some(audit) = audit.filter(|audit| audit.is_enabled(Level::RequestResponse))
+        && let Reply::Object { body, encoding, .. } = reply
+    {
+        let media_type = if *encoding == Encoding::Protobuf { PROTOBUF } else { "application/json" };
+        audit.set_response(decode_for_audit(&body.clone().into_bytes(), Some(media_type), row));
     }
 }
 

@@ -46,40 +46,14 @@ impl HandlerChain {
         }
         if path == "/api" || path == "/apis" || path.starts_with("/api/") || path.starts_with("/apis/") {
             self.registry.catch_up_definitions().await;
-            let index = self.registry.resources();
-            let version = path.strip_prefix("/apis/").and_then(|rest| rest.split_once('/'));
-            if version.is_some_and(|(group, version)| {
-                is_custom_group(&index, group) && !index.serves(group, version)
-            }) {
-                return Ok(respond::page_not_found());
-            }
-            // HEAD is accepted only for group documents and custom group versions.
-            let is_routed = match version {
-                Some((group, _)) => !is_custom_group(&index, group),
-                None => !path.starts_with("/apis"),
-            };
-            return if info.method == Method::GET || (read && !is_routed) {
-                let extensions = self.aggregation.current();
-                let catalog = Catalog { index: &index, extensions: &extensions };
-                self.discovery.handle(path, parts, info, catalog)
-            } else {
-                Err(Status::method_unknown())
-            };
+            return self.serve_discovery(path, parts, info);
         }
         match path {
             "/version" if info.method == Method::GET => {
                 Ok(respond::object(StatusCode::OK, &version(), negotiate::json_format(&info.query)))
             }
             "/.well-known/openid-configuration" if read => {
-                let issuer = self.config.token_signer.issuer();
-                let document = json!({
-                    "issuer": issuer,
-                    "jwks_uri": format!("{}{JWKS_PATH}", issuer.trim_end_matches('/')),
-                    "response_types_supported": ["id_token"],
-                    "subject_types_supported": ["public"],
-                    "id_token_signing_alg_values_supported": self.config.token_verifier.algorithms(),
-                });
-                Ok(cacheable_response(&document, "application/json"))
+                Ok(cacheable_response(&self.openid_configuration(), "application/json"))
             }
             JWKS_PATH if read => {
                 Ok(cacheable_response(&self.config.token_verifier.key_set(), "application/jwk-set+json"))
@@ -102,6 +76,46 @@ impl HandlerChain {
             "/metrics" => Ok(method_not_allowed()),
             _ => Ok(respond::page_not_found()),
         }
+    }
+
+    /// Handles `/api`, `/apis` and the group and version documents below them.
+    fn serve_discovery(
+        &self,
+        path: &str,
+        parts: &Parts,
+        info: &RequestInfo,
+    ) -> Result<Response<Body>, Status> {
+        let index = self.registry.resources();
+        let version = path.strip_prefix("/apis/").and_then(|rest| rest.split_once('/'));
+        if version
+            .is_some_and(|(group, version)| is_custom_group(&index, group) && !index.serves(group, version))
+        {
+            return Ok(respond::page_not_found());
+        }
+        // HEAD is accepted only for group documents and custom group versions.
+        let is_routed = match version {
+            Some((group, _)) => !is_custom_group(&index, group),
+            None => !path.starts_with("/apis"),
+        };
+        if info.method == Method::GET || (info.method == Method::HEAD && !is_routed) {
+            let extensions = self.aggregation.current();
+            let catalog = Catalog { index: &index, extensions: &extensions };
+            self.discovery.handle(path, parts, info, catalog)
+        } else {
+            Err(Status::method_unknown())
+        }
+    }
+
+    /// The OpenID Connect discovery document of the ServiceAccount issuer.
+    fn openid_configuration(&self) -> Value {
+        let issuer = self.config.token_signer.issuer();
+        json!({
+                            "issuer": issuer,
+                            "jwks_uri": format!("{}{JWKS_PATH}", issuer.trim_end_matches('/')),
+                            "response_types_supported": ["id_token"],
+                            "subject_types_supported": ["public"],
+                            "id_token_signing_alg_values_supported": self.config.token_verifier.algorithms(),
+        })
     }
 
     /// The served paths, for `GET /`.
