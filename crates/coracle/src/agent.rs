@@ -100,10 +100,7 @@ impl Agent {
         images: Puller,
         clock: Clock,
     ) -> Result<Self> {
-        let mut names = std::collections::HashSet::new();
-        if let Some(duplicate) = config.settings.devices.iter().find(|device| !names.insert(&device.name)) {
-            anyhow::bail!("--device names {} twice: each device needs a name of its own", duplicate.name);
-        }
+        check_device_names(&config.settings)?;
         crate::datadir::create_private_dir(&config.dir)?;
         let (stop, runtime_stop) = (CancellationToken::new(), CancellationToken::new());
         let (mut tasks, mut runtime_tasks) = (Tasks::default(), Tasks::default());
@@ -114,21 +111,7 @@ impl Agent {
             }
             Some(endpoint) => (endpoint.clone(), None),
             None => {
-                let runtime = RuntimeConfig {
-                    node_name: &config.node_name,
-                    node_ip: config.node_ip,
-                    dir: &config.dir,
-                    allow_host_network: config.settings.allow_host_network,
-                    exposed_host_ports: &config.settings.exposed_host_ports,
-                    allow_privileged: config.settings.allow_host_path,
-                    joined: Some(JoinedCluster {
-                        identity: &config.identity,
-                        ca_pem: &config.ca_pem,
-                        servers: &config.servers,
-                        listens: config.listens,
-                        uplink: config.uplink.as_ref(),
-                    }),
-                };
+                let runtime = runtime_config(&config);
                 (runtime.socket(), Some(runtime.start(images, &mut runtime_tasks, &runtime_stop)?))
             }
         };
@@ -206,6 +189,33 @@ impl Agent {
         self.tasks.join_or_abort(deadline).await;
         self.runtime_stop.cancel();
         self.runtime_tasks.join_or_abort(deadline).await;
+    }
+}
+
+fn check_device_names(settings: &Settings) -> Result<()> {
+    let mut names = std::collections::HashSet::new();
+    if let Some(duplicate) = settings.devices.iter().find(|device| !names.insert(&device.name)) {
+        anyhow::bail!("--device names {} twice: each device needs a name of its own", duplicate.name);
+    }
+    Ok(())
+}
+
+/// The configuration of a runtime in the agent's own process.
+fn runtime_config(config: &AgentConfig) -> RuntimeConfig<'_> {
+    RuntimeConfig {
+        node_name: &config.node_name,
+        node_ip: config.node_ip,
+        dir: &config.dir,
+        allow_host_network: config.settings.allow_host_network,
+        exposed_host_ports: &config.settings.exposed_host_ports,
+        allow_privileged: config.settings.allow_host_path,
+        joined: Some(JoinedCluster {
+            identity: &config.identity,
+            ca_pem: &config.ca_pem,
+            servers: &config.servers,
+            listens: config.listens,
+            uplink: config.uplink.as_ref(),
+        }),
     }
 }
 

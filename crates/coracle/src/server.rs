@@ -135,69 +135,23 @@ impl Server {
     /// If a component fails to start; the error names it.
     pub async fn start(config: ServerConfig, progress: Progress) -> Result<Self> {
         let acme = config.acme.config()?;
-        let dir = config.dir.clone();
-        let persistent = (!config.ephemeral).then_some(dir.as_path());
-        let shares_store = config.datastore.is_some();
-        let (name, peering) = (&config.name, &config.peering);
-        let keys = config.origin().map(Snapshot::keys);
-        let mut membership =
-            Membership::load_or_create(&dir, config.ephemeral, name, peering, shares_store, keys, progress)
-                .await?;
+        let (mut membership, store) = open_store(&config, progress).await?;
         let pki = membership.pki.clone();
-        let has_peers = membership.peers.is_some();
-        let store = match &config.datastore {
-            Some(datastore) => Store::connect(datastore).await?,
-            None => Store::open(persistent, &mut membership, &config, progress).await?,
-        };
         progress.report_phase("store is open");
 
-        let membership_api =
-            store.embedded().map(|store| Arc::new(MembershipApi::new(store.clone(), pki.clone(), has_peers)));
-        let etcd = match (store.embedded(), config.etcd_listen) {
-            (Some(embedded), Some(listen)) => Some((
-                crate::etcd::bind_server(embedded, &pki, listen, &mut membership.renewals).await,
-                listen,
-            )),
-            _ => None,
-        };
-        let etcd = match etcd {
-            Some((Err(error), _)) => {
-                store.shutdown().await;
-                return Err(error);
-            }
-            Some((Ok(server), listen)) => Some((server, listen)),
-            None => None,
-        };
-        let controllers = coracle_controllers::Handle::default();
+        let etcd = bind_etcd(&config, &store, &mut membership).await?;
+        let ApiServerParts { service, token_signer, console, membership_api, renewer, controllers } =
+            match build_api_server(&config, &store, &mut membership).await {
+                Ok(parts) => parts,
+                Err(error) => {
+                    store.shutdown().await;
+                    return Err(error);
+                }
+            };
         let mut renewals = std::mem::take(&mut membership.renewals);
-        let renewer = Arc::new(NodeCertRenewer::new(pki.clone()));
-        let api_config = async {
-            if let Some(snapshot) = config.origin() {
-                snapshot.restore_store(&*store.kv()).await?;
-            }
-            let fabric_ip = claim_fabric_ip(&*store.kv(), &membership.claim_owner()).await?;
-            let mut api =
-                api_config(&config, &pki, fabric_ip, &store, membership_api.clone(), &mut renewals)?;
-            api.extensions.push(renewer.clone());
-            let shown = controllers.clone();
-            api.other_metrics = Some(Arc::new(move |out| shown.render_metrics(out)));
-            let console = Console::install(&config.console, &mut api, store.kv())?;
-            anyhow::Ok((api, console))
-        };
-        let started = api_config.await.and_then(|(config, console)| {
-            let token_signer = legacy_token_signer(config.token_signer.clone());
-            Ok((coracle_apiserver::Service::new(config, store.kv())?, token_signer, console))
-        });
-        let (service, token_signer, console) = match started {
-            Ok(started) => started,
-            Err(error) => {
-                store.shutdown().await;
-                return Err(error);
-            }
-        };
         let api = service.handle();
         let url = format!("https://{}", reachable(api.local_addr()));
-        let kubeconfig = dir.join("kubeconfig");
+        let kubeconfig = config.dir.join("kubeconfig");
         write_kubeconfig(&pki, &url, &kubeconfig)?;
 
         let (api_stop, mut api_tasks) = (CancellationToken::new(), Tasks::default());
@@ -218,20 +172,10 @@ impl Server {
 
         let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
         tasks.spawn("certificates", renewals.run(stop.clone()));
-        let watcher = Arc::new(coracle_client::in_process(
-            api.router(),
-            controller_manager_user(),
-            &user_agent("informers"),
-        ));
+        let user = controller_manager_user();
+        let watcher = Arc::new(coracle_client::in_process(api.router(), user, &user_agent("informers")));
         renewer.set_client(&watcher);
         let informers = Informers::new((*watcher).clone(), stop.clone());
-        let clock = config.test_tools.as_ref().map(|tools| tools.clock.clone()).unwrap_or_default();
-        let heartbeats = Heartbeats { api: api.clone(), informers: informers.clone(), clock };
-        tasks.spawn("heartbeats", heartbeats.run(stop.clone()));
-        tasks.spawn(
-            "directory",
-            crate::directory::publish(api.uplink_hub().clone(), informers.clone(), stop.clone()),
-        );
         let mut server = Self {
             membership_api,
             console,
@@ -248,16 +192,24 @@ impl Server {
             tasks,
             stop,
         };
+        server.start_uplink_tasks(&config);
         if config.controllers && !config.overrides.controllers.is_empty() {
-            server.start_controllers(
-                &election_identity(persistent)?,
-                token_signer,
-                &config,
-                acme,
-                controllers,
-            );
+            let identity = election_identity((!config.ephemeral).then_some(config.dir.as_path()))?;
+            server.start_controllers(&identity, token_signer, &config, acme, controllers);
         }
         Ok(server)
+    }
+
+    /// Starts the tasks that serve nodes over their uplinks: heartbeats and the directory.
+    fn start_uplink_tasks(&mut self, config: &ServerConfig) {
+        let Self { api, informers, tasks, stop, .. } = self;
+        let clock = config.test_tools.as_ref().map(|tools| tools.clock.clone()).unwrap_or_default();
+        let heartbeats = Heartbeats { api: api.clone(), informers: informers.clone(), clock };
+        tasks.spawn("heartbeats", heartbeats.run(stop.clone()));
+        tasks.spawn(
+            "directory",
+            crate::directory::publish(api.uplink_hub().clone(), informers.clone(), stop.clone()),
+        );
     }
 
     /// A client in this process that acts as `user`.
@@ -436,6 +388,76 @@ impl Server {
     }
 }
 
+/// Loads this master's membership, then opens the embedded store or connects to the external one.
+async fn open_store(config: &ServerConfig, progress: Progress) -> Result<(Membership, Store)> {
+    let dir = &config.dir;
+    let persistent = (!config.ephemeral).then_some(dir.as_path());
+    let shares_store = config.datastore.is_some();
+    let (name, peering) = (&config.name, &config.peering);
+    let keys = config.origin().map(Snapshot::keys);
+    let mut membership =
+        Membership::load_or_create(dir, config.ephemeral, name, peering, shares_store, keys, progress)
+            .await?;
+    let store = match &config.datastore {
+        Some(datastore) => Store::connect(datastore).await?,
+        None => Store::open(persistent, &mut membership, config, progress).await?,
+    };
+    Ok((membership, store))
+}
+
+/// Binds the etcd API of an embedded store, if it is configured. Shuts the store down on failure.
+async fn bind_etcd(
+    config: &ServerConfig,
+    store: &Store,
+    membership: &mut Membership,
+) -> Result<Option<(coracle_store::etcd::Server, EtcdListen)>> {
+    let (Some(embedded), Some(listen)) = (store.embedded(), config.etcd_listen) else { return Ok(None) };
+    match crate::etcd::bind_server(embedded, &membership.pki, listen, &mut membership.renewals).await {
+        Ok(server) => Ok(Some((server, listen))),
+        Err(error) => {
+            store.shutdown().await;
+            Err(error)
+        }
+    }
+}
+
+/// An API server that is not running yet, and the components that it shares with the rest of the master.
+struct ApiServerParts {
+    service: coracle_apiserver::Service,
+    token_signer: TokenSigner,
+    console: Option<Arc<Console>>,
+    membership_api: Option<Arc<MembershipApi>>,
+    renewer: Arc<NodeCertRenewer>,
+    controllers: coracle_controllers::Handle,
+}
+
+/// Restores the snapshot, if there is one, and builds the API server with its extensions.
+async fn build_api_server(
+    config: &ServerConfig,
+    store: &Store,
+    membership: &mut Membership,
+) -> Result<ApiServerParts> {
+    let pki = membership.pki.clone();
+    let has_peers = membership.peers.is_some();
+    let membership_api =
+        store.embedded().map(|store| Arc::new(MembershipApi::new(store.clone(), pki.clone(), has_peers)));
+    let controllers = coracle_controllers::Handle::default();
+    let renewer = Arc::new(NodeCertRenewer::new(pki.clone()));
+    if let Some(snapshot) = config.origin() {
+        snapshot.restore_store(&*store.kv()).await?;
+    }
+    let fabric_ip = claim_fabric_ip(&*store.kv(), &membership.claim_owner()).await?;
+    let mut api =
+        api_config(config, &pki, fabric_ip, store, membership_api.clone(), &mut membership.renewals)?;
+    api.extensions.push(renewer.clone());
+    let shown = controllers.clone();
+    api.other_metrics = Some(Arc::new(move |out| shown.render_metrics(out)));
+    let console = Console::install(&config.console, &mut api, store.kv())?;
+    let token_signer = legacy_token_signer(api.token_signer.clone());
+    let service = coracle_apiserver::Service::new(api, store.kv())?;
+    Ok(ApiServerParts { service, token_signer, console, membership_api, renewer, controllers })
+}
+
 fn admin() -> UserInfo {
     UserInfo::new("kubernetes-admin", [UserInfo::MASTERS])
 }
@@ -534,24 +556,7 @@ fn api_config(
     membership_api: Option<Arc<MembershipApi>>,
     renewals: &mut Renewals,
 ) -> Result<coracle_apiserver::Config> {
-    let mut sans: Vec<String> = [
-        "localhost",
-        coracle_images::CLUSTER_REGISTRY,
-        "kubernetes",
-        "kubernetes.default",
-        "kubernetes.default.svc",
-        "kubernetes.default.svc.cluster.local",
-        "127.0.0.1",
-        "::1",
-        "10.0.0.1",
-    ]
-    .map(str::to_owned)
-    .to_vec();
-    sans.push(fabric_ip.to_string());
-    sans.push(config.advertise().to_string());
-    sans.push(config.listen.ip().to_string());
-    sans.extend(config.security.tls_sans.iter().cloned());
-    let request = CertRequest { cn: "kube-apiserver".into(), org: None, sans, usage: Usage::Server };
+    let request = serving_cert_request(config, fabric_ip);
     let shown = renewals.issue_with(pki, move |pki| {
         let mut shown = pki.issue(&request)?;
         // Append the CA, since a joining client knows only its fingerprint.
@@ -610,6 +615,28 @@ fn api_config(
     config.security.apply(&mut api, pki, store.is_external())?;
     overrides.apply_authentication(&mut api);
     Ok(api)
+}
+
+/// The request for the API server's certificate, with every name and address that clients use.
+fn serving_cert_request(config: &ServerConfig, fabric_ip: Ipv4Addr) -> CertRequest {
+    let mut sans: Vec<String> = [
+        "localhost",
+        coracle_images::CLUSTER_REGISTRY,
+        "kubernetes",
+        "kubernetes.default",
+        "kubernetes.default.svc",
+        "kubernetes.default.svc.cluster.local",
+        "127.0.0.1",
+        "::1",
+        "10.0.0.1",
+    ]
+    .map(str::to_owned)
+    .to_vec();
+    sans.push(fabric_ip.to_string());
+    sans.push(config.advertise().to_string());
+    sans.push(config.listen.ip().to_string());
+    sans.extend(config.security.tls_sans.iter().cloned());
+    CertRequest { cn: "kube-apiserver".into(), org: None, sans, usage: Usage::Server }
 }
 
 fn write_kubeconfig(pki: &Pki, url: &str, path: &Path) -> Result<()> {

@@ -103,9 +103,7 @@ async fn run(
     let servers = uplink.clone().map_or_else(|| membership.servers.clone(), ApiServers::via_uplink);
     let node = coracle_client::remote_with_tls(&servers, tls, None, &user_agent("kubelet"))?;
     if compiles_on_master {
-        let master =
-            crate::compiling::MasterCompiler { client: node.clone(), ca_pem: membership.ca_pem.clone() };
-        coracle_runtime::remote::use_compiler(master);
+        use_master_compiler(&node, membership);
     }
     let proxy = kube_proxy_client(&servers, membership, &identity)?;
     let proxy_informers = Informers::new(proxy.clone(), stop.clone());
@@ -150,6 +148,12 @@ async fn run(
     agent.stop(stop_deadline() + grace).await;
     stop.cancel();
     result
+}
+
+/// Makes the runtime of this process send modules to a master for compilation.
+fn use_master_compiler(node: &kube::Client, membership: &Membership) {
+    let master = crate::compiling::MasterCompiler { client: node.clone(), ca_pem: membership.ca_pem.clone() };
+    coracle_runtime::remote::use_compiler(master);
 }
 
 /// Logs when the uplink reconnects, to mark the end of an outage's warnings.

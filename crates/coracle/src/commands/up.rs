@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -32,10 +33,7 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
         bail!("--servers is about masters that hold the state: leave it out with --datastore-endpoints");
     }
     // Report manifest errors before starting anything.
-    let mut documents = Vec::new();
-    for file in &arguments.manifests {
-        documents.extend(manifest::read(file)?);
-    }
+    let documents = read_manifests(&arguments.manifests)?;
     let progress = Progress::on_terminal();
     let (node_ip, _block) = match arguments.node_ip {
         NodeIp::Fixed(address) => (address, None),
@@ -97,6 +95,14 @@ pub(super) async fn run(arguments: Up) -> Result<()> {
     };
     cluster.stop().await;
     served
+}
+
+fn read_manifests(files: &[PathBuf]) -> Result<Vec<Document>> {
+    let mut documents = Vec::new();
+    for file in files {
+        documents.extend(manifest::read(file)?);
+    }
+    Ok(documents)
 }
 
 async fn end_of_stdin() -> Result<()> {
