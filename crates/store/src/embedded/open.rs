@@ -68,14 +68,7 @@ impl Embedded {
     }
 
     async fn open_inner(config: EmbeddedConfig) -> Result<Arc<Self>, OpenError> {
-        let settings = Settings {
-            node_id: config.node_id,
-            // In-memory storage never blocks.
-            inline: config.inline || matches!(config.storage, Storage::Memory),
-            leader_lease: config.peers.as_ref().map_or(Duration::MAX, |peers| peers.election_timeout.0),
-            ephemeral: matches!(config.storage, Storage::Memory),
-            quota_bytes: config.quota_bytes,
-        };
+        let settings = settings(&config);
         let dir = match &config.storage {
             Storage::Dir(dir) | Storage::Unsynced(dir) => Some(dir.clone()),
             Storage::Memory | Storage::Backends { .. } => None,
@@ -131,22 +124,24 @@ impl Embedded {
         };
         let is_bootstrap = is_new && !config.join;
         if is_bootstrap {
-            member.cluster = runtime::random().max(1);
-            let members = BTreeMap::from([(this.settings.node_id, member.clone())]);
-            this.raft.initialize(members).await.map_err(|e| OpenError::Raft(e.to_string()))?;
+            this.bootstrap(&mut member).await?;
         }
         members::spawn_tasks(&this, member);
         this.elect_if_sole_voter(is_bootstrap).await?;
         this.spawn_background_tasks();
         if let Some(mode) = config.auto_compaction {
-            this.spawn(maintenance::auto_compact(
-                mode,
-                this.raft.clone(),
-                this.store.clone(),
-                this.clock.clone(),
-            ));
+            let (raft, store, clock) = (this.raft.clone(), this.store.clone(), this.clock.clone());
+            this.spawn(maintenance::auto_compact(mode, raft, store, clock));
         }
         Ok(this)
+    }
+
+    /// Initializes a new cluster with a random ID and `member` as its only voter.
+    async fn bootstrap(&self, member: &mut Member) -> Result<(), OpenError> {
+        member.cluster = runtime::random().max(1);
+        let members = BTreeMap::from([(self.settings.node_id, member.clone())]);
+        self.raft.initialize(members).await.map_err(|e| OpenError::Raft(e.to_string()))?;
+        Ok(())
     }
 
     /// If this member is the only voter, elects it and waits until its whole log is applied. Otherwise
@@ -279,6 +274,17 @@ impl Embedded {
 
     fn teardown(&self) -> Teardown {
         Teardown { store: self.store.clone(), log: self.log.clone(), lock: self.lock.lock().take() }
+    }
+}
+
+fn settings(config: &EmbeddedConfig) -> Settings {
+    Settings {
+        node_id: config.node_id,
+        // In-memory storage never blocks.
+        inline: config.inline || matches!(config.storage, Storage::Memory),
+        leader_lease: config.peers.as_ref().map_or(Duration::MAX, |peers| peers.election_timeout.0),
+        ephemeral: matches!(config.storage, Storage::Memory),
+        quota_bytes: config.quota_bytes,
     }
 }
 
