@@ -57,8 +57,6 @@ pub fn decide(
         return NodeDecision::ByRole;
     };
     let is_read = matches!(request.verb, "get" | "list" | "watch");
-    let is_single = matches!(request.verb, "get" | "create" | "update" | "patch" | "delete");
-    let not_allowed = |reason: &str| NodeDecision::NotAllowed(reason.to_owned());
     match (group, plural, subresource) {
         // Admission restricts what a node may patch.
         ("", "persistentvolumes", None) if is_read || request.verb == "patch" => match name {
@@ -90,7 +88,9 @@ pub fn decide(
         ("resource.k8s.io", "resourceclaims", _) => not_allowed(INDIVIDUAL),
         // Admission restricts what a node may create.
         ("resource.k8s.io", "resourceslices", None) if request.verb == "create" => NodeDecision::ByRole,
-        ("resource.k8s.io", "resourceslices", None) if is_single => NodeDecision::IfRelated,
+        ("resource.k8s.io", "resourceslices", None) if is_single_object(request.verb) => {
+            NodeDecision::IfRelated
+        }
         ("resource.k8s.io", "resourceslices", None)
             if selected(SelectorKey::Field("spec.nodeName")).as_deref() != Some(node) =>
         {
@@ -110,23 +110,42 @@ pub fn decide(
             }
             None => not_allowed("can only list/watch pods with spec.nodeName field selector"),
         },
-        ("coordination.k8s.io", "leases", _) if !is_single => {
-            not_allowed("can only get, create, update, patch, or delete a node lease")
-        }
-        ("coordination.k8s.io", "leases", _) if namespace != Some(LEASE_NAMESPACE) => {
-            not_allowed("can only access leases in the \"kube-node-lease\" system namespace")
-        }
-        ("coordination.k8s.io", "leases", _) if request.verb != "create" && name != Some(node) => {
-            not_allowed("can only access node lease with the same name as the requesting node")
-        }
-        ("storage.k8s.io", "csinodes", _) if !is_single => {
-            not_allowed("can only get, create, update, patch, or delete a CSINode")
-        }
-        ("storage.k8s.io", "csinodes", _) if request.verb != "create" && name != Some(node) => {
-            not_allowed("can only access CSINode with the same name as the requesting node")
-        }
+        ("coordination.k8s.io", "leases", _) => decide_lease(node, request.verb, namespace, name),
+        ("storage.k8s.io", "csinodes", _) => decide_csi_node(node, request.verb, name),
         _ => NodeDecision::ByRole,
     }
+}
+
+/// A node may access only its own Lease.
+fn decide_lease(node: &str, verb: &str, namespace: Option<&str>, name: Option<&str>) -> NodeDecision {
+    if !is_single_object(verb) {
+        not_allowed("can only get, create, update, patch, or delete a node lease")
+    } else if namespace != Some(LEASE_NAMESPACE) {
+        not_allowed("can only access leases in the \"kube-node-lease\" system namespace")
+    } else if verb != "create" && name != Some(node) {
+        not_allowed("can only access node lease with the same name as the requesting node")
+    } else {
+        NodeDecision::ByRole
+    }
+}
+
+/// A node may access only its own CSINode.
+fn decide_csi_node(node: &str, verb: &str, name: Option<&str>) -> NodeDecision {
+    if !is_single_object(verb) {
+        not_allowed("can only get, create, update, patch, or delete a CSINode")
+    } else if verb != "create" && name != Some(node) {
+        not_allowed("can only access CSINode with the same name as the requesting node")
+    } else {
+        NodeDecision::ByRole
+    }
+}
+
+fn is_single_object(verb: &str) -> bool {
+    matches!(verb, "get" | "create" | "update" | "patch" | "delete")
+}
+
+fn not_allowed(reason: &str) -> NodeDecision {
+    NodeDecision::NotAllowed(reason.to_owned())
 }
 
 /// Plural and name of each object of its namespace that a pod refers to.

@@ -166,23 +166,9 @@ fn start_due_job(
     let mut warn = |reason: &'static str, message: String| {
         plan.event(object::reference(cron_job), Severity::Warning, reason, message);
     };
-    let schedule = match Schedule::parse(&spec.schedule) {
-        Ok(schedule) => schedule,
-        Err(error) => {
-            return warn(
-                "UnparseableSchedule",
-                format!("unparseable schedule: {:?} : {error}", spec.schedule),
-            );
-        }
-    };
-    let zone = match spec.time_zone.as_deref().filter(|name| !name.is_empty()) {
-        None => TimeZone::UTC,
-        Some(name) => match TimeZone::get(name) {
-            Ok(zone) => zone,
-            Err(_) => {
-                return warn("UnknownTimeZone", format!("invalid timeZone: {name:?}: unknown time zone"));
-            }
-        },
+    let (schedule, zone) = match parse_schedule(spec) {
+        Ok(parsed) => parsed,
+        Err((reason, message)) => return warn(reason, message),
     };
     let last = status.last_schedule_time.as_ref().map(|time| time.0);
     let created = cron_job.metadata.creation_timestamp.as_ref().map(|time| time.0);
@@ -223,6 +209,19 @@ fn start_due_job(
         succeeded: ("SuccessfulCreate", "Created job "),
         failed: ("FailedCreate", "Error creating job: "),
     }));
+}
+
+/// Parses the schedule and its time zone. The error is the reason and message of a warning event.
+fn parse_schedule(spec: &CronJobSpec) -> Result<(Schedule, TimeZone), (&'static str, String)> {
+    let schedule = Schedule::parse(&spec.schedule).map_err(|error| {
+        ("UnparseableSchedule", format!("unparseable schedule: {:?} : {error}", spec.schedule))
+    })?;
+    let zone = match spec.time_zone.as_deref().filter(|name| !name.is_empty()) {
+        None => TimeZone::UTC,
+        Some(name) => TimeZone::get(name)
+            .map_err(|_| ("UnknownTimeZone", format!("invalid timeZone: {name:?}: unknown time zone")))?,
+    };
+    Ok((schedule, zone))
 }
 
 fn job(cron_job: &CronJob, spec: &CronJobSpec, name: &str, at: Timestamp, zone: &TimeZone) -> Job {

@@ -175,12 +175,6 @@ fn slice(
     family: &str,
     endpoints: Vec<Endpoint>,
 ) -> EndpointSlice {
-    let name = object::name(&source.metadata);
-    let mut labels = source.metadata.labels.clone().unwrap_or_default();
-    labels.insert(SERVICE_NAME.to_owned(), name.to_owned());
-    labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
-    let mut annotations = source.metadata.annotations.clone().unwrap_or_default();
-    annotations.retain(|key, _| !SKIPPED_ANNOTATIONS.contains(&key.as_str()));
     let port = |port: &EndpointPort| discovery::EndpointPort {
         name: Some(port.name.clone().unwrap_or_default()),
         port: Some(port.port),
@@ -188,17 +182,28 @@ fn slice(
         app_protocol: port.app_protocol.clone(),
     };
     EndpointSlice {
-        metadata: ObjectMeta {
-            generate_name: Some(format!("{name}-")),
-            namespace: source.metadata.namespace.clone(),
-            labels: Some(labels),
-            annotations: Some(annotations).filter(|all| !all.is_empty()),
-            owner_references: Some(vec![object::controller_reference(source)]),
-            ..ObjectMeta::default()
-        },
+        metadata: slice_metadata(source),
         address_type: family.to_owned(),
         endpoints: Some(endpoints),
         ports: (!ports.is_empty()).then(|| ports.iter().map(port).collect()),
+    }
+}
+
+/// The metadata of a mirrored slice, which inherits the labels and annotations of its Endpoints.
+fn slice_metadata(source: &Endpoints) -> ObjectMeta {
+    let name = object::name(&source.metadata);
+    let mut labels = source.metadata.labels.clone().unwrap_or_default();
+    labels.insert(SERVICE_NAME.to_owned(), name.to_owned());
+    labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
+    let mut annotations = source.metadata.annotations.clone().unwrap_or_default();
+    annotations.retain(|key, _| !SKIPPED_ANNOTATIONS.contains(&key.as_str()));
+    ObjectMeta {
+        generate_name: Some(format!("{name}-")),
+        namespace: source.metadata.namespace.clone(),
+        labels: Some(labels),
+        annotations: Some(annotations).filter(|all| !all.is_empty()),
+        owner_references: Some(vec![object::controller_reference(source)]),
+        ..ObjectMeta::default()
     }
 }
 

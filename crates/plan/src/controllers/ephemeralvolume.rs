@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTemplate, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::action::{Plan, Severity, Write};
@@ -44,19 +44,24 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
             }
             continue;
         }
-        let template_meta = template.metadata.clone().unwrap_or_default();
-        let metadata = ObjectMeta {
-            name: Some(name),
-            namespace: pod.metadata.namespace.clone(),
-            labels: template_meta.labels,
-            annotations: template_meta.annotations,
-            owner_references: Some(vec![object::controller_reference(pod)]),
-            ..ObjectMeta::default()
-        };
-        let spec = Some(template.spec.clone());
-        plan.write(Write::create(&PersistentVolumeClaim { metadata, spec, status: None }));
+        plan.write(Write::create(&new_claim(pod, name, template)));
     }
     plan
+}
+
+/// The claim for an ephemeral volume, owned by its pod.
+fn new_claim(pod: &Pod, name: String, template: &PersistentVolumeClaimTemplate) -> PersistentVolumeClaim {
+    let template_meta = template.metadata.clone().unwrap_or_default();
+    let metadata = ObjectMeta {
+        name: Some(name),
+        namespace: pod.metadata.namespace.clone(),
+        labels: template_meta.labels,
+        annotations: template_meta.annotations,
+        owner_references: Some(vec![object::controller_reference(pod)]),
+        ..ObjectMeta::default()
+    };
+    let spec = Some(template.spec.clone());
+    PersistentVolumeClaim { metadata, spec, status: None }
 }
 
 #[cfg(test)]

@@ -39,22 +39,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     if object::is_deleting(&schema.metadata) {
         return plan;
     }
-    let (status, reason, end) = if *has_level {
-        ("False", "Found", "and it exists")
-    } else {
-        ("True", "NotFound", "but there is no such object")
-    };
-    let message = format!(
-        "This FlowSchema references the PriorityLevelConfiguration object named {:?} {end}",
-        priority_level_name(schema)
-    );
-    let desired = FlowSchemaCondition {
-        type_: Some(DANGLING.to_owned()),
-        status: Some(status.to_owned()),
-        reason: Some(reason.to_owned()),
-        message: Some(message),
-        last_transition_time: None,
-    };
+    let desired = dangling_condition(schema, *has_level);
     let mut reported = schema.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let is_current = reported
         .any(|existing| FlowSchemaCondition { last_transition_time: None, ..existing.clone() } == desired);
@@ -64,6 +49,26 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         plan.write(Write::apply_status(&**schema, MANAGER, json!(status)));
     }
     plan
+}
+
+/// The `Dangling` condition, without a transition time.
+fn dangling_condition(schema: &FlowSchema, has_level: bool) -> FlowSchemaCondition {
+    let (status, reason, end) = if has_level {
+        ("False", "Found", "and it exists")
+    } else {
+        ("True", "NotFound", "but there is no such object")
+    };
+    let message = format!(
+        "This FlowSchema references the PriorityLevelConfiguration object named {:?} {end}",
+        priority_level_name(schema)
+    );
+    FlowSchemaCondition {
+        type_: Some(DANGLING.to_owned()),
+        status: Some(status.to_owned()),
+        reason: Some(reason.to_owned()),
+        message: Some(message),
+        last_transition_time: None,
+    }
 }
 
 #[cfg(test)]

@@ -47,22 +47,23 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
     if object::is_deleting(namespace) {
         return plan;
     }
-    let named = |name: &str| ObjectMeta {
-        name: Some(name.to_owned()),
-        namespace: namespace.name.clone(),
-        ..ObjectMeta::default()
-    };
     if snapshot.account.is_none() {
-        let account = ServiceAccount { metadata: named(ACCOUNT), ..ServiceAccount::default() };
+        let account =
+            ServiceAccount { metadata: metadata_in(namespace, ACCOUNT), ..ServiceAccount::default() };
         plan.write(Write::create(&account));
     }
-    if snapshot.ca_pem.is_empty() {
-        return plan;
+    if !snapshot.ca_pem.is_empty() {
+        publish_root_ca(snapshot, &mut plan);
     }
+    plan
+}
+
+/// Creates the ConfigMap with the cluster's root CA, or restores its data.
+fn publish_root_ca(snapshot: &Snapshot, plan: &mut Plan) {
     let data = Some([(ROOT_CA_KEY.to_owned(), snapshot.ca_pem.to_string())].into());
     match snapshot.root_ca.as_deref() {
         None => {
-            let mut metadata = named(ROOT_CA);
+            let mut metadata = metadata_in(&snapshot.namespace.metadata, ROOT_CA);
             let (key, text) = DESCRIPTION;
             metadata.annotations = Some([(key.to_owned(), text.to_owned())].into());
             plan.write(Write::create(&ConfigMap { metadata, data, ..ConfigMap::default() }));
@@ -72,7 +73,10 @@ pub fn plan(snapshot: &Snapshot, _now: Timestamp) -> Plan {
         }
         Some(_) => {}
     }
-    plan
+}
+
+fn metadata_in(namespace: &ObjectMeta, name: &str) -> ObjectMeta {
+    ObjectMeta { name: Some(name.to_owned()), namespace: namespace.name.clone(), ..ObjectMeta::default() }
 }
 
 #[cfg(test)]

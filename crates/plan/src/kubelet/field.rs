@@ -79,25 +79,30 @@ pub fn resolve_resource_field_ref(
         Some(name) => find(pod, name).ok_or_else(|| FieldError::Container(name.to_owned()))?,
         None => own.ok_or_else(|| FieldError::Container(String::new()))?,
     };
-    let unknown = || FieldError::Resource(selector.resource.clone());
-    let (list, name) = selector.resource.split_once('.').ok_or_else(unknown)?;
+    let amount = resource_milli(&selector.resource, container, node)
+        .ok_or_else(|| FieldError::Resource(selector.resource.clone()))?;
+    let divisor = divisor(selector)?;
+    // Rounded up, as Kubernetes does.
+    Ok(((amount + divisor - 1) / divisor).to_string())
+}
+
+/// A container's amount of a resource such as `limits.cpu`, in thousandths. `None` if the name is unknown.
+fn resource_milli(resource: &str, container: &Container, node: &NodeFacts) -> Option<i128> {
+    let (list, name) = resource.split_once('.')?;
     let (scale, allocatable): (fn(&Wire) -> Option<i128>, i128) = match name {
         "cpu" => (milli, node.allocatable_cpu_milli),
         "memory" => (to_milli, node.allocatable_memory.saturating_mul(1000)),
         "ephemeral-storage" => (to_milli, node.allocatable_ephemeral.saturating_mul(1000)),
-        _ => return Err(unknown()),
+        _ => return None,
     };
     let resources = container.resources.as_ref();
     let limit = resources.and_then(|r| r.limits.as_ref()?.get(name)).and_then(scale);
     let request = resources.and_then(|r| r.requests.as_ref()?.get(name)).and_then(scale);
-    let amount = match list {
-        "limits" => limit.unwrap_or(allocatable),
-        "requests" => request.or(limit).unwrap_or(0),
-        _ => return Err(unknown()),
-    };
-    let divisor = divisor(selector)?;
-    // Rounded up, as Kubernetes does.
-    Ok(((amount + divisor - 1) / divisor).to_string())
+    match list {
+        "limits" => Some(limit.unwrap_or(allocatable)),
+        "requests" => Some(request.or(limit).unwrap_or(0)),
+        _ => None,
+    }
 }
 
 fn to_milli(quantity: &Wire) -> Option<i128> {

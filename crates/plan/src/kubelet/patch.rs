@@ -44,6 +44,24 @@ pub fn status_patch(
     status.field("podIP", &stored.pod_ip, &desired.pod_ip)?;
     status.merged_list("podIPs", &stored.pod_ips, &desired.pod_ips)?;
     status.field("startTime", &stored.start_time, &desired.start_time)?;
+    container_statuses(&mut status, stored, desired)?;
+    status.field("resources", &stored.resources, &desired.resources)?;
+    status.field("allocatedResources", &stored.allocated_resources, &desired.allocated_resources)?;
+    status.field("observedGeneration", &stored.observed_generation, &desired.observed_generation)?;
+    status.conditions(
+        stored.conditions.as_deref().unwrap_or_default(),
+        desired.conditions.as_deref().unwrap_or_default(),
+    )?;
+    let metadata = Precondition { uid: uid.to_owned() };
+    Ok((!status.0.is_empty()).then_some(StatusPatch { metadata, status }))
+}
+
+/// Adds the lists of container statuses that changed.
+fn container_statuses(
+    status: &mut Changes,
+    stored: &PodStatus,
+    desired: &PodStatus,
+) -> Result<(), serde_json::Error> {
     let containers = [
         ("containerStatuses", &stored.container_statuses, &desired.container_statuses),
         ("initContainerStatuses", &stored.init_container_statuses, &desired.init_container_statuses),
@@ -56,15 +74,7 @@ pub fn status_patch(
     for (name, stored, desired) in containers {
         status.field(name, &without_empty_states(stored), &without_empty_states(desired))?;
     }
-    status.field("resources", &stored.resources, &desired.resources)?;
-    status.field("allocatedResources", &stored.allocated_resources, &desired.allocated_resources)?;
-    status.field("observedGeneration", &stored.observed_generation, &desired.observed_generation)?;
-    status.conditions(
-        stored.conditions.as_deref().unwrap_or_default(),
-        desired.conditions.as_deref().unwrap_or_default(),
-    )?;
-    let metadata = Precondition { uid: uid.to_owned() };
-    Ok((!status.0.is_empty()).then_some(StatusPatch { metadata, status }))
+    Ok(())
 }
 
 /// Normalises empty states to `None`: the API server returns absent states as empty ones.

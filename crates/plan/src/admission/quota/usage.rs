@@ -70,6 +70,23 @@ fn pod(pod: &Value, amounts: &mut Amounts) {
 /// A pod's effective requests or limits. Concurrent containers are summed; an init container runs alongside
 /// the sidecars declared before it.
 fn pod_resources(pod: &Value, field: &str) -> Amounts {
+    let mut sum = containers_total(pod, field);
+    for (name, amount) in amounts_at(pod, &format!("/spec/resources/{field}")) {
+        if matches!(name.as_str(), "cpu" | "memory") || name.starts_with("hugepages-") {
+            sum.insert(name, amount);
+        }
+    }
+    for (name, amount) in amounts_at(pod, "/spec/overhead") {
+        // Overhead is only added to limits that are set.
+        if field == "requests" || sum.get(&name).is_some_and(|limit| !limit.is_zero()) {
+            add(&mut sum, name, amount);
+        }
+    }
+    sum
+}
+
+/// The most that the containers need at one time, during initialization or after it.
+fn containers_total(pod: &Value, field: &str) -> Amounts {
     let (mut sum, mut sidecars, mut peak) = (Amounts::new(), Amounts::new(), Amounts::new());
     for container in list(pod, "/spec/containers") {
         add_all(&mut sum, &container_resources(pod, container, field));
@@ -85,17 +102,6 @@ fn pod_resources(pod: &Value, field: &str) -> Amounts {
         merge_max(&mut peak, beside);
     }
     merge_max(&mut sum, peak);
-    for (name, amount) in amounts_at(pod, &format!("/spec/resources/{field}")) {
-        if matches!(name.as_str(), "cpu" | "memory") || name.starts_with("hugepages-") {
-            sum.insert(name, amount);
-        }
-    }
-    for (name, amount) in amounts_at(pod, "/spec/overhead") {
-        // Overhead is only added to limits that are set.
-        if field == "requests" || sum.get(&name).is_some_and(|limit| !limit.is_zero()) {
-            add(&mut sum, name, amount);
-        }
-    }
     sum
 }
 

@@ -190,8 +190,16 @@ fn pod(job: &Job, template: &PodTemplateSpec, index: Option<u32>) -> Pod {
     for key in JOB_NAME {
         labels.entry(key.to_owned()).or_insert_with(|| object::name(&job.metadata).to_owned());
     }
-    let Some(index) = index else { return pod };
+    if let Some(index) = index {
+        set_completion_index(&mut pod, job, index);
+    }
+    pod
+}
+
+/// Puts the index into a pod's labels, annotations, name, hostname and environment.
+fn set_completion_index(pod: &mut Pod, job: &Job, index: u32) {
     let text = index.to_string();
+    let labels = pod.metadata.labels.get_or_insert_default();
     labels.insert(COMPLETION_INDEX.to_owned(), text.clone());
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.insert(COMPLETION_INDEX.to_owned(), text.clone());
@@ -208,5 +216,4 @@ fn pod(job: &Job, template: &PodTemplateSpec, index: Option<u32>) -> Pod {
             }
         }
     }
-    pod
 }

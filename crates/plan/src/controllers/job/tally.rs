@@ -12,6 +12,7 @@ use crate::object;
 const UNCOUNTED_MAX: usize = 500;
 
 /// A Job's pods, classified and counted.
+#[derive(Default)]
 pub(super) struct Tally<'a> {
     /// Pods that are neither finished nor terminating.
     pub(super) active: Vec<&'a Pod>,
@@ -36,66 +37,23 @@ impl<'a> Tally<'a> {
     /// Counts `pods` and brings `status` up to date with the result.
     pub(super) fn of(spec: &JobSpec, pods: &[&'a Pod], status: &mut JobStatus) -> Self {
         let indexed = spec.completion_mode.as_deref() == Some("Indexed");
-        let by_failure_only = replaces_only_failed(spec);
         let tracked: HashSet<&str> =
             pods.iter().filter(|pod| is_tracked(pod)).map(|pod| object::uid(&pod.metadata)).collect();
         let mut uncounted = status.uncounted_terminated_pods.take().unwrap_or_default();
-        let count = |uids: &mut Option<Vec<String>>| {
-            let before = uids.as_ref().map_or(0, Vec::len);
-            let left = uids.take().unwrap_or_default();
-            let left: Vec<String> = left.into_iter().filter(|uid| tracked.contains(uid.as_str())).collect();
-            let gone = before - left.len();
-            *uids = Some(left);
-            i32::try_from(gone).unwrap_or(i32::MAX)
-        };
-        let newly_succeeded = count(&mut uncounted.succeeded);
-        let newly_failed = count(&mut uncounted.failed);
-        let mut counted_succeeded = status.succeeded.unwrap_or(0) + newly_succeeded;
-        let counted_failed = status.failed.unwrap_or(0) + newly_failed;
-
-        let mut completed = indexes::parse(status.completed_indexes.as_deref().unwrap_or_default());
-        let limit = per_index::backoff_limit(spec);
-        let mut failed_indexes = indexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
-        if let Some(limit) = limit {
-            failed_indexes.extend(
-                per_index::failed_indexes(spec, limit, pods).filter(|index| is_in_range(*index, spec)),
-            );
-            failed_indexes.retain(|index| !completed.contains(index));
-        }
-        let counts_indexes = limit.is_some() && outcome::recorded_verdict(status).is_none();
-        let mut tally = Tally {
-            active: Vec::new(),
-            terminating: Vec::new(),
-            succeeded: 0,
-            failed: 0,
-            completed_indexes: BTreeSet::new(),
-            failed_indexes: BTreeSet::new(),
-            awaiting_replacement: Vec::new(),
-            to_release: Vec::new(),
-            has_uncounted: false,
-        };
         let succeeded = uncounted.succeeded.get_or_insert_default();
         let failed = uncounted.failed.get_or_insert_default();
-        let mut ready = 0;
+        let mut counted_succeeded = status.succeeded.unwrap_or(0) + remove_released(succeeded, &tracked);
+        let counted_failed = status.failed.unwrap_or(0) + remove_released(failed, &tracked);
+
+        let mut tally = Self::with_indexes(spec, pods, status);
+        let limit = per_index::backoff_limit(spec);
+        let counts_indexes = limit.is_some() && outcome::recorded_verdict(status).is_none();
         for pod in pods.iter().copied() {
-            if object::is_active(pod) {
-                ready += i32::from(object::is_ready(pod));
-                tally.active.push(pod);
+            if !tally.classify(spec, pod) {
                 continue;
             }
             let phase = object::phase(pod);
-            if !object::is_finished(pod) {
-                tally.terminating.push(pod);
-                if by_failure_only {
-                    continue;
-                }
-            }
-            if !is_tracked(pod) {
-                continue;
-            }
-            let open = index_of(pod).is_some_and(|index| {
-                is_in_range(index, spec) && !completed.contains(&index) && !failed_indexes.contains(&index)
-            });
+            let open = index_of(pod).is_some_and(|index| tally.is_index_open(spec, index));
             if counts_indexes && phase == "Failed" && open && per_index::is_latest_attempt(spec, pod, pods) {
                 tally.awaiting_replacement.push(pod);
                 continue;
@@ -103,7 +61,7 @@ impl<'a> Tally<'a> {
             tally.to_release.push(pod);
             if phase == "Succeeded" && indexed {
                 // `completedIndexes` records the success, so the uid is not listed.
-                completed.extend(index_of(pod).filter(|index| is_in_range(*index, spec)));
+                tally.completed_indexes.extend(index_of(pod).filter(|index| is_in_range(*index, spec)));
             } else if phase == "Succeeded" {
                 tally.record(succeeded, pod);
             } else if !outcome::is_failure_ignored(spec, pod) {
@@ -116,18 +74,17 @@ impl<'a> Tally<'a> {
         tally.has_uncounted =
             held > 0 || !tally.to_release.is_empty() || !succeeded.is_empty() || !failed.is_empty();
         if indexed {
-            counted_succeeded = i32::try_from(completed.len()).unwrap_or(i32::MAX);
+            counted_succeeded = i32::try_from(tally.completed_indexes.len()).unwrap_or(i32::MAX);
             tally.succeeded = counted_succeeded;
-            status.completed_indexes = Some(indexes::format(&completed)).filter(|text| !text.is_empty());
+            status.completed_indexes =
+                Some(indexes::format(&tally.completed_indexes)).filter(|text| !text.is_empty());
         } else {
             tally.succeeded = counted_succeeded + length(succeeded);
         }
-        status.failed_indexes = limit.map(|_| indexes::format(&failed_indexes));
-        tally.completed_indexes = completed;
-        tally.failed_indexes = failed_indexes;
+        status.failed_indexes = limit.map(|_| indexes::format(&tally.failed_indexes));
         let some = |count: i32| (count > 0).then_some(count);
         status.active = some(i32::try_from(tally.active.len()).unwrap_or(i32::MAX));
-        status.ready = Some(ready);
+        status.ready = Some(tally.active.iter().map(|pod| i32::from(object::is_ready(pod))).sum());
         status.terminating = Some(i32::try_from(tally.terminating.len()).unwrap_or(i32::MAX));
         status.succeeded = some(counted_succeeded);
         status.failed = some(counted_failed);
@@ -136,6 +93,41 @@ impl<'a> Tally<'a> {
             failed: Some(std::mem::take(failed)).filter(|uids| !uids.is_empty()),
         });
         tally
+    }
+
+    /// An empty tally with the indexes that `status` records and those that have failed since.
+    fn with_indexes(spec: &JobSpec, pods: &[&Pod], status: &JobStatus) -> Self {
+        let completed = indexes::parse(status.completed_indexes.as_deref().unwrap_or_default());
+        let mut failed_indexes = indexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
+        if let Some(limit) = per_index::backoff_limit(spec) {
+            failed_indexes.extend(
+                per_index::failed_indexes(spec, limit, pods).filter(|index| is_in_range(*index, spec)),
+            );
+            failed_indexes.retain(|index| !completed.contains(index));
+        }
+        Self { completed_indexes: completed, failed_indexes, ..Self::default() }
+    }
+
+    /// Lists an active or terminating pod. Returns whether the pod has ended and still has to be counted.
+    fn classify(&mut self, spec: &JobSpec, pod: &'a Pod) -> bool {
+        if object::is_active(pod) {
+            self.active.push(pod);
+            return false;
+        }
+        if !object::is_finished(pod) {
+            self.terminating.push(pod);
+            if replaces_only_failed(spec) {
+                return false;
+            }
+        }
+        is_tracked(pod)
+    }
+
+    /// Whether an index of the Job has neither succeeded nor failed permanently.
+    fn is_index_open(&self, spec: &JobSpec, index: u32) -> bool {
+        is_in_range(index, spec)
+            && !self.completed_indexes.contains(&index)
+            && !self.failed_indexes.contains(&index)
     }
 
     /// Lists a pod as uncounted. If the list is full, it keeps its finalizer until the next plan.
@@ -156,6 +148,13 @@ impl<'a> Tally<'a> {
     pub(super) fn all_finished_counted(&self) -> bool {
         !self.has_uncounted
     }
+}
+
+/// Removes the pods that no longer have the tracking finalizer from `uids`, and returns their number.
+fn remove_released(uids: &mut Vec<String>, tracked: &HashSet<&str>) -> i32 {
+    let before = uids.len();
+    uids.retain(|uid| tracked.contains(uid.as_str()));
+    i32::try_from(before - uids.len()).unwrap_or(i32::MAX)
 }
 
 /// Whether the pod still has to be counted.
