@@ -361,16 +361,7 @@ impl<'s> Scope<'s> {
         if name == operators::CONDITIONAL
             && let [condition, yes, no] = &call.args[..]
         {
-            // Only one of the two is evaluated.
-            let ((first, _), (one, yes), (other, no)) =
-                (self.visit(condition), self.visit(yes), self.visit(no));
-            let entry_sizes = yes
-                .entry_sizes
-                .zip(no.entry_sizes)
-                .map(|(one, other)| (one.0.union(other.0), one.1.union(other.1)));
-            let size = yes.size().union(no.size());
-            let ty = common_type(vec![yes.ty, no.ty]);
-            return (first.saturating_add(one.max(other)), Value { entry_sizes, ..Value::sized(ty, size) });
+            return self.conditional(condition, yes, no);
         }
         let (cost, mut values) = self.visit_all(target.into_iter().chain(&call.args));
         if name == "dyn" && values.len() == 1 {
@@ -401,7 +392,26 @@ impl<'s> Scope<'s> {
         };
         let own = functions::cost(name, namespace, receiver, arguments, &literal);
         let mut value = Value { computed: own.size, ..Value::new(ty) };
-        match (name, &values[..]) {
+        self.propagate_sizes(call, &values, &mut value);
+        (cost.saturating_add(own.steps), value)
+    }
+
+    /// Estimates `condition ? yes : no`.
+    fn conditional(&mut self, condition: &IdedExpr, yes: &IdedExpr, no: &IdedExpr) -> (u64, Value<'s>) {
+        // Only one of the two is evaluated.
+        let ((first, _), (one, yes), (other, no)) = (self.visit(condition), self.visit(yes), self.visit(no));
+        let entry_sizes = yes
+            .entry_sizes
+            .zip(no.entry_sizes)
+            .map(|(one, other)| (one.0.union(other.0), one.1.union(other.1)));
+        let size = yes.size().union(no.size());
+        let ty = common_type(vec![yes.ty, no.ty]);
+        (first.saturating_add(one.max(other)), Value { entry_sizes, ..Value::sized(ty, size) })
+    }
+
+    /// Derives the sizes of a call's result from its operands, for the functions that select or combine them.
+    fn propagate_sizes(&self, call: &CallExpr, operands: &[Value<'s>], value: &mut Value<'s>) {
+        match (call.func_name.as_str(), operands) {
             (operators::INDEX, [of, ..]) => {
                 value.computed = of.entry_sizes.map(|(_, item)| item);
                 value.declared = self.child_size(of, Size::item);
@@ -425,7 +435,6 @@ impl<'s> Scope<'s> {
             }
             _ => {}
         }
-        (cost.saturating_add(own.steps), value)
     }
 
     /// `target.optMap(name, body)`, or `optFlatMap`. cel-go expands them to `target.hasValue() ?

@@ -75,31 +75,39 @@ pub(super) fn validate_conditions(conditions: &[Value], path: &FieldPath<'_>, er
         if !seen.insert(kind) {
             errors.push(FieldError::duplicate(item.child("type"), kind));
         }
-        check::report_invalid(kind, names::qualified_name(kind), &item.child("type"), errors);
-        let status = text(condition, "status");
-        if !matches!(status, "True" | "False" | "Unknown") {
-            let known = ["False", "True", "Unknown"];
-            errors.push(FieldError::not_supported(item.child("status"), status, &known));
-        }
-        if let Some(seen) = int(condition, "observedGeneration").filter(|seen| *seen < 0) {
-            let detail = "must be greater than or equal to zero";
-            errors.push(FieldError::invalid(item.child("observedGeneration"), seen, detail));
-        }
-        if text(condition, "lastTransitionTime").is_empty() {
-            errors.push(FieldError::required(item.child("lastTransitionTime"), "must be set"));
-        }
-        let reason = text(condition, "reason");
-        if reason.is_empty() {
-            errors.push(FieldError::required(item.child("reason"), "must be set"));
-        } else if !is_reason(reason) {
-            errors.push(FieldError::invalid(item.child("reason"), reason, REASON_RULE));
-        }
-        if reason.len() > REASON_BYTES_MAX {
-            errors.push(FieldError::too_long(item.child("reason"), REASON_BYTES_MAX));
-        }
-        if text(condition, "message").len() > MESSAGE_BYTES_MAX {
-            errors.push(FieldError::too_long(item.child("message"), MESSAGE_BYTES_MAX));
-        }
+        validate_condition(condition, &item, errors);
+    }
+}
+
+fn validate_condition(condition: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let kind = text(condition, "type");
+    check::report_invalid(kind, names::qualified_name(kind), &path.child("type"), errors);
+    let status = text(condition, "status");
+    if !matches!(status, "True" | "False" | "Unknown") {
+        let known = ["False", "True", "Unknown"];
+        errors.push(FieldError::not_supported(path.child("status"), status, &known));
+    }
+    if let Some(seen) = int(condition, "observedGeneration").filter(|seen| *seen < 0) {
+        let detail = "must be greater than or equal to zero";
+        errors.push(FieldError::invalid(path.child("observedGeneration"), seen, detail));
+    }
+    if text(condition, "lastTransitionTime").is_empty() {
+        errors.push(FieldError::required(path.child("lastTransitionTime"), "must be set"));
+    }
+    condition_reason(text(condition, "reason"), &path.child("reason"), errors);
+    if text(condition, "message").len() > MESSAGE_BYTES_MAX {
+        errors.push(FieldError::too_long(path.child("message"), MESSAGE_BYTES_MAX));
+    }
+}
+
+fn condition_reason(reason: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if reason.is_empty() {
+        errors.push(FieldError::required(path, "must be set"));
+    } else if !is_reason(reason) {
+        errors.push(FieldError::invalid(path, reason, REASON_RULE));
+    }
+    if reason.len() > REASON_BYTES_MAX {
+        errors.push(FieldError::too_long(path, REASON_BYTES_MAX));
     }
 }
 

@@ -60,13 +60,7 @@ impl Kind for CsiDriver {
                 errors.push(FieldError::required(path.child(name), ""));
             }
         }
-        let policy = text(spec, "fsGroupPolicy");
-        let at_policy = path.child("fsGroupPolicy");
-        if !has(spec, "fsGroupPolicy") {
-            errors.push(FieldError::required(at_policy, ""));
-        } else if !GROUP_POLICIES.contains(&policy) {
-            errors.push(FieldError::not_supported(at_policy, policy, &GROUP_POLICIES));
-        }
+        fs_group_policy(spec, &path, errors);
         tokens(list(spec, "tokenRequests"), &path.child("tokenRequests"), errors);
         let at_modes = path.child("volumeLifecycleModes");
         for mode in list(spec, "volumeLifecycleModes").iter().filter_map(Value::as_str) {
@@ -74,15 +68,7 @@ impl Kind for CsiDriver {
                 errors.push(FieldError::not_supported(at_modes, mode, &LIFECYCLES));
             }
         }
-        let period = int(spec, "nodeAllocatableUpdatePeriodSeconds");
-        if let Some(period) = period.filter(|period| *period < UPDATE_PERIOD_MIN_S) {
-            let detail = format!("must be greater than or equal to {UPDATE_PERIOD_MIN_S} seconds");
-            errors.push(FieldError::invalid(
-                path.child("nodeAllocatableUpdatePeriodSeconds"),
-                period,
-                detail,
-            ));
-        }
+        allocatable_update_period(spec, &path, errors);
         if has(spec, IN_SECRETS) && list(spec, "tokenRequests").is_empty() {
             let detail = "may only be set when tokenRequests is configured";
             errors.push(FieldError::invalid(path.child(IN_SECRETS), at(spec, IN_SECRETS).clone(), detail));
@@ -110,6 +96,24 @@ impl Kind for CsiDriver {
     fn warnings_on_update(&self, new: &Value, old: &Value) -> Vec<String> {
         let requests = "spec.tokenRequests";
         if at(new, requests) == at(old, requests) { Vec::new() } else { self.warnings(new) }
+    }
+}
+
+fn fs_group_policy(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let policy = text(spec, "fsGroupPolicy");
+    let at_policy = path.child("fsGroupPolicy");
+    if !has(spec, "fsGroupPolicy") {
+        errors.push(FieldError::required(at_policy, ""));
+    } else if !GROUP_POLICIES.contains(&policy) {
+        errors.push(FieldError::not_supported(at_policy, policy, &GROUP_POLICIES));
+    }
+}
+
+fn allocatable_update_period(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let period = int(spec, "nodeAllocatableUpdatePeriodSeconds");
+    if let Some(period) = period.filter(|period| *period < UPDATE_PERIOD_MIN_S) {
+        let detail = format!("must be greater than or equal to {UPDATE_PERIOD_MIN_S} seconds");
+        errors.push(FieldError::invalid(path.child("nodeAllocatableUpdatePeriodSeconds"), period, detail));
     }
 }
 

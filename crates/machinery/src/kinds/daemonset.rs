@@ -105,29 +105,31 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match text(strategy, "type") {
         "OnDelete" => {}
         "RollingUpdate" => {
-            let (rolling, at_rolling) = (at(strategy, "rollingUpdate"), path.child("rollingUpdate"));
-            let (surge, unavailable) = (at(rolling, "maxSurge"), at(rolling, "maxUnavailable"));
-            let (at_surge, at_unavailable) =
-                (at_rolling.child("maxSurge"), at_rolling.child("maxUnavailable"));
-            check::count_or_percent(unavailable, &at_unavailable, errors);
-            check::count_or_percent(surge, &at_surge, errors);
-            deployment::at_most_100_percent(unavailable, &at_unavailable, errors);
-            deployment::at_most_100_percent(surge, &at_surge, errors);
-            match (check::int_or_percent(unavailable) == 0, check::int_or_percent(surge) == 0) {
-                (false, false) => {
-                    let detail = "may not be set when maxUnavailable is non-zero";
-                    errors.push(FieldError::invalid(at_surge, surge.clone(), detail));
-                }
-                (true, true) => {
-                    errors.push(FieldError::required(at_unavailable, "cannot be 0 when maxSurge is 0"));
-                }
-                _ => {}
-            }
+            rolling_update(at(strategy, "rollingUpdate"), &path.child("rollingUpdate"), errors)
         }
         kind => {
             let shown = json!({"Type": kind, "RollingUpdate": at(strategy, "rollingUpdate")});
             errors.push(FieldError::not_supported(path, shown, &["RollingUpdate", "OnDelete"]));
         }
+    }
+}
+
+fn rolling_update(rolling: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let (surge, unavailable) = (at(rolling, "maxSurge"), at(rolling, "maxUnavailable"));
+    let (at_surge, at_unavailable) = (path.child("maxSurge"), path.child("maxUnavailable"));
+    check::count_or_percent(unavailable, &at_unavailable, errors);
+    check::count_or_percent(surge, &at_surge, errors);
+    deployment::at_most_100_percent(unavailable, &at_unavailable, errors);
+    deployment::at_most_100_percent(surge, &at_surge, errors);
+    match (check::int_or_percent(unavailable) == 0, check::int_or_percent(surge) == 0) {
+        (false, false) => {
+            let detail = "may not be set when maxUnavailable is non-zero";
+            errors.push(FieldError::invalid(at_surge, surge.clone(), detail));
+        }
+        (true, true) => {
+            errors.push(FieldError::required(at_unavailable, "cannot be 0 when maxSurge is 0"));
+        }
+        _ => {}
     }
 }
 

@@ -102,16 +102,7 @@ fn endpoints(object: &Value, errors: &mut FieldErrors) {
 }
 
 fn endpoint(endpoint: &Value, family: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
-    let at_addresses = path.child("addresses");
-    let addresses = list(endpoint, "addresses");
-    match addresses.len() {
-        0 => errors.push(FieldError::required(at_addresses, "must contain at least 1 address")),
-        n if n > ADDRESSES_MAX => errors.push(FieldError::too_many(at_addresses, n, ADDRESSES_MAX)),
-        _ => {}
-    }
-    for i in 0..addresses.len() {
-        address(endpoint, i, family, &at_addresses, errors);
-    }
+    endpoint_addresses(endpoint, family, &path.child("addresses"), errors);
     if has(endpoint, "nodeName") {
         let node = text(endpoint, "nodeName");
         check::report_invalid(node, names::dns1123_subdomain(node), &path.child("nodeName"), errors);
@@ -130,6 +121,18 @@ fn endpoint(endpoint: &Value, family: &str, path: &FieldPath<'_>, errors: &mut F
     let (zones, nodes) = (list(endpoint, "hints.forZones"), list(endpoint, "hints.forNodes"));
     if hints(zones, names::label_value, &at_hints.child("forZones"), errors) {
         hints(nodes, names::dns1123_subdomain, &at_hints.child("forNodes"), errors);
+    }
+}
+
+fn endpoint_addresses(endpoint: &Value, family: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let addresses = list(endpoint, "addresses");
+    match addresses.len() {
+        0 => errors.push(FieldError::required(path, "must contain at least 1 address")),
+        n if n > ADDRESSES_MAX => errors.push(FieldError::too_many(path, n, ADDRESSES_MAX)),
+        _ => {}
+    }
+    for i in 0..addresses.len() {
+        address(endpoint, i, family, path, errors);
     }
 }
 

@@ -120,16 +120,7 @@ fn subject(subject: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     } else {
         let name = check::required(who, "name", &at_who, errors);
         if kind == "ServiceAccount" {
-            if !matches!(name, "" | "*") {
-                check::report_invalid(name, names::dns1123_subdomain(name), &at_who.child("name"), errors);
-            }
-            let (namespace, at_namespace) = (text(who, "namespace"), at_who.child("namespace"));
-            if namespace.is_empty() {
-                let detail = "must specify namespace for service account";
-                errors.push(FieldError::required(at_namespace, detail));
-            } else {
-                check::report_invalid(namespace, names::dns1123_label(namespace), &at_namespace, errors);
-            }
+            service_account(name, text(who, "namespace"), &at_who, errors);
         }
     }
     for (other, field) in SUBJECTS.iter().filter(|(other, _)| *other != kind) {
@@ -137,6 +128,19 @@ fn subject(subject: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             let detail = format!("{field} is forbidden when subject kind is not '{other}'");
             errors.push(FieldError::forbidden(path.child(field), detail));
         }
+    }
+}
+
+fn service_account(name: &str, namespace: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if !matches!(name, "" | "*") {
+        check::report_invalid(name, names::dns1123_subdomain(name), &path.child("name"), errors);
+    }
+    let at_namespace = path.child("namespace");
+    if namespace.is_empty() {
+        let detail = "must specify namespace for service account";
+        errors.push(FieldError::required(at_namespace, detail));
+    } else {
+        check::report_invalid(namespace, names::dns1123_label(namespace), &at_namespace, errors);
     }
 }
 

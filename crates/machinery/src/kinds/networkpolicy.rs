@@ -89,17 +89,19 @@ fn validate(spec: &Value, existing: &HashSet<&str>, errors: &mut FieldErrors) {
             }
         }
     }
-    let at_types = path.child("policyTypes");
-    let types = list(spec, "policyTypes");
+    policy_types(list(spec, "policyTypes"), &path.child("policyTypes"), errors);
+}
+
+fn policy_types(types: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if types.len() > TYPES.len() {
         let detail = "may not specify more than two policyTypes";
-        errors.push(FieldError::invalid(at_types, types.to_vec(), detail));
+        errors.push(FieldError::invalid(path, types.to_vec(), detail));
         return;
     }
     for (i, one) in types.iter().enumerate() {
         let one = one.as_str().unwrap_or_default();
         if !TYPES.contains(&one) {
-            errors.push(FieldError::not_supported(at_types.index(i), one, &TYPES));
+            errors.push(FieldError::not_supported(path.index(i), one, &TYPES));
         }
     }
 }

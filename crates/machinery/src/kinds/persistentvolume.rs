@@ -3,7 +3,7 @@
 use coracle_api::{FieldError, FieldErrors, FieldPath, meta, names};
 use serde_json::Value;
 
-use super::persistentvolumeclaim::{BETA_CLASS_ANNOTATION, validate_access_modes};
+use super::persistentvolumeclaim::{BETA_CLASS_ANNOTATION, validate_access_modes, validate_class_name};
 use super::{Kind, ValidationStep, check, pod, resource};
 use crate::view::{at, entries, has, list, list_mut, map, object_mut, text};
 
@@ -51,15 +51,7 @@ impl Kind for PersistentVolume {
             let detail = "may not be 'recycle' for a hostPath mount of '/'";
             errors.push(FieldError::forbidden(path.child("persistentVolumeReclaimPolicy"), detail));
         }
-        let class = text(spec, "storageClassName");
-        if !class.is_empty() {
-            check::report_invalid(
-                class,
-                names::dns1123_subdomain(class),
-                &path.child("storageClassName"),
-                errors,
-            );
-        }
+        validate_class_name(spec, "storageClassName", &path, errors);
         check::one_of(spec, "volumeMode", &["Block", "Filesystem"], &path, errors);
         attributes_class(spec, &path, errors);
     }

@@ -155,15 +155,7 @@ pub(super) fn validate_spec(spec: &Value, path: &FieldPath<'_>, errors: &mut Fie
         None => errors.push(FieldError::required(resources.key("storage"), "")),
         Some(size) => resource::positive(size, &resources.key("storage"), errors),
     }
-    let class = text(spec, "storageClassName");
-    if !class.is_empty() {
-        check::report_invalid(
-            class,
-            names::dns1123_subdomain(class),
-            &path.child("storageClassName"),
-            errors,
-        );
-    }
+    validate_class_name(spec, "storageClassName", path, errors);
     check::one_of(spec, "volumeMode", &["Block", "Filesystem"], path, errors);
     for name in ["dataSource", "dataSourceRef"].into_iter().filter(|name| has(spec, name)) {
         data_source(at(spec, name), &path.child(name), errors);
@@ -172,14 +164,14 @@ pub(super) fn validate_spec(spec: &Value, path: &FieldPath<'_>, errors: &mut Fie
         let at_field = path.child("dataSource").to_string();
         errors.push(FieldError::invalid(path, at_field, "must match dataSourceRef"));
     }
-    let class = text(spec, "volumeAttributesClassName");
+    validate_class_name(spec, "volumeAttributesClassName", path, errors);
+}
+
+/// Validates an optional field that names a class.
+pub(super) fn validate_class_name(spec: &Value, field: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let class = text(spec, field);
     if !class.is_empty() {
-        check::report_invalid(
-            class,
-            names::dns1123_subdomain(class),
-            &path.child("volumeAttributesClassName"),
-            errors,
-        );
+        check::report_invalid(class, names::dns1123_subdomain(class), &path.child(field), errors);
     }
 }
 

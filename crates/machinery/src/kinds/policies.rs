@@ -184,13 +184,23 @@ fn validations(
     for (i, one) in all.iter().enumerate() {
         validation(one, known, &message_variables, &at_all.index(i), errors);
     }
+    audit_annotations(name, annotations, known, &at_annotations, errors);
+}
+
+fn audit_annotations(
+    name: &str,
+    annotations: &[Value],
+    known: &DeclaredVariables<'_>,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     if annotations.len() > ANNOTATIONS_MAX {
         let detail = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
-        errors.push(FieldError::invalid(at_annotations, annotations.to_vec(), detail));
+        errors.push(FieldError::invalid(path, annotations.to_vec(), detail));
     }
     let mut seen = HashSet::new();
     for (i, one) in annotations.iter().enumerate() {
-        let item = at_annotations.index(i);
+        let item = path.index(i);
         let key = text(one, "key");
         annotation(name, key, text(one, "valueExpression").trim(), &item, errors);
         let at_value = item.child("valueExpression");

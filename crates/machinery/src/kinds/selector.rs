@@ -12,32 +12,33 @@ pub(super) fn validate(selector: &Value, path: &FieldPath<'_>, errors: &mut Fiel
     metadata::validate_label_map(at(selector, "matchLabels"), &path.child("matchLabels"), errors);
     let expressions = path.child("matchExpressions");
     for (i, item) in list(selector, "matchExpressions").iter().enumerate() {
-        let path = expressions.index(i);
-        let values = list(item, "values");
-        match text(item, "operator") {
-            "In" | "NotIn" if values.is_empty() => {
-                let detail = "must be specified when `operator` is 'In' or 'NotIn'";
-                errors.push(FieldError::required(path.child("values"), detail));
-            }
-            "In" | "NotIn" => {}
-            "Exists" | "DoesNotExist" if !values.is_empty() => {
-                let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
-                errors.push(FieldError::forbidden(path.child("values"), detail));
-            }
-            "Exists" | "DoesNotExist" => {}
-            other => errors.push(FieldError::invalid(
-                path.child("operator"),
-                other,
-                "not a valid selector operator",
-            )),
+        validate_requirement(item, &expressions.index(i), errors);
+    }
+}
+
+fn validate_requirement(item: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let values = list(item, "values");
+    match text(item, "operator") {
+        "In" | "NotIn" if values.is_empty() => {
+            let detail = "must be specified when `operator` is 'In' or 'NotIn'";
+            errors.push(FieldError::required(path.child("values"), detail));
         }
-        let key = text(item, "key");
-        check::report_invalid(key, names::qualified_name(key), &path.child("key"), errors);
-        let at_values = path.child("values");
-        for (j, value) in values.iter().enumerate() {
-            let value = value.as_str().unwrap_or_default();
-            check::report_invalid(value, names::label_value(value), &at_values.index(j), errors);
+        "In" | "NotIn" => {}
+        "Exists" | "DoesNotExist" if !values.is_empty() => {
+            let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
+            errors.push(FieldError::forbidden(path.child("values"), detail));
         }
+        "Exists" | "DoesNotExist" => {}
+        other => {
+            errors.push(FieldError::invalid(path.child("operator"), other, "not a valid selector operator"))
+        }
+    }
+    let key = text(item, "key");
+    check::report_invalid(key, names::qualified_name(key), &path.child("key"), errors);
+    let at_values = path.child("values");
+    for (j, value) in values.iter().enumerate() {
+        let value = value.as_str().unwrap_or_default();
+        check::report_invalid(value, names::label_value(value), &at_values.index(j), errors);
     }
 }
 

@@ -215,24 +215,26 @@ fn strategy(strategy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             errors.push(FieldError::invalid(at_rolling, rolling_as_go_value(rolling), detail));
         }
         "OnDelete" => {}
-        "RollingUpdate" => {
-            check::not_negative(rolling, "partition", &at_rolling, errors);
-            let (unavailable, at_field) = (at(rolling, "maxUnavailable"), at_rolling.child("maxUnavailable"));
-            if unavailable.is_null() {
-                return;
-            }
-            check::count_or_percent(unavailable, &at_field, errors);
-            if check::int_or_percent(unavailable) == 0 {
-                errors.push(FieldError::invalid(at_field, unavailable.clone(), "cannot be 0"));
-            }
-            deployment::at_most_100_percent(unavailable, &at_field, errors);
-        }
+        "RollingUpdate" => rolling_update(rolling, &at_rolling, errors),
         kind => {
             let detail = "must be 'RollingUpdate' or 'OnDelete'";
             let shown = json!({"Type": kind, "RollingUpdate": rolling_as_go_value(rolling)});
             errors.push(FieldError::invalid(path, shown, detail));
         }
     }
+}
+
+fn rolling_update(rolling: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    check::not_negative(rolling, "partition", path, errors);
+    let (unavailable, at_field) = (at(rolling, "maxUnavailable"), path.child("maxUnavailable"));
+    if unavailable.is_null() {
+        return;
+    }
+    check::count_or_percent(unavailable, &at_field, errors);
+    if check::int_or_percent(unavailable) == 0 {
+        errors.push(FieldError::invalid(at_field, unavailable.clone(), "cannot be 0"));
+    }
+    deployment::at_most_100_percent(unavailable, &at_field, errors);
 }
 
 /// `rollingUpdate` as Go prints it in errors.

@@ -220,17 +220,21 @@ fn service(service: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         let detail = format!("port is not valid: {}", detail.join(","));
         errors.push(FieldError::invalid(path.child("port"), port, detail));
     }
-    let (target, at_path) = (text(service, "path"), path.child("path"));
+    service_path(text(service, "path"), &path.child("path"), errors);
+}
+
+/// Validates the URL path of a service reference: each segment is a DNS subdomain.
+fn service_path(target: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match target {
         "" | "/" => return,
         "//" => {
-            errors.push(FieldError::invalid(at_path, target, "segment[0] may not be empty"));
+            errors.push(FieldError::invalid(path, target, "segment[0] may not be empty"));
             return;
         }
         _ => {}
     }
     if !target.starts_with('/') {
-        errors.push(FieldError::invalid(at_path, target, "must start with a '/'"));
+        errors.push(FieldError::invalid(path, target, "must start with a '/'"));
     }
     let mut rest = target.chars();
     rest.next();
@@ -238,11 +242,11 @@ fn service(service: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (i, step) in steps.strip_suffix('/').unwrap_or(steps).split('/').enumerate() {
         if step.is_empty() {
             let detail = format!("segment[{i}] may not be empty");
-            errors.push(FieldError::invalid(at_path, target, detail));
+            errors.push(FieldError::invalid(path, target, detail));
             continue;
         }
         for detail in names::dns1123_subdomain(step) {
-            errors.push(FieldError::invalid(at_path, target, format!("segment[{i}]: {detail}")));
+            errors.push(FieldError::invalid(path, target, format!("segment[{i}]: {detail}")));
         }
     }
 }

@@ -40,20 +40,6 @@ pub(super) fn component(object: &Value, _now: Timestamp) -> Vec<Value> {
 /// Name, Status, Roles, Age, Version, Internal-IP, External-IP, OS-Image, Kernel-Version,
 /// Container-Runtime.
 pub(super) fn node(object: &Value, now: Timestamp) -> Vec<Value> {
-    let ready = list(object, "status.conditions").iter().find(|c| text(c, "type") == "Ready");
-    let mut status = match ready.map(|c| text(c, "status")) {
-        Some("True") => "Ready",
-        Some(_) => "NotReady",
-        None => "Unknown",
-    }
-    .to_owned();
-    if flag(object, "spec.unschedulable") {
-        status.push_str(",SchedulingDisabled");
-    }
-    let address = |ty: &str| {
-        let found = list(object, "status.addresses").iter().find(|a| text(a, "type") == ty);
-        found.map_or("<none>", |a| text(a, "address"))
-    };
     let info = |name: &str| match text(at(object, "status.nodeInfo"), name) {
         "" => "<unknown>",
         found => found,
@@ -64,16 +50,36 @@ pub(super) fn node(object: &Value, now: Timestamp) -> Vec<Value> {
     };
     vec![
         json!(meta::name(object)),
-        json!(status),
+        json!(node_status(object)),
         json!(roles(object)),
         json!(age(object, now)),
         json!(text(object, "status.nodeInfo.kubeletVersion")),
-        json!(address("InternalIP")),
-        json!(address("ExternalIP")),
+        json!(node_address(object, "InternalIP")),
+        json!(node_address(object, "ExternalIP")),
         json!(info("osImage")),
         json!(kernel),
         json!(info("containerRuntimeVersion")),
     ]
+}
+
+fn node_status(object: &Value) -> String {
+    let ready = list(object, "status.conditions").iter().find(|c| text(c, "type") == "Ready");
+    let mut status = match ready.map(|c| text(c, "status")) {
+        Some("True") => "Ready",
+        Some(_) => "NotReady",
+        None => "Unknown",
+    }
+    .to_owned();
+    if flag(object, "spec.unschedulable") {
+        status.push_str(",SchedulingDisabled");
+    }
+    status
+}
+
+/// The node's first address of a type.
+fn node_address<'a>(object: &'a Value, ty: &str) -> &'a str {
+    let found = list(object, "status.addresses").iter().find(|a| text(a, "type") == ty);
+    found.map_or("<none>", |a| text(a, "address"))
 }
 
 fn roles(object: &Value) -> String {

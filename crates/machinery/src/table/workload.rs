@@ -144,7 +144,25 @@ pub(super) fn job(object: &Value, now: Timestamp) -> Vec<Value> {
         (None, parallel) if parallel > 1 => format!("{done}/1 of {parallel}"),
         (None, _) => format!("{done}/1"),
     };
-    let status = if condition(object, "Complete") {
+    let duration = time::parse(text(object, "status.startTime")).map(|start| {
+        let end = time::parse(text(object, "status.completionTime")).unwrap_or(now);
+        human_duration(end.as_second() - start.as_second())
+    });
+    let (names, images) = containers(at(object, "spec.template.spec"));
+    vec![
+        json!(meta::name(object)),
+        json!(job_status(object)),
+        json!(completions),
+        json!(duration.unwrap_or_default()),
+        json!(age(object, now)),
+        json!(names),
+        json!(images),
+        json!(format_selector(at(object, "spec.selector"))),
+    ]
+}
+
+fn job_status(object: &Value) -> &'static str {
+    if condition(object, "Complete") {
         "Complete"
     } else if condition(object, "Failed") {
         "Failed"
@@ -158,22 +176,7 @@ pub(super) fn job(object: &Value, now: Timestamp) -> Vec<Value> {
         "SuccessCriteriaMet"
     } else {
         "Running"
-    };
-    let duration = time::parse(text(object, "status.startTime")).map(|start| {
-        let end = time::parse(text(object, "status.completionTime")).unwrap_or(now);
-        human_duration(end.as_second() - start.as_second())
-    });
-    let (names, images) = containers(at(object, "spec.template.spec"));
-    vec![
-        json!(meta::name(object)),
-        json!(status),
-        json!(completions),
-        json!(duration.unwrap_or_default()),
-        json!(age(object, now)),
-        json!(names),
-        json!(images),
-        json!(format_selector(at(object, "spec.selector"))),
-    ]
+    }
 }
 
 /// Name, Desired, Available, Age: of a `Scale`.

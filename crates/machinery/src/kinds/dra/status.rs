@@ -97,15 +97,18 @@ fn device(device: &Value, allocated: &HashSet<DeviceId<'_>>, path: &FieldPath<'_
     if has(device, "data") {
         claim::validate_raw_extension(at(device, "data"), &path.child("data"), errors);
     }
-    let (network, at_network) = (at(device, "networkData"), path.child("networkData"));
+    network_data(at(device, "networkData"), &path.child("networkData"), errors);
+}
+
+fn network_data(network: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     for (name, max) in
         [("interfaceName", INTERFACE_BYTES_MAX), ("hardwareAddress", HARDWARE_ADDRESS_BYTES_MAX)]
     {
         if text(network, name).len() > max {
-            errors.push(FieldError::too_long(at_network.child(name), max));
+            errors.push(FieldError::too_long(path.child(name), max));
         }
     }
-    let at_addresses = at_network.child("ips");
+    let at_addresses = path.child("ips");
     let addresses = limit_items(list(network, "ips"), ADDRESSES_MAX, &at_addresses, errors);
     for (i, address) in addresses.iter().enumerate() {
         let address = address.as_str().unwrap_or_default();

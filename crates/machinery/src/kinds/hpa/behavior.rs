@@ -24,14 +24,7 @@ pub(super) fn validate(behavior: &Value, path: &FieldPath<'_>, errors: &mut Fiel
 
 fn rules(rules: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if let Some(window) = int(rules, "stabilizationWindowSeconds") {
-        let at_window = path.child("stabilizationWindowSeconds");
-        if window < 0 {
-            errors.push(FieldError::invalid(at_window, window, "must be greater than or equal to zero"));
-        }
-        if window > WINDOW_MAX_S {
-            let detail = format!("must be less than or equal to {WINDOW_MAX_S}");
-            errors.push(FieldError::invalid(at_window, window, detail));
-        }
+        stabilization_window(window, &path.child("stabilizationWindowSeconds"), errors);
     }
     let selection = text(rules, "selectPolicy");
     if has(rules, "selectPolicy") && !SELECTIONS.contains(&selection) {
@@ -43,21 +36,34 @@ fn rules(rules: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         errors.push(FieldError::required(at_policies, "must specify at least one Policy"));
     }
     for (i, policy) in policies.iter().enumerate() {
-        let item = at_policies.index(i);
-        let kind = text(policy, "type");
-        if !POLICIES.contains(&kind) {
-            errors.push(FieldError::not_supported(item.child("type"), kind, &POLICIES));
-        }
-        for name in ["value", "periodSeconds"] {
-            let number = int(policy, name).unwrap_or_default();
-            if number <= 0 {
-                errors.push(FieldError::invalid(item.child(name), number, "must be greater than zero"));
-            }
-        }
-        if let Some(period) = int(policy, "periodSeconds").filter(|period| *period > PERIOD_MAX_S) {
-            let detail = format!("must be less than or equal to {PERIOD_MAX_S}");
-            errors.push(FieldError::invalid(item.child("periodSeconds"), period, detail));
-        }
+        scaling_policy(policy, &at_policies.index(i), errors);
     }
     check::quantity(at(rules, "tolerance"), &path.child("tolerance"), errors);
+}
+
+fn stabilization_window(window: i64, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if window < 0 {
+        errors.push(FieldError::invalid(path, window, "must be greater than or equal to zero"));
+    }
+    if window > WINDOW_MAX_S {
+        let detail = format!("must be less than or equal to {WINDOW_MAX_S}");
+        errors.push(FieldError::invalid(path, window, detail));
+    }
+}
+
+fn scaling_policy(policy: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let kind = text(policy, "type");
+    if !POLICIES.contains(&kind) {
+        errors.push(FieldError::not_supported(path.child("type"), kind, &POLICIES));
+    }
+    for name in ["value", "periodSeconds"] {
+        let number = int(policy, name).unwrap_or_default();
+        if number <= 0 {
+            errors.push(FieldError::invalid(path.child(name), number, "must be greater than zero"));
+        }
+    }
+    if let Some(period) = int(policy, "periodSeconds").filter(|period| *period > PERIOD_MAX_S) {
+        let detail = format!("must be less than or equal to {PERIOD_MAX_S}");
+        errors.push(FieldError::invalid(path.child("periodSeconds"), period, detail));
+    }
 }

@@ -76,19 +76,8 @@ impl Kind for HorizontalPodAutoscaler {
 
 fn spec(spec: &Value, target: ApiVersionRule, errors: &mut FieldErrors) {
     let path = FieldPath::new("spec");
-    let (min, max) = (int(spec, "minReplicas"), int(spec, "maxReplicas").unwrap_or_default());
-    if let Some(min) = min.filter(|min| *min < REPLICAS_MIN) {
-        let detail = format!("must be greater than or equal to {REPLICAS_MIN}");
-        errors.push(FieldError::invalid(path.child("minReplicas"), min, detail));
-    }
-    let at_max = path.child("maxReplicas");
-    if max < 1 {
-        errors.push(FieldError::required(at_max, "must be set and greater than 0"));
-    }
-    if min.is_some_and(|min| max < min) {
-        let detail = "must be greater than or equal to `minReplicas`";
-        errors.push(FieldError::invalid(at_max, max, detail));
-    }
+    let min = int(spec, "minReplicas");
+    replica_bounds(min, int(spec, "maxReplicas").unwrap_or_default(), &path, errors);
     reference(at(spec, "scaleTargetRef"), target, &path.child("scaleTargetRef"), errors);
     let at_metrics = path.child("metrics");
     let metrics = list(spec, "metrics");
@@ -102,6 +91,21 @@ fn spec(spec: &Value, target: ApiVersionRule, errors: &mut FieldErrors) {
         errors.push(FieldError::forbidden(at_metrics, detail));
     }
     behavior::validate(at(spec, "behavior"), &path.child("behavior"), errors);
+}
+
+fn replica_bounds(min: Option<i64>, max: i64, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if let Some(min) = min.filter(|min| *min < REPLICAS_MIN) {
+        let detail = format!("must be greater than or equal to {REPLICAS_MIN}");
+        errors.push(FieldError::invalid(path.child("minReplicas"), min, detail));
+    }
+    let at_max = path.child("maxReplicas");
+    if max < 1 {
+        errors.push(FieldError::required(at_max, "must be set and greater than 0"));
+    }
+    if min.is_some_and(|min| max < min) {
+        let detail = "must be greater than or equal to `minReplicas`";
+        errors.push(FieldError::invalid(at_max, max, detail));
+    }
 }
 
 /// What is required of a reference's `apiVersion`.

@@ -101,25 +101,27 @@ fn exit_codes(codes: &Value, containers: &HashSet<&str>, path: &FieldPath<'_>, e
         let detail = "must be one of the container or initContainer names in the pod template";
         errors.push(FieldError::invalid(path.child("containerName"), name, detail));
     }
-    let at_values = path.child("values");
-    let values = list(codes, "values");
+    exit_code_values(list(codes, "values"), operator, &path.child("values"), errors);
+}
+
+fn exit_code_values(values: &[Value], operator: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     if values.is_empty() {
-        errors.push(FieldError::invalid(at_values, values.to_vec(), "at least one value is required"));
+        errors.push(FieldError::invalid(path, values.to_vec(), "at least one value is required"));
     } else if values.len() > EXIT_CODES_MAX {
-        errors.push(FieldError::too_many(at_values, values.len(), EXIT_CODES_MAX));
+        errors.push(FieldError::too_many(path, values.len(), EXIT_CODES_MAX));
     }
     let code = |value: &Value| value.as_i64().unwrap_or_default();
     let duplicates = check::duplicate_indices(values);
     for (i, value) in values.iter().enumerate() {
         if operator == "In" && code(value) == 0 {
             let detail = "must not be 0 for the In operator";
-            errors.push(FieldError::invalid(at_values.index(i), value.clone(), detail));
+            errors.push(FieldError::invalid(path.index(i), value.clone(), detail));
         }
         if duplicates.binary_search(&i).is_ok() {
-            errors.push(FieldError::duplicate(at_values.index(i), value.clone()));
+            errors.push(FieldError::duplicate(path.index(i), value.clone()));
         }
     }
     if !values.is_sorted_by_key(code) {
-        errors.push(FieldError::invalid(at_values, values.to_vec(), "must be ordered"));
+        errors.push(FieldError::invalid(path, values.to_vec(), "must be ordered"));
     }
 }

@@ -35,21 +35,7 @@ fn rule(rule: &Value, completions: i64, path: &FieldPath<'_>, errors: &mut Field
         let detail = "at least one of succeededCount or succeededIndexes must be specified";
         errors.push(FieldError::required(path, detail));
     }
-    let mut total = 0;
-    if listed {
-        let (indexes, at_field) = (text(rule, "succeededIndexes"), path.child("succeededIndexes"));
-        if indexes.len() > INDEXES_BYTES_MAX {
-            errors.push(FieldError::too_long(at_field, INDEXES_BYTES_MAX));
-        } else {
-            match indexes::parse(indexes, completions) {
-                Ok(intervals) => total = indexes::count(&intervals),
-                Err(detail) => {
-                    let detail = format!("error parsing succeededIndexes: {detail}");
-                    errors.push(FieldError::invalid(at_field, indexes, detail));
-                }
-            }
-        }
-    }
+    let total = if listed { succeeded_indexes(rule, completions, path, errors) } else { 0 };
     let Some(count) = count else { return };
     let at_field = path.child("succeededCount");
     check::not_negative(rule, "succeededCount", path, errors);
@@ -63,5 +49,22 @@ fn rule(rule: &Value, completions: i64, path: &FieldPath<'_>, errors: &mut Field
             "must be less than or equal to {total} (the number of indexes in the specified succeededIndexes field)"
         );
         errors.push(FieldError::invalid(at_field, count, detail));
+    }
+}
+
+/// Validates `succeededIndexes`. Returns the number of indexes, or 0 if the field is invalid.
+fn succeeded_indexes(rule: &Value, completions: i64, path: &FieldPath<'_>, errors: &mut FieldErrors) -> i64 {
+    let (indexes, at_field) = (text(rule, "succeededIndexes"), path.child("succeededIndexes"));
+    if indexes.len() > INDEXES_BYTES_MAX {
+        errors.push(FieldError::too_long(at_field, INDEXES_BYTES_MAX));
+        return 0;
+    }
+    match indexes::parse(indexes, completions) {
+        Ok(intervals) => indexes::count(&intervals),
+        Err(detail) => {
+            let detail = format!("error parsing succeededIndexes: {detail}");
+            errors.push(FieldError::invalid(at_field, indexes, detail));
+            0
+        }
     }
 }

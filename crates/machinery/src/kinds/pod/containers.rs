@@ -86,18 +86,23 @@ fn init(pod: PodContext<'_>, path: &FieldPath<'_>, errors: &mut FieldErrors) {
             handlers::validate(container, pod.spec, &item, errors);
             continue;
         }
-        for name in ["lifecycle"].into_iter().chain(PROBES) {
-            if has(container, name) {
-                errors.push(FieldError::forbidden(item.child(name), NOT_PLAIN_INIT));
-            }
+        non_sidecar_init(container, &item, errors);
+    }
+}
+
+/// An init container that runs to completion has no hooks or probes, and is not restarted for a resize.
+fn non_sidecar_init(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    for name in ["lifecycle"].into_iter().chain(PROBES) {
+        if has(container, name) {
+            errors.push(FieldError::forbidden(path.child(name), NOT_PLAIN_INIT));
         }
-        let policies = item.child("resizePolicy");
-        for (j, policy) in list(container, "resizePolicy").iter().enumerate() {
-            let (restart, at_field) = (text(policy, "restartPolicy"), policies.index(j));
-            if restart == "RestartContainer" {
-                let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";
-                errors.push(FieldError::invalid(at_field.child("restartPolicy"), restart, detail));
-            }
+    }
+    let policies = path.child("resizePolicy");
+    for (j, policy) in list(container, "resizePolicy").iter().enumerate() {
+        let (restart, at_field) = (text(policy, "restartPolicy"), policies.index(j));
+        if restart == "RestartContainer" {
+            let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";
+            errors.push(FieldError::invalid(at_field.child("restartPolicy"), restart, detail));
         }
     }
 }
@@ -210,23 +215,25 @@ fn restart_policy(container: &Value, path: &FieldPath<'_>, errors: &mut FieldErr
         errors.push(FieldError::too_many(path, rules.len(), RULES_MAX));
     }
     for (i, rule) in rules.iter().enumerate() {
-        let item = path.index(i);
-        let (action, codes, at_codes) =
-            (text(rule, "action"), at(rule, "exitCodes"), item.child("exitCodes"));
-        if !ACTIONS.contains(&action) {
-            errors.push(FieldError::not_supported(item.child("action"), action, &ACTIONS));
-        }
-        if codes.is_null() {
-            errors.push(FieldError::required(at_codes, "must be specified"));
-            continue;
-        }
-        let (operator, count) = (text(codes, "operator"), list(codes, "values").len());
-        if !OPERATORS.contains(&operator) {
-            errors.push(FieldError::not_supported(at_codes.child("operator"), operator, &OPERATORS));
-        }
-        if count > EXIT_CODES_MAX {
-            errors.push(FieldError::too_many(at_codes.child("values"), count, EXIT_CODES_MAX));
-        }
+        restart_rule(rule, &path.index(i), errors);
+    }
+}
+
+fn restart_rule(rule: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let (action, codes, at_codes) = (text(rule, "action"), at(rule, "exitCodes"), path.child("exitCodes"));
+    if !ACTIONS.contains(&action) {
+        errors.push(FieldError::not_supported(path.child("action"), action, &ACTIONS));
+    }
+    if codes.is_null() {
+        errors.push(FieldError::required(at_codes, "must be specified"));
+        return;
+    }
+    let (operator, count) = (text(codes, "operator"), list(codes, "values").len());
+    if !OPERATORS.contains(&operator) {
+        errors.push(FieldError::not_supported(at_codes.child("operator"), operator, &OPERATORS));
+    }
+    if count > EXIT_CODES_MAX {
+        errors.push(FieldError::too_many(at_codes.child("values"), count, EXIT_CODES_MAX));
     }
 }
 

@@ -75,20 +75,7 @@ fn action(kind: &str, action: &Value, spec: &Value, path: &FieldPath<'_>, errors
                 errors.push(FieldError::required(path.child("command"), ""));
             }
         }
-        "httpGet" => {
-            check::required(action, "path", path, errors);
-            check::port_or_name(at(action, "port"), &path.child("port"), errors);
-            check::required_one_of(action, "scheme", &["HTTP", "HTTPS"], path, errors);
-            for header in list(action, "httpHeaders") {
-                let name = text(header, "name");
-                check::report_invalid(
-                    name,
-                    names::http_header_name(name),
-                    &path.child("httpHeaders"),
-                    errors,
-                );
-            }
-        }
+        "httpGet" => http_get(action, path, errors),
         "tcpSocket" => check::port_or_name(at(action, "port"), &path.child("port"), errors),
         "grpc" => check::port(int(action, "port").unwrap_or_default(), &path.child("port"), errors),
         _ => {
@@ -100,5 +87,15 @@ fn action(kind: &str, action: &Value, spec: &Value, path: &FieldPath<'_>, errors
                 errors.push(FieldError::invalid(path, seconds, detail));
             }
         }
+    }
+}
+
+fn http_get(action: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    check::required(action, "path", path, errors);
+    check::port_or_name(at(action, "port"), &path.child("port"), errors);
+    check::required_one_of(action, "scheme", &["HTTP", "HTTPS"], path, errors);
+    for header in list(action, "httpHeaders") {
+        let name = text(header, "name");
+        check::report_invalid(name, names::http_header_name(name), &path.child("httpHeaders"), errors);
     }
 }

@@ -60,6 +60,16 @@ pub(super) fn validate_pod(
     requirements(resources, pod_resource_name, claims, &path, errors);
     covers_containers(spec, "requests", &path, errors);
     covers_containers(spec, "limits", &path, errors);
+    container_limits_within_pod(spec, resources, &path, errors);
+}
+
+/// No container's limit may exceed the pod-level limit.
+fn container_limits_within_pod(
+    spec: &Value,
+    resources: &Value,
+    path: &FieldPath<'_>,
+    errors: &mut FieldErrors,
+) {
     // The unusual error path for a container's limit matches kube-apiserver's.
     let containers = path.child("containers");
     for (i, container) in list(spec, "containers").iter().enumerate() {

@@ -59,25 +59,30 @@ fn toleration(toleration: &Value, item: &FieldPath<'_>, errors: &mut FieldErrors
         let detail = "effect must be 'NoExecute' when `tolerationSeconds` is set";
         errors.push(FieldError::invalid(item.child("effect"), text(toleration, "effect"), detail));
     }
+    toleration_operator(operator, value, &item.child("operator"), errors);
+    check::one_of(toleration, "effect", &["NoSchedule", "PreferNoSchedule", "NoExecute"], item, errors);
+}
+
+/// Validates the operator and the value that it allows. Errors in either are reported at the operator.
+fn toleration_operator(operator: &str, value: &str, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     match operator {
         "" | "Equal" => {
             let messages = names::label_value(value);
             if !messages.is_empty() {
-                errors.push(FieldError::invalid(item.child("operator"), value, messages.join(";")));
+                errors.push(FieldError::invalid(path, value, messages.join(";")));
             }
         }
         "Exists" if !value.is_empty() => {
             let detail = "value must be empty when `operator` is 'Exists'";
-            errors.push(FieldError::invalid(item.child("operator"), value, detail));
+            errors.push(FieldError::invalid(path, value, detail));
         }
         "Exists" => {}
         "Lt" | "Gt" => {
             let known = ["Equal", "Exists", "Lt", "Gt"];
-            errors.push(FieldError::not_supported(item.child("operator"), operator, &known));
+            errors.push(FieldError::not_supported(path, operator, &known));
         }
-        other => errors.push(FieldError::not_supported(item.child("operator"), other, &["Equal", "Exists"])),
+        other => errors.push(FieldError::not_supported(path, other, &["Equal", "Exists"])),
     }
-    check::one_of(toleration, "effect", &["NoSchedule", "PreferNoSchedule", "NoExecute"], item, errors);
 }
 
 /// Validates `topologySpreadConstraints`.

@@ -24,13 +24,7 @@ pub(super) fn validate_pod(spec: &Value, path: &FieldPath<'_>, errors: &mut Fiel
     for name in ["fsGroup", "runAsUser", "runAsGroup"] {
         check::user_or_group(context, name, &path, errors);
     }
-    let groups = path.child("supplementalGroups");
-    for (i, id) in list(context, "supplementalGroups").iter().enumerate() {
-        let id = id.as_i64().unwrap_or_default();
-        for detail in names::in_range(id, 0, i64::from(i32::MAX)) {
-            errors.push(FieldError::invalid(groups.index(i), id, detail));
-        }
-    }
+    supplemental_groups(list(context, "supplementalGroups"), &path.child("supplementalGroups"), errors);
     if has_pid_conflict {
         let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
         errors.push(FieldError::invalid(path.child("shareProcessNamespace"), true, detail));
@@ -43,6 +37,15 @@ pub(super) fn validate_pod(spec: &Value, path: &FieldPath<'_>, errors: &mut Fiel
     check::one_of(context, "supplementalGroupsPolicy", &["Merge", "Strict"], &path, errors);
     // The other policy, MountOption, is behind a feature gate that is off.
     check::one_of(context, "seLinuxChangePolicy", &["Recursive"], &path, errors);
+}
+
+fn supplemental_groups(ids: &[Value], path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    for (i, id) in ids.iter().enumerate() {
+        let id = id.as_i64().unwrap_or_default();
+        for detail in names::in_range(id, 0, i64::from(i32::MAX)) {
+            errors.push(FieldError::invalid(path.index(i), id, detail));
+        }
+    }
 }
 
 /// A pod with `hostUsers: false` must not use host namespaces or volume devices.
@@ -84,19 +87,23 @@ pub(super) fn validate_container(
     }
     seccomp(at(context, "seccompProfile"), &path.child("seccompProfile"), errors);
     if at(context, "allowPrivilegeEscalation") == &Value::Bool(false) {
-        if flag(context, "privileged") {
-            let detail = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
-            errors.push(FieldError::invalid(path, context.clone(), detail));
-        }
-        let added = list(context, "capabilities.add").iter().filter(|added| **added == "CAP_SYS_ADMIN");
-        for _ in added.take(check::LARGE_ERRORS_MAX) {
-            let detail =
-                "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
-            errors.push(FieldError::invalid(path, context.clone(), detail));
-        }
+        no_privilege_escalation(context, path, errors);
     }
     windows::validate_options(context, path, errors);
     app_armor(at(context, "appArmorProfile"), &path.child("appArmorProfile"), errors);
+}
+
+/// Rejects the settings that contradict `allowPrivilegeEscalation: false`.
+fn no_privilege_escalation(context: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    if flag(context, "privileged") {
+        let detail = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
+        errors.push(FieldError::invalid(path, context.clone(), detail));
+    }
+    let added = list(context, "capabilities.add").iter().filter(|added| **added == "CAP_SYS_ADMIN");
+    for _ in added.take(check::LARGE_ERRORS_MAX) {
+        let detail = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
+        errors.push(FieldError::invalid(path, context.clone(), detail));
+    }
 }
 
 /// Returns the host namespace field that must be off for a pod to set this sysctl.

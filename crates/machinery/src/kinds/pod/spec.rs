@@ -207,27 +207,31 @@ fn dns(spec: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
         }
         return;
     }
-    let servers = list(config, "nameservers");
     let at_servers = path.child("nameservers");
-    if needs_config && servers.is_empty() {
+    if needs_config && list(config, "nameservers").is_empty() {
         let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
         errors.push(FieldError::required(at_servers, detail));
         return;
     }
-    if servers.len() > NAMESERVERS_MAX {
-        let detail = format!("must not have more than {NAMESERVERS_MAX} nameservers");
-        errors.push(FieldError::invalid(at_servers, at(config, "nameservers").clone(), detail));
-    }
-    for (i, server) in servers.iter().enumerate() {
-        let server = server.as_str().unwrap_or_default();
-        check::report_invalid(server, names::ip(server), &at_servers.index(i), errors);
-    }
+    nameservers(config, &at_servers, errors);
     searches(config, &path.child("searches"), errors);
     let options = path.child("options");
     for (i, option) in list(config, "options").iter().enumerate() {
         if text(option, "name").is_empty() {
             errors.push(FieldError::required(options.index(i), "must not be empty"));
         }
+    }
+}
+
+fn nameservers(config: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let servers = list(config, "nameservers");
+    if servers.len() > NAMESERVERS_MAX {
+        let detail = format!("must not have more than {NAMESERVERS_MAX} nameservers");
+        errors.push(FieldError::invalid(path, at(config, "nameservers").clone(), detail));
+    }
+    for (i, server) in servers.iter().enumerate() {
+        let server = server.as_str().unwrap_or_default();
+        check::report_invalid(server, names::ip(server), &path.index(i), errors);
     }
 }
 

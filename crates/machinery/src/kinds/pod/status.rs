@@ -47,15 +47,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
     let path = FieldPath::new("status");
     let (status, before) = (at(new, "status"), at(old, "status"));
     conditions(status, &path, errors);
-    let nominated = text(status, "nominatedNodeName");
-    if !nominated.is_empty() && nominated != text(before, "nominatedNodeName") {
-        let at_field = path.child("nominatedNodeName");
-        check::report_invalid(nominated, names::dns1123_subdomain(nominated), &at_field, errors);
-        if !text(old, "spec.nodeName").is_empty() {
-            let detail = "may not be set on pods that are already bound to a node";
-            errors.push(FieldError::forbidden(at_field, detail));
-        }
-    }
+    nominated_node_name(status, old, &path, errors);
     observed_generation(status, &path, errors);
     check::immutable(new, old, "status.qosClass", errors);
     if !may_restart_all(old) {
@@ -68,14 +60,30 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut FieldErrors) {
         }
     }
     claims(new, &path.child("resourceClaimStatuses"), errors);
+    ip_addresses(status, before, &path, errors);
+    devices(new, errors);
+}
+
+fn nominated_node_name(status: &Value, old: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
+    let nominated = text(status, "nominatedNodeName");
+    if !nominated.is_empty() && nominated != text(old, "status.nominatedNodeName") {
+        let at_field = path.child("nominatedNodeName");
+        check::report_invalid(nominated, names::dns1123_subdomain(nominated), &at_field, errors);
+        if !text(old, "spec.nodeName").is_empty() {
+            let detail = "may not be set on pods that are already bound to a node";
+            errors.push(FieldError::forbidden(at_field, detail));
+        }
+    }
+}
+
+fn ip_addresses(status: &Value, before: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
     let (first, host_ip) = (list(status, "hostIPs").first(), text(status, "hostIP"));
     if let Some(ip) = first.map(|first| text(first, "ip")).filter(|ip| *ip != host_ip) {
         errors.push(FieldError::invalid("status.hostIPs[0].ip", ip, "must be equal to `hostIP`"));
     }
     for name in ["podIPs", "hostIPs"] {
-        addresses(status, before, name, &path, errors);
+        addresses(status, before, name, path, errors);
     }
-    devices(new, errors);
 }
 
 fn conditions(status: &Value, path: &FieldPath<'_>, errors: &mut FieldErrors) {
