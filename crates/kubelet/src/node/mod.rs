@@ -25,7 +25,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::checkpoint;
 use crate::config::Config;
-use crate::cri::Runtime;
+use crate::cri::{CallError, Runtime};
 use crate::events::EventRecorder;
 use crate::node_state::NodeState;
 pub use lease::renew_lease;
@@ -270,20 +270,8 @@ impl NodeReporter {
                 Err(_) => return Health::runtime_unresponsive(CHECK_TIMEOUT),
             }
         }
-        let spec = state.node.as_ref().and_then(|node| node.spec.as_ref());
-        let cidr = match &state.node {
-            Some(_) => spec.and_then(|s| s.pod_cidr.clone()).filter(|c| !c.is_empty()),
-            None if state.standalone => checkpoint::load_pod_cidr(&self.config),
-            None => None,
-        };
-        if let Some(cidr) = cidr
-            && state.cidr.as_ref() != Some(&cidr)
-        {
-            if let Err(error) = runtime.set_pod_cidr(cidr.clone()).await {
-                return Health::down(&error.to_string());
-            }
-            checkpoint::save_pod_cidr(&self.config, &cidr);
-            state.cidr = Some(cidr);
+        if let Err(error) = self.sync_pod_cidr(state).await {
+            return Health::down(&error.to_string());
         }
         match tokio::time::timeout(CHECK_TIMEOUT, runtime.status()).await {
             Ok(Ok(response)) => Health::from_status(&response, state.runtime_version.clone()),
@@ -295,6 +283,24 @@ impl NodeReporter {
             }
             Err(_) => Health::runtime_unresponsive(CHECK_TIMEOUT),
         }
+    }
+
+    /// Passes the node's pod CIDR to the runtime and checkpoints it, if it changed.
+    async fn sync_pod_cidr(&self, state: &mut State) -> Result<(), CallError> {
+        let spec = state.node.as_ref().and_then(|node| node.spec.as_ref());
+        let cidr = match &state.node {
+            Some(_) => spec.and_then(|s| s.pod_cidr.clone()).filter(|c| !c.is_empty()),
+            None if state.standalone => checkpoint::load_pod_cidr(&self.config),
+            None => None,
+        };
+        if let Some(cidr) = cidr
+            && state.cidr.as_ref() != Some(&cidr)
+        {
+            self.runtime.set_pod_cidr(cidr.clone()).await?;
+            checkpoint::save_pod_cidr(&self.config, &cidr);
+            state.cidr = Some(cidr);
+        }
+        Ok(())
     }
 
     async fn refresh_images(&self, state: &mut State, health: &Health) {

@@ -212,35 +212,23 @@ async fn clean_up(
 async fn resize(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, id: &str, name: &str) {
     let (Some(spec), Some(container)) = (state.pod.spec.as_ref(), state.container(name)) else { return };
     let (desired, pod_resources) = (container.resources.clone().unwrap_or_default(), spec.resources.clone());
-    match workers.runtime.update_resources(id, convert::resources(spec, container)).await {
-        Ok(()) => {
-            state.memory.applied.insert(id.to_owned(), desired);
-            state.memory.pod_applied = pod_resources;
-            state.memory.resize_failure = None;
-            let message = format!("Container {name} was resized");
-            workers.events.pod_event(
-                &entry.id,
-                state.field_path(name),
-                Type::Normal,
-                "ResizeCompleted",
-                &message,
-            );
-        }
-        Err(error) => {
-            let previous = state.memory.resize_failure.as_ref();
-            let failure =
-                Failure::after(previous, CREATE, "ResizeError", error.to_string(), state.clock.now());
-            let message = format!("Container {name} cannot be resized: {error}");
-            workers.events.pod_event(
-                &entry.id,
-                state.field_path(name),
-                Type::Warning,
-                "ResizeError",
-                &message,
-            );
-            state.memory.resize_failure = Some(failure);
-        }
-    }
+    let (kind, reason, message) =
+        match workers.runtime.update_resources(id, convert::resources(spec, container)).await {
+            Ok(()) => {
+                state.memory.applied.insert(id.to_owned(), desired);
+                state.memory.pod_applied = pod_resources;
+                state.memory.resize_failure = None;
+                (Type::Normal, "ResizeCompleted", format!("Container {name} was resized"))
+            }
+            Err(error) => {
+                let previous = state.memory.resize_failure.as_ref();
+                let failure =
+                    Failure::after(previous, CREATE, "ResizeError", error.to_string(), state.clock.now());
+                state.memory.resize_failure = Some(failure);
+                (Type::Warning, "ResizeError", format!("Container {name} cannot be resized: {error}"))
+            }
+        };
+    workers.events.pod_event(&entry.id, state.field_path(name), kind, reason, &message);
 }
 
 /// Removes the log and termination message of a removed container. Leftovers are deleted with the pod.

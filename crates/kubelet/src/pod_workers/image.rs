@@ -61,7 +61,6 @@ async fn ensure_one(
     (requested, policy): (cri::ImageSpec, PullPolicy),
 ) -> Result<String, StartError> {
     let image = requested.image.as_str();
-    let (spec, _) = find_specs(state, name)?;
     let event = |kind: Type, reason: &str, message: String| {
         workers.events.pod_event(&entry.id, state.field_path(name), kind, reason, &message);
     };
@@ -77,13 +76,7 @@ async fn ensure_one(
     if is_compiling && let Ok(Some(found)) = workers.runtime.image_status(image).await {
         return Ok(found.id);
     }
-    // A container that ran here must be able to restart offline, when the registry is unreachable.
-    let is_restart = state.containers.iter().any(|known| known.name == name);
-    let may_be_offline = workers.config.settings.autonomous || workers.node.is_standalone();
-    let policy = match policy {
-        PullPolicy::Always if is_restart && may_be_offline => PullPolicy::IfNotPresent,
-        other => other,
-    };
+    let policy = effective_policy(workers, state, name, policy);
     let present = match policy {
         // Pulled whether or not it is present.
         PullPolicy::Always => None,
@@ -116,25 +109,45 @@ async fn ensure_one(
             event(Type::Warning, reason::ERR_IMAGE_NEVER_PULL, message.clone());
             Err(StartError::new(reason::ERR_IMAGE_NEVER_PULL, message))
         }
-        _ => {
-            event(Type::Normal, "Pulling", format!("Pulling image \"{image}\""));
-            let started_at = Instant::now();
-            let secrets = fetch_pull_secrets(workers, entry, state, name).await;
-            match pull(workers, entry, state, spec, &requested, secrets.logins(image)).await {
-                Ok((found, took)) => {
-                    event(
-                        Type::Normal,
-                        "Pulled",
-                        pulled_message(workers, image, took, started_at.elapsed()).await,
-                    );
-                    Ok(found)
-                }
-                Err(error) => {
-                    let message = format!("Failed to pull image \"{image}\": {error}");
-                    event(Type::Warning, "Failed", message);
-                    Err(StartError::new(reason::ERR_IMAGE_PULL, error.to_string()))
-                }
-            }
+        _ => pull_with_events(workers, entry, state, name, &requested).await,
+    }
+}
+
+/// A container that ran here must be able to restart offline, when the registry is unreachable.
+fn effective_policy(workers: &PodWorkers, state: &PodState, name: &str, policy: PullPolicy) -> PullPolicy {
+    let is_restart = state.containers.iter().any(|known| known.name == name);
+    let may_be_offline = workers.config.settings.autonomous || workers.node.is_standalone();
+    match policy {
+        PullPolicy::Always if is_restart && may_be_offline => PullPolicy::IfNotPresent,
+        other => other,
+    }
+}
+
+/// Pulls an image with the pod's pull secrets, and reports the start and the result as events.
+async fn pull_with_events(
+    workers: &PodWorkers,
+    entry: &PodEntry,
+    state: &PodState,
+    name: &str,
+    requested: &cri::ImageSpec,
+) -> Result<String, StartError> {
+    let image = requested.image.as_str();
+    let (spec, _) = find_specs(state, name)?;
+    let event = |kind: Type, reason: &str, message: String| {
+        workers.events.pod_event(&entry.id, state.field_path(name), kind, reason, &message);
+    };
+    event(Type::Normal, "Pulling", format!("Pulling image \"{image}\""));
+    let started_at = Instant::now();
+    let secrets = fetch_pull_secrets(workers, entry, state, name).await;
+    match pull(workers, entry, state, spec, requested, secrets.logins(image)).await {
+        Ok((found, took)) => {
+            event(Type::Normal, "Pulled", pulled_message(workers, image, took, started_at.elapsed()).await);
+            Ok(found)
+        }
+        Err(error) => {
+            let message = format!("Failed to pull image \"{image}\": {error}");
+            event(Type::Warning, "Failed", message);
+            Err(StartError::new(reason::ERR_IMAGE_PULL, error.to_string()))
         }
     }
 }

@@ -179,27 +179,7 @@ async fn send(
     request: Request<Empty<Bytes>>,
 ) -> Result<ProbeResponse, hyper::Error> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let exchange = async {
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
-        let location = location.map(str::to_owned);
-        let (mut bytes, mut body) = (Vec::new(), response.into_body());
-        while status.is_redirection()
-            && bytes.len() < BODY_BYTES_MAX
-            && let Some(frame) = body.frame().await
-        {
-            if let Some(data) = frame?.data_ref() {
-                bytes.extend_from_slice(data);
-            }
-        }
-        bytes.truncate(BODY_BYTES_MAX);
-        Ok::<_, hyper::Error>(ProbeResponse {
-            status,
-            location,
-            body: String::from_utf8_lossy(&bytes).into_owned(),
-        })
-    };
+    let exchange = async { read_response(sender.send_request(request).await?).await };
     tokio::pin!(exchange);
     tokio::pin!(connection);
     // The connection is dropped as soon as the needed parts have been read.
@@ -210,6 +190,26 @@ async fn send(
             Err(error) => Err(error),
         },
     }
+}
+
+/// Reads the status and `Location`, and the start of the body if the response is a redirect.
+async fn read_response(
+    response: hyper::Response<hyper::body::Incoming>,
+) -> Result<ProbeResponse, hyper::Error> {
+    let status = response.status();
+    let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
+    let location = location.map(str::to_owned);
+    let (mut bytes, mut body) = (Vec::new(), response.into_body());
+    while status.is_redirection()
+        && bytes.len() < BODY_BYTES_MAX
+        && let Some(frame) = body.frame().await
+    {
+        if let Some(data) = frame?.data_ref() {
+            bytes.extend_from_slice(data);
+        }
+    }
+    bytes.truncate(BODY_BYTES_MAX);
+    Ok(ProbeResponse { status, location, body: String::from_utf8_lossy(&bytes).into_owned() })
 }
 
 fn status_outcome(status: StatusCode) -> Outcome {

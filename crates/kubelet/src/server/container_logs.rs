@@ -62,21 +62,11 @@ fn select_container<'a>(
     container: &str,
     previous: bool,
 ) -> Result<&'a ContainerRecord, (StatusCode, String)> {
-    let known = observed.pod.spec.as_ref().is_some_and(|spec| {
-        let mut all = containers(spec);
-        let mut ephemeral = spec.ephemeral_containers.iter().flatten();
-        all.any(|(_, c)| c.name == container) || ephemeral.any(|c| c.name == container)
-    });
-    if !known {
+    if !has_container(observed, container) {
         let text = format!("container \"{container}\" is not valid for pod \"{pod}\"\n");
         return Err((StatusCode::BAD_REQUEST, text));
     }
-    let mut records: Vec<&ContainerRecord> = observed
-        .containers
-        .iter()
-        .filter(|c| c.name == container && c.state != ContainerPhase::Created)
-        .collect();
-    records.sort_by_key(|c| std::cmp::Reverse((c.attempt, c.created_at)));
+    let records = started_attempts(observed, container);
     match (records.get(usize::from(previous)), previous) {
         (Some(record), _) => Ok(*record),
         (None, true) => {
@@ -89,6 +79,26 @@ fn select_container<'a>(
             Err((StatusCode::BAD_REQUEST, text))
         }
     }
+}
+
+/// Whether the spec has a regular, init or ephemeral container of this name.
+fn has_container(observed: &ObservedPod, container: &str) -> bool {
+    observed.pod.spec.as_ref().is_some_and(|spec| {
+        let mut all = containers(spec);
+        let mut ephemeral = spec.ephemeral_containers.iter().flatten();
+        all.any(|(_, c)| c.name == container) || ephemeral.any(|c| c.name == container)
+    })
+}
+
+/// The attempts of a container that were started, newest first.
+fn started_attempts<'a>(observed: &'a ObservedPod, container: &str) -> Vec<&'a ContainerRecord> {
+    let mut records: Vec<&ContainerRecord> = observed
+        .containers
+        .iter()
+        .filter(|c| c.name == container && c.state != ContainerPhase::Created)
+        .collect();
+    records.sort_by_key(|c| std::cmp::Reverse((c.attempt, c.created_at)));
+    records
 }
 
 /// Why a container has not started yet, worded as upstream.

@@ -18,36 +18,19 @@ pub(crate) fn render(usage: &Usage, pods: &BTreeMap<String, PodId>) -> String {
             let _ = writeln!(out, "{name}{labels} {value} {at}");
         }
     };
-    let per_container = |value: fn(&ContainerUsage) -> f64| -> Vec<(String, f64)> {
-        let known = usage.containers.iter().filter_map(|one| Some((one, pods.get(&one.uid)?)));
-        let row = |(one, pod): (&ContainerUsage, &PodId)| {
-            let PodId { namespace, name, .. } = pod;
-            let labels = format!("{{container=\"{}\",namespace=\"{namespace}\",pod=\"{name}\"}}", one.name);
-            (labels, value(one))
-        };
-        known.map(row).collect()
-    };
-    let per_pod = |value: fn(&ContainerUsage) -> f64| -> Vec<(String, f64)> {
-        let mut sums: BTreeMap<String, f64> = BTreeMap::new();
-        for one in &usage.containers {
-            let Some(PodId { namespace, name, .. }) = pods.get(&one.uid) else { continue };
-            *sums.entry(format!("{{namespace=\"{namespace}\",pod=\"{name}\"}}")).or_default() += value(one);
-        }
-        sums.into_iter().collect()
-    };
     let cpu = |one: &ContainerUsage| seconds(one.cpu.total_ns);
     let memory = |one: &ContainerUsage| one.memory_bytes as f64;
     family(
         "container_cpu_usage_seconds_total",
         "counter",
         "Cumulative cpu time consumed by the container in core-seconds",
-        per_container(cpu),
+        per_container(usage, pods, cpu),
     );
     family(
         "container_memory_working_set_bytes",
         "gauge",
         "Current working set of the container in bytes",
-        per_container(memory),
+        per_container(usage, pods, memory),
     );
     family(
         "node_cpu_usage_seconds_total",
@@ -65,19 +48,48 @@ pub(crate) fn render(usage: &Usage, pods: &BTreeMap<String, PodId>) -> String {
         "pod_cpu_usage_seconds_total",
         "counter",
         "Cumulative cpu time consumed by the pod in core-seconds",
-        per_pod(cpu),
+        per_pod(usage, pods, cpu),
     );
     family(
         "pod_memory_working_set_bytes",
         "gauge",
         "Current working set of the pod in bytes",
-        per_pod(memory),
+        per_pod(usage, pods, memory),
     );
     out.push_str(
         "# HELP resource_scrape_error [STABLE] 1 if there was an error while getting container metrics, 0 otherwise\n\
          # TYPE resource_scrape_error gauge\nresource_scrape_error 0\n",
     );
     out
+}
+
+/// One sample, as labels and value, for each container of a known pod.
+fn per_container(
+    usage: &Usage,
+    pods: &BTreeMap<String, PodId>,
+    value: fn(&ContainerUsage) -> f64,
+) -> Vec<(String, f64)> {
+    let known = usage.containers.iter().filter_map(|one| Some((one, pods.get(&one.uid)?)));
+    let row = |(one, pod): (&ContainerUsage, &PodId)| {
+        let PodId { namespace, name, .. } = pod;
+        let labels = format!("{{container=\"{}\",namespace=\"{namespace}\",pod=\"{name}\"}}", one.name);
+        (labels, value(one))
+    };
+    known.map(row).collect()
+}
+
+/// One sample for each known pod: the sum over its containers.
+fn per_pod(
+    usage: &Usage,
+    pods: &BTreeMap<String, PodId>,
+    value: fn(&ContainerUsage) -> f64,
+) -> Vec<(String, f64)> {
+    let mut sums: BTreeMap<String, f64> = BTreeMap::new();
+    for one in &usage.containers {
+        let Some(PodId { namespace, name, .. }) = pods.get(&one.uid) else { continue };
+        *sums.entry(format!("{{namespace=\"{namespace}\",pod=\"{name}\"}}")).or_default() += value(one);
+    }
+    sums.into_iter().collect()
 }
 
 fn seconds(ns: u64) -> f64 {

@@ -61,23 +61,16 @@ fn append(
     name: &Path,
     path: &Path,
 ) -> io::Result<Option<File>> {
-    let mut header = Header::new_gnu();
     match FileType::from_raw_mode(statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?.st_mode) {
         FileType::RegularFile | FileType::Directory => {}
-        FileType::Symlink => {
-            let target = readlinkat(parent, name, Vec::new())?;
-            header.set_entry_type(EntryType::Symlink);
-            header.set_mode(0o777);
-            header.set_size(0);
-            archive.append_link(&mut header, path, std::ffi::OsStr::from_bytes(target.to_bytes()))?;
-            return Ok(None);
-        }
+        FileType::Symlink => return append_symlink(archive, parent, name, path).map(|()| None),
         // Guests cannot create other file types.
         _ => return Ok(None),
     }
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(openat(parent, name, flags, Mode::empty())?);
     let data = file.metadata()?;
+    let mut header = Header::new_gnu();
     header.set_metadata(&data);
     if data.is_dir() {
         archive.append_data(&mut header, path, io::empty())?;
@@ -86,6 +79,20 @@ fn append(
     // Pad or truncate to the size in the header, in case the file changes.
     archive.append_data(&mut header, path, (&file).chain(io::repeat(0)).take(data.len()))?;
     Ok(None)
+}
+
+fn append_symlink(
+    archive: &mut Builder<impl Write>,
+    parent: &File,
+    name: &Path,
+    path: &Path,
+) -> io::Result<()> {
+    let target = readlinkat(parent, name, Vec::new())?;
+    let mut header = Header::new_gnu();
+    header.set_entry_type(EntryType::Symlink);
+    header.set_mode(0o777);
+    header.set_size(0);
+    archive.append_link(&mut header, path, std::ffi::OsStr::from_bytes(target.to_bytes()))
 }
 
 /// Whether a volume has nothing in it.
