@@ -59,28 +59,33 @@ impl Certificates {
         request: &CertificateSigningRequest,
         subresource: &str,
     ) -> Result<bool, SnapshotError> {
-        let spec = &request.spec;
-        let review = SubjectAccessReview {
-            spec: SubjectAccessReviewSpec {
-                user: spec.username.clone(),
-                groups: spec.groups.clone(),
-                uid: spec.uid.clone(),
-                resource_attributes: Some(ResourceAttributes {
-                    group: Some("certificates.k8s.io".to_owned()),
-                    resource: Some("certificatesigningrequests".to_owned()),
-                    subresource: Some(subresource.to_owned()),
-                    verb: Some("create".to_owned()),
-                    ..ResourceAttributes::default()
-                }),
-                ..SubjectAccessReviewSpec::default()
-            },
-            ..SubjectAccessReview::default()
-        };
+        let review = access_review(request, subresource);
         let reviews: Api<SubjectAccessReview> = Api::all(self.client.clone());
         let response = reviews.create(&PostParams::default(), &review).await;
         let response =
             response.map_err(|source| SnapshotError::read("the rights of a request's author", source))?;
         Ok(response.status.is_some_and(|status| status.allowed))
+    }
+}
+
+/// Asks whether a request's author may create `subresource` of CertificateSigningRequests.
+fn access_review(request: &CertificateSigningRequest, subresource: &str) -> SubjectAccessReview {
+    let spec = &request.spec;
+    SubjectAccessReview {
+        spec: SubjectAccessReviewSpec {
+            user: spec.username.clone(),
+            groups: spec.groups.clone(),
+            uid: spec.uid.clone(),
+            resource_attributes: Some(ResourceAttributes {
+                group: Some("certificates.k8s.io".to_owned()),
+                resource: Some("certificatesigningrequests".to_owned()),
+                subresource: Some(subresource.to_owned()),
+                verb: Some("create".to_owned()),
+                ..ResourceAttributes::default()
+            }),
+            ..SubjectAccessReviewSpec::default()
+        },
+        ..SubjectAccessReview::default()
     }
 }
 

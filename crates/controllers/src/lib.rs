@@ -216,22 +216,10 @@ impl Service {
             (clock.clone(), self.config.last_heartbeat),
         ));
         group.start(podgc::driver(client, informers, clock));
-        group.start(deployment::driver(client, informers));
-        group.start(replicaset::driver(client, informers));
-        group.start(replicationcontroller::driver(client, informers));
-        group.start(horizontalpodautoscaler::driver(client, informers));
-        group.start(scaletozero::driver(client, informers));
-        group.start(statefulset::driver(client, informers));
-        group.start(daemonset::driver(client, informers));
-        group.start(job::driver(client, informers));
-        group.start(cronjob::driver(client, informers));
-        group.start(disruption::driver(client, informers));
+        group.start_workload_controllers(client, informers);
         group.start(certificates::driver(client, informers, signer));
         group.start(clusterroleaggregation::driver(client, informers));
-        group.start(volumeprotection::driver(client, informers));
-        group.start(persistentvolume::driver(client, informers));
-        group.start(localpath::driver(client, informers));
-        group.start(ephemeralvolume::driver(client, informers));
+        group.start_volume_controllers(client, informers);
         group.start(metricsapi::driver(client, informers));
         group.start(endpointslice::driver(client, informers));
         group.start(endpointslicemirroring::driver(client, informers));
@@ -263,6 +251,26 @@ struct ControllerGroup {
 }
 
 impl ControllerGroup {
+    fn start_workload_controllers(&mut self, client: &kube::Client, informers: &Informers) {
+        self.start(deployment::driver(client, informers));
+        self.start(replicaset::driver(client, informers));
+        self.start(replicationcontroller::driver(client, informers));
+        self.start(horizontalpodautoscaler::driver(client, informers));
+        self.start(scaletozero::driver(client, informers));
+        self.start(statefulset::driver(client, informers));
+        self.start(daemonset::driver(client, informers));
+        self.start(job::driver(client, informers));
+        self.start(cronjob::driver(client, informers));
+        self.start(disruption::driver(client, informers));
+    }
+
+    fn start_volume_controllers(&mut self, client: &kube::Client, informers: &Informers) {
+        self.start(volumeprotection::driver(client, informers));
+        self.start(persistentvolume::driver(client, informers));
+        self.start(localpath::driver(client, informers));
+        self.start(ephemeralvolume::driver(client, informers));
+    }
+
     fn start<C: Controller>(&mut self, driver: Driver<C>) {
         if self.selection.excludes(driver.name()) {
             return;

@@ -26,12 +26,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Met
     Driver::new(client.clone(), controller)
         .workers(1)
         .watch(&nodes, move |change, queue| {
-            let is_relevant = match change {
-                Change::Added(node) => is_scrapable(node),
-                Change::Updated { old, new } => is_scrapable(new) && !is_scrapable(old),
-                Change::Deleted(_) => false,
-            };
-            if is_relevant {
+            if became_scrapable(change) {
                 queue.add(key());
             }
         })
@@ -45,6 +40,14 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Met
                 queue.add(key());
             }
         })
+}
+
+fn became_scrapable(change: &Change<Node>) -> bool {
+    match change {
+        Change::Added(node) => is_scrapable(node),
+        Change::Updated { old, new } => is_scrapable(new) && !is_scrapable(old),
+        Change::Deleted(_) => false,
+    }
 }
 
 impl Controller for MetricsApi {
