@@ -66,23 +66,28 @@ pub fn save(store: &Store, images: &[String], out: &Path) -> Result<(), PushErro
                 add_blob(&mut tar, digest, payload).map_err(failed)?;
             }
         }
-        let mut annotations = BTreeMap::new();
-        if let Some(full) = name.parse::<Reference>().ok().filter(|name| name.digest().is_none()) {
-            annotations.insert(IMAGE_NAME.to_owned(), full.to_string());
-            annotations.insert(REF_NAME.to_owned(), full.tag().unwrap_or_default().to_owned());
-        }
-        manifests.push(Descriptor {
-            media_type: parts.media_type,
-            digest: parts.digest,
-            size: parts.manifest.len() as u64,
-            platform: None,
-            annotations,
-        });
+        manifests.push(index_entry(name, parts));
     }
     let index = ImageIndex { schema_version: 2, media_type: media::INDEX.to_owned(), manifests };
     add(&mut tar, "index.json", json!(index).to_string().as_bytes()).map_err(failed)?;
     let done = tar.into_inner().and_then(|mut buffer| buffer.flush());
     done.map_err(failed).map_err(Into::into)
+}
+
+/// The descriptor of an image in `index.json`, annotated with its name unless that has a digest.
+fn index_entry(name: &str, parts: OciImage) -> Descriptor {
+    let mut annotations = BTreeMap::new();
+    if let Some(full) = name.parse::<Reference>().ok().filter(|name| name.digest().is_none()) {
+        annotations.insert(IMAGE_NAME.to_owned(), full.to_string());
+        annotations.insert(REF_NAME.to_owned(), full.tag().unwrap_or_default().to_owned());
+    }
+    Descriptor {
+        media_type: parts.media_type,
+        digest: parts.digest,
+        size: parts.manifest.len() as u64,
+        platform: None,
+        annotations,
+    }
 }
 
 fn add(tar: &mut Builder<impl Write>, name: &str, content: &[u8]) -> io::Result<()> {

@@ -92,18 +92,8 @@ impl ModuleArtifact {
     /// Packages a module. Deterministic.
     #[must_use]
     pub fn of(module: Bytes) -> Self {
-        let report = ModuleReport::of(&module).unwrap_or_default();
         let digest = Digest::of(&module);
-        let is_component = report.kind == "component";
-        let mut config = json!({
-            "architecture": "wasm",
-            "os": if is_component { "wasip2" } else { "wasip1" },
-            "layerDigests": [digest],
-        });
-        if is_component {
-            config["component"] = json!({ "imports": report.imports, "exports": report.exports });
-        }
-        let config = Bytes::from(config.to_string());
+        let config = wasm_config(&module, digest);
         let describe = |media_type: &str, bytes: &Bytes| Descriptor {
             media_type: media_type.to_owned(),
             digest: Digest::of(bytes),
@@ -125,6 +115,21 @@ impl ModuleArtifact {
             blobs: [(manifest.config.digest, config), (digest, module)],
         }
     }
+}
+
+/// The config blob of a Wasm OCI artifact whose only layer is `module`.
+fn wasm_config(module: &[u8], digest: Digest) -> Bytes {
+    let report = ModuleReport::of(module).unwrap_or_default();
+    let is_component = report.kind == "component";
+    let mut config = json!({
+        "architecture": "wasm",
+        "os": if is_component { "wasip2" } else { "wasip1" },
+        "layerDigests": [digest],
+    });
+    if is_component {
+        config["component"] = json!({ "imports": report.imports, "exports": report.exports });
+    }
+    Bytes::from(config.to_string())
 }
 
 impl Puller {

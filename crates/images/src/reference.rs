@@ -94,32 +94,40 @@ impl FromStr for Reference {
             }
             None => (text, None),
         };
-        // A colon after the last slash begins a tag; one before it belongs to a port.
-        let (name, tag) = match rest.rsplit_once(':') {
-            Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
-            _ => (rest, None),
-        };
+        let (name, tag) = split_tag(rest);
         if tag.is_some_and(|tag| !is_tag(tag)) {
             return Err(invalid("its tag has characters that tags may not have"));
         }
         let (domain, path) = split_domain(name);
-        if !is_domain(&domain) {
-            return Err(invalid("its registry is not a host name"));
-        }
-        if !path.split('/').all(is_path_component) {
-            return Err(invalid(
-                "its path may hold lower-case letters, digits, and single . _ - between them",
-            ));
-        }
-        if domain.len() + 1 + path.len() > NAME_BYTES_MAX {
-            return Err(invalid("it is longer than 255 characters"));
-        }
+        check_name(&domain, &path).map_err(invalid)?;
         let tag = match (tag, &digest) {
             (None, None) => Some(DEFAULT_TAG.to_owned()),
             (tag, _) => tag.map(str::to_owned),
         };
         Ok(Self { domain, path, tag, digest })
     }
+}
+
+/// A colon after the last slash begins a tag; one before it belongs to a port.
+fn split_tag(text: &str) -> (&str, Option<&str>) {
+    match text.rsplit_once(':') {
+        Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
+        _ => (text, None),
+    }
+}
+
+/// Checks the syntax and length of a repository name.
+fn check_name(domain: &str, path: &str) -> Result<(), &'static str> {
+    if !is_domain(domain) {
+        return Err("its registry is not a host name");
+    }
+    if !path.split('/').all(is_path_component) {
+        return Err("its path may hold lower-case letters, digits, and single . _ - between them");
+    }
+    if domain.len() + 1 + path.len() > NAME_BYTES_MAX {
+        return Err("it is longer than 255 characters");
+    }
+    Ok(())
 }
 
 /// The first component is a domain when it looks like one: a dot, a port, or localhost.

@@ -256,19 +256,26 @@ fn load_tls(
         ca_pem.push_str(&read(name)?);
         ca_pem.push('\n');
     }
-    let client = match client {
+    let client = match client.map(certificate_and_key).transpose()? {
+        Some((certificate, key)) => Some((read(certificate)?, read(key)?)),
         None => None,
-        Some(ClientFiles::Both(file)) => Some((read(file)?, read(file)?)),
-        Some(ClientFiles::Pairs(pairs)) => match pairs.as_slice() {
-            [pair] => match pair.all() {
-                [both] => Some((read(both)?, read(both)?)),
-                [certificate, key] => Some((read(certificate)?, read(key)?)),
-                _ => return Err("client: a certificate and its key are two files, or one".to_owned()),
-            },
-            _ => return Err("client: one certificate can be shown".to_owned()),
-        },
     };
     Ok(TlsSettings { ca_pem, client, skip_verify })
+}
+
+/// The file names of a client certificate and its key, which may be the same.
+fn certificate_and_key(client: &ClientFiles) -> Result<(&str, &str), String> {
+    match client {
+        ClientFiles::Both(file) => Ok((file.as_str(), file.as_str())),
+        ClientFiles::Pairs(pairs) => match pairs.as_slice() {
+            [pair] => match pair.all() {
+                [both] => Ok((both.as_str(), both.as_str())),
+                [certificate, key] => Ok((certificate.as_str(), key.as_str())),
+                _ => Err("client: a certificate and its key are two files, or one".to_owned()),
+            },
+            _ => Err("client: one certificate can be shown".to_owned()),
+        },
+    }
 }
 
 /// Whether a registry is on loopback, where traffic cannot be intercepted.

@@ -276,22 +276,7 @@ impl Session {
             Challenge::Basic => return Ok(self.credentials.basic_header()),
             Challenge::Token { realm, service, .. } => (realm, service),
         };
-        let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-        let scope = format!("repository:{}:{}", self.repository, self.actions);
-        let query = format!("service={}&scope={}", encode(&service), encode(&scope));
-        let mut headers = HeaderMap::new();
-        let (method, url, payload) = if self.credentials.identity_token.is_empty() {
-            if let Some(basic) = self.credentials.basic_header() {
-                headers.insert(AUTHORIZATION, basic);
-            }
-            let separator = if realm.contains('?') { '&' } else { '?' };
-            (Method::GET, format!("{realm}{separator}{query}"), Payload::Empty)
-        } else {
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
-            let token = encode(&self.credentials.identity_token);
-            let form = format!("grant_type=refresh_token&client_id=coracle&refresh_token={token}&{query}");
-            (Method::POST, realm.clone(), Payload::Bytes(form.into()))
-        };
+        let (method, url, headers, payload) = self.token_request(&realm, &service);
         let uri: Uri = url.parse().map_err(|_| self.invalid(format!("its token server is {realm:?}")))?;
         if !matches!(uri.scheme_str(), Some("http" | "https")) {
             return Err(self.invalid(format!("its token server is {realm:?}")));
@@ -307,6 +292,26 @@ impl Session {
         let token: TokenResponse =
             serde_json::from_slice(&body).map_err(|_| self.invalid("its token server gives no token"))?;
         token.header().map(Some).ok_or_else(|| self.invalid("its token server gives no token"))
+    }
+
+    /// The request to a token server: an OAuth 2 refresh if there is an identity token, otherwise a GET.
+    fn token_request(&self, realm: &str, service: &str) -> (Method, String, HeaderMap, Payload) {
+        let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+        let scope = format!("repository:{}:{}", self.repository, self.actions);
+        let query = format!("service={}&scope={}", encode(service), encode(&scope));
+        let mut headers = HeaderMap::new();
+        if self.credentials.identity_token.is_empty() {
+            if let Some(basic) = self.credentials.basic_header() {
+                headers.insert(AUTHORIZATION, basic);
+            }
+            let separator = if realm.contains('?') { '&' } else { '?' };
+            (Method::GET, format!("{realm}{separator}{query}"), headers, Payload::Empty)
+        } else {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
+            let token = encode(&self.credentials.identity_token);
+            let form = format!("grant_type=refresh_token&client_id=coracle&refresh_token={token}&{query}");
+            (Method::POST, realm.to_owned(), headers, Payload::Bytes(form.into()))
+        }
     }
 
     /// Returns the response if its status is in `codes`, else converts it to an error.
