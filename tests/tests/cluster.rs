@@ -87,6 +87,13 @@ impl Builder {
         self
     }
 
+    /// Authorizes every authenticated request, as `--authorization-mode=AlwaysAllow` does.
+    #[must_use]
+    pub fn always_allow(mut self) -> Self {
+        self.config.overrides.always_allow = true;
+        self
+    }
+
     /// Keeps the cluster's objects in the etcd at `endpoints` (`http://…`) instead of a store
     /// of its own.
     #[must_use]

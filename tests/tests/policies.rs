@@ -57,3 +57,20 @@ async fn a_component_judges_pods_and_its_failures_follow_the_policy() -> Result<
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_ephemeral_cluster_runs_a_loaded_policy_image() -> Result<()> {
+    let cluster = Cluster::start().agents(0).await?;
+    cluster.load_image(include_bytes!("../../wasm-samples/prebuilt/policy.wasm"), "mine/policy:latest")?;
+    let manifest = include_str!("../../wasm-samples/policy.yaml").replace("coracle.local/samples/", "mine/");
+    let (definition, policy) = manifest.split_once("\n---\n").unwrap_or_default();
+    cluster.apply(definition).await?;
+    eventually("the policy to be taken", || cluster.apply(policy)).await?;
+
+    let pods: Api<Pod> = Api::default_namespaced(cluster.client());
+    pods.create(&PostParams::default(), &pod("coracle.local/samples/hello:latest")?).await?;
+    let refused = pods.create(&PostParams::default(), &pod("nginx")?).await;
+    ensure!(matches!(&refused, Err(kube::Error::Api(status)) if status.code == 403), "{refused:?}");
+    cluster.stop().await;
+    Ok(())
+}

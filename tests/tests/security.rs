@@ -212,3 +212,12 @@ type: kubernetes.io/service-account-token
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flagz_reports_always_allow() -> Result<()> {
+    let cluster = Cluster::start().agents(0).always_allow().await?;
+    let flags = cluster.client().request_text(Request::get("/flagz").body(Vec::new())?).await?;
+    ensure!(flags.contains("authorization-mode=[AlwaysAllow]"), "{flags}");
+    cluster.stop().await;
+    Ok(())
+}

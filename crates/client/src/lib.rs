@@ -60,4 +60,21 @@ mod tests {
         let error = kube::Error::Service(Box::new(kube::Error::Service(Box::new(refused))));
         assert_eq!(super::api_message(&error), "no answer from the API server: connection refused");
     }
+
+    #[test]
+    fn an_error_names_each_cause_once() {
+        #[derive(Debug, thiserror::Error)]
+        #[error("{0}")]
+        struct Context(&'static str, #[source] Box<dyn std::error::Error + Send + Sync>);
+
+        let timed_out = || Box::new(std::io::Error::from(std::io::ErrorKind::TimedOut));
+        let request = Box::new(kube::Error::Service(timed_out()));
+        for (error, expected) in [
+            (Context("hello", request), "hello: no answer from the API server: timed out"),
+            (Context("a.wasm", timed_out()), "a.wasm: timed out"),
+            (Context("a: timed out", timed_out()), "a: timed out"),
+        ] {
+            assert_eq!(super::error_chain(&error), expected);
+        }
+    }
 }

@@ -117,3 +117,12 @@ fn duration(text: &str) -> Result<Duration, String> {
     }
     coracle_api::time::parse_duration(text)
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_invalid_duration_lists_the_units() {
+        let error = super::duration("1d").unwrap_err();
+        assert!(error.ends_with("valid units are ns, us, ms, s, m and h"), "{error}");
+    }
+}

@@ -125,3 +125,15 @@ fn a_store_of_format_1_opens() {
     assert_eq!(store.resolve("r.io/app:v1").unwrap().id, digest);
     assert_eq!(store.module(&digest).unwrap(), EMPTY);
 }
+
+#[test]
+fn a_stored_name_that_is_too_long_once_normalised_is_skipped() {
+    let dir = tempfile::tempdir().unwrap();
+    let digest = Digest::of(EMPTY).to_string();
+    let rows = [format!("docker.io/{}:v1", "a".repeat(238)), "docker.io/app:v1".to_owned()]
+        .map(|name| serde_json::json!({"reference": name, "digest": digest, "size": 8}));
+    let index = serde_json::json!({"format": 2, "images": rows});
+    fs::write(dir.path().join("index.json"), index.to_string()).unwrap();
+    let store = Store::open(Some(dir.path())).unwrap();
+    assert!(store.resolve("app:v1").is_some());
+}

@@ -131,3 +131,23 @@ fn hostile_layers_are_errors_and_write_nothing_elsewhere() {
     assert!(root.join("absolute/x").canonicalize().unwrap().starts_with(root.canonicalize().unwrap()));
     assert_eq!(fs::read(root.join("outside/y")).unwrap(), b"y");
 }
+
+#[test]
+fn chained_symlinks_resolve_as_in_a_container() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().join("root");
+    fs::write(dir.path().join("secret"), "host").unwrap();
+    let layer = Tar::new()
+        .file("secret", b"image")
+        .file("usr/lib/x", b"")
+        .file("usr/data", b"data")
+        .add(EntryType::Symlink, "a/top", "..", b"")
+        .add(EntryType::Symlink, "escape", "a/top/../secret", b"")
+        .add(EntryType::Symlink, "lib", "usr/lib", b"")
+        .add(EntryType::Symlink, "a/relative", "../lib/../data", b"")
+        .add(EntryType::Symlink, "a/absolute", "/lib/../data", b"")
+        .add(EntryType::Symlink, "loop", "loop/../loop", b"");
+    unpack(&[layer.done()], &root).unwrap();
+    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
+    assert_eq!(["escape", "a/relative", "a/absolute"].map(read), ["image", "data", "data"]);
+}

@@ -325,4 +325,16 @@ mod tests {
             assert!(finding.advice.contains(advice), "{finding:?}");
         }
     }
+
+    #[test]
+    fn a_finding_names_each_cause_once() {
+        let error = || anyhow::anyhow!("timed out").context("a: timed out");
+        assert_eq!(unreadable_certificates(&error()).text, "a: timed out");
+        assert_eq!(check_nodes("s", Err(error()))[0].text, "s: a: timed out");
+    }
+
+    #[test]
+    fn no_certificates_are_not_reported_as_valid() {
+        assert_eq!(check_certificates(&[], Timestamp::UNIX_EPOCH)[0].text, "none on disk");
+    }
 }

@@ -216,4 +216,29 @@ mod tests {
             assert_eq!(identity.accepts(&name(image), signed), accepted, "{identity:?} {image} {signed}");
         }
     }
+
+    #[test]
+    fn a_short_docker_hub_scope_only_adds_requirements() {
+        let text = br#"{"default":[{"type":"reject"}],"transports":{"docker":{
+            "docker.io/library":[{"type":"insecureAcceptAnything"}],
+            "docker.io/a":[{"type":"reject"}],
+            "docker.io/a:v1":[{"type":"insecureAcceptAnything"}],
+            "docker.io/b:v1":[{"type":"insecureAcceptAnything"}],
+            "docker.io/library/b":[{"type":"reject"}]}}}"#;
+        let policy = Policy::parse(text).unwrap();
+        for (name, is_rejected) in [
+            ("docker.io/a", true),
+            ("docker.io/a:v1", false),
+            ("docker.io/library/a/other", false),
+            ("b:v1", true),
+            ("c", false),
+        ] {
+            let requirements = policy.requirements(&name.parse().unwrap());
+            assert_eq!(
+                requirements.iter().any(|it| matches!(it, Requirement::Reject)),
+                is_rejected,
+                "{name}"
+            );
+        }
+    }
 }
