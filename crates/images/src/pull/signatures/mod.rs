@@ -19,6 +19,7 @@
 //! The most specific scope applies: `host/path:tag`, `host/path`, each parent path, `*.example`, `""`, then
 //! `default`. All its requirements must hold. Supported types are `insecureAcceptAnything`, `reject` and
 //! `sigstoreSigned` with keys; others (GPG, Fulcio, Rekor) are a parse error. The file is read on every pull.
+//! For `docker.io/library/x`, the requirements of the short scope `docker.io/x` must hold as well.
 
 mod key;
 mod policy;

@@ -76,12 +76,29 @@ impl Policy {
         Ok(policy)
     }
 
-    /// Returns the requirements of the most specific matching scope.
-    pub(super) fn requirements(&self, name: &Reference) -> &[Requirement] {
-        let Some(scopes) = self.transports.get(DOCKER_TRANSPORT) else { return &self.default };
-        let found = scopes_of(name).into_iter().find_map(|scope| scopes.get(&scope));
-        found.unwrap_or(&self.default)
+    /// Returns the requirements of the most specific matching scope, and of the most specific short scope.
+    ///
+    /// A short scope never replaces the other: `docker.io/x` is also the namespace of the user `x`, and
+    /// trusting that user must not admit `docker.io/library/x`.
+    pub(super) fn requirements(&self, name: &Reference) -> Vec<&Requirement> {
+        let full = self.first_match(&scopes_of(name)).unwrap_or(self.default.as_slice());
+        let short = self.first_match(&short_scopes_of(name)).unwrap_or_default();
+        full.iter().chain(short).collect()
     }
+
+    fn first_match(&self, scopes: &[String]) -> Option<&[Requirement]> {
+        let configured = self.transports.get(DOCKER_TRANSPORT)?;
+        scopes.iter().find_map(|scope| configured.get(scope)).map(Vec::as_slice)
+    }
+}
+
+/// For `docker.io/library/x:tag`, the scopes `docker.io/x:tag` and `docker.io/x`. Other images have none.
+fn short_scopes_of(name: &Reference) -> Vec<String> {
+    scopes_of(name)
+        .iter()
+        .map_while(|scope| scope.strip_prefix("docker.io/library/").filter(|rest| !rest.contains('/')))
+        .map(|rest| format!("docker.io/{rest}"))
+        .collect()
 }
 
 /// Every scope that an image is in, the most precise first.
