@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{self, DiskError};
+use crate::reference::NAME_TOO_LONG;
 use crate::{Digest, Reference};
 
 /// Number of the format that this version writes.
@@ -129,16 +130,23 @@ pub(crate) fn read(path: &Path) -> Result<Images, OpenError> {
     let mut file: IndexFile = serde_json::from_slice(&bytes).map_err(|_| corrupt())?;
     // Older versions stored `docker.io/x` apart from `docker.io/library/x`. The full name goes last and wins.
     file.images.sort_by_key(|row| row.reference.starts_with("docker.io/library/"));
-    file.images
-        .into_iter()
-        .map(|row| {
-            let reference = row.reference.parse().map_err(|_| corrupt())?;
-            let digest = row.digest.parse().map_err(|_| corrupt())?;
-            // Entries from before records existed were all loaded locally.
-            let is_local = row.is_local || !row.has_record;
-            Ok((reference, Entry { digest, size: row.size, has_record: row.has_record, is_local }))
-        })
-        .collect()
+    let mut images = Images::new();
+    for row in file.images {
+        let reference = match row.reference.parse::<Reference>() {
+            Ok(reference) => reference,
+            // Adding `library/` can push a name that an older version stored over the limit.
+            Err(error) if error.problem == NAME_TOO_LONG => {
+                tracing::warn!(%error, "a stored image is ignored; load it under a shorter name");
+                continue;
+            }
+            Err(_) => return Err(corrupt()),
+        };
+        let digest = row.digest.parse().map_err(|_| corrupt())?;
+        // Entries from before records existed were all loaded locally.
+        let is_local = row.is_local || !row.has_record;
+        images.insert(reference, Entry { digest, size: row.size, has_record: row.has_record, is_local });
+    }
+    Ok(images)
 }
 
 pub(crate) fn write(path: &Path, images: &Images) -> Result<(), DiskError> {

@@ -8,6 +8,8 @@ use crate::Digest;
 
 /// Longest name (domain and path), in bytes; longer ones are refused, as by registries.
 const NAME_BYTES_MAX: usize = 255;
+/// The [`InvalidReference::problem`] of a name that exceeds the limit.
+pub(crate) const NAME_TOO_LONG: &str = "it is longer than 255 characters";
 /// Longest tag, in bytes.
 const TAG_BYTES_MAX: usize = 128;
 /// The registry of a name without a domain.
@@ -125,7 +127,7 @@ fn check_name(domain: &str, path: &str) -> Result<(), &'static str> {
         return Err("its path may hold lower-case letters, digits, and single . _ - between them");
     }
     if domain.len() + 1 + path.len() > NAME_BYTES_MAX {
-        return Err("it is longer than 255 characters");
+        return Err(NAME_TOO_LONG);
     }
     Ok(())
 }
