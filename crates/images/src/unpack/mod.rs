@@ -241,7 +241,7 @@ impl Unpacker {
                 }),
                 TreeEntry::File(index) => link_or_copy(&self.content_path(*index), &target),
                 TreeEntry::Link(to) => {
-                    symlink(OsStr::from_bytes(&tree::confine_symlink_target(path, to)), &target)
+                    symlink(OsStr::from_bytes(&self.tree.symlink_target_on_disk(path, to)), &target)
                 }
             };
             written.map_err(DiskError::new("write", &target))?;

@@ -1,7 +1,7 @@
 //! An image's file tree in memory, while its layers are merged.
 //!
 //! No path escapes the image: `..` in a name is rejected, intermediate symlinks are resolved within the tree,
-//! and symlink targets are rewritten to be relative and lexically within the root. Writing the tree to disk
+//! and symlink targets are rewritten to be relative and to resolve within the root. Writing the tree to disk
 //! traverses only real directories.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -122,6 +122,24 @@ impl Tree {
         self.entries.get(&path).map(|entry| &entry.node)
     }
 
+    /// Returns the target to write to disk for the symlink at `path`. It stays within the root, and leads where
+    /// `target` does in a container.
+    pub(super) fn symlink_target_on_disk(&self, path: &[u8], target: &[u8]) -> Vec<u8> {
+        let lexical = confine_symlink_target(path, target);
+        if lexical == target {
+            return lexical;
+        }
+        let parent = &path[..path.iter().rposition(|b| *b == b'/').unwrap_or(0)];
+        let follow = |name: &[u8]| split(name).and_then(|parts| self.walk(parts));
+        match (follow(path), follow(&joined(parent, &lexical))) {
+            // Removing `name/..` changes the destination if `name` is a symlink.
+            (Ok(intended), reached) if reached.as_ref() != Ok(&intended) => {
+                confine_symlink_target(path, &[b"/".as_slice(), intended.as_slice()].concat())
+            }
+            _ => lexical,
+        }
+    }
+
     /// Resolves `name`, following symlinks in all but the last component.
     fn resolve(&self, name: &[u8]) -> Result<Vec<u8>, PathError> {
         let mut parts = split(name)?;
@@ -207,19 +225,22 @@ impl Tree {
 
 /// Rewrites a symlink target to be relative and lexically within the root, so that it works wherever the
 /// image is unpacked. A target that already qualifies is unchanged.
-pub(super) fn confine_symlink_target(path: &[u8], target: &[u8]) -> Vec<u8> {
+///
+/// The result has `..` only at its start, where it climbs real directories. After a name, which may be
+/// another symlink, `..` could leave the root.
+fn confine_symlink_target(path: &[u8], target: &[u8]) -> Vec<u8> {
     let depth = path.iter().filter(|b| **b == b'/').count();
-    let mut escapes = target.starts_with(b"/");
-    let (mut up, mut parts): (usize, Vec<&[u8]>) = (if escapes { depth } else { 0 }, Vec::new());
+    let mut must_rewrite = target.starts_with(b"/");
+    let (mut up, mut parts): (usize, Vec<&[u8]>) = (if must_rewrite { depth } else { 0 }, Vec::new());
     for part in target.split(|b| *b == b'/').filter(|part| !part.is_empty() && *part != b".") {
         match part {
-            b".." if parts.pop().is_some() => {}
+            b".." if parts.pop().is_some() => must_rewrite = true,
             b".." if up < depth => up += 1,
-            b".." => escapes = true,
+            b".." => must_rewrite = true,
             part => parts.push(part),
         }
     }
-    if !escapes && !target.is_empty() {
+    if !must_rewrite && !target.is_empty() {
         return target.to_vec();
     }
     let all: Vec<&[u8]> = std::iter::repeat_n(&b".."[..], up).chain(parts).collect();
