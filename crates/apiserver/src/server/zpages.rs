@@ -72,9 +72,13 @@ impl Page {
 
     /// Builds `/flagz`, with settings under their kube-apiserver flag names.
     pub(crate) fn flags(config: &Config) -> Self {
-        let webhook = if config.authorization_webhook.is_some() { ",Webhook" } else { "" };
+        let modes = match (config.always_allow, &config.authorization_webhook) {
+            (true, _) => "[AlwaysAllow]",
+            (false, Some(_)) => "[Node,RBAC,Webhook]",
+            (false, None) => "[Node,RBAC]",
+        };
         let flags = BTreeMap::from([
-            ("authorization-mode", format!("[Node,RBAC{webhook}]")),
+            ("authorization-mode", modes.to_owned()),
             ("bind-address", config.listen.ip().to_string()),
             ("max-requests-inflight", config.limits.requests_in_flight.to_string()),
             ("secure-port", config.listen.port().to_string()),
