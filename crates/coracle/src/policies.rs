@@ -1,11 +1,12 @@
 //! Admission policies implemented as WebAssembly components, run by the pod runtime outside any pod.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
 use coracle_apiserver::config::PolicyRuntime;
+use coracle_images::Store;
 use coracle_runtime::{Functions, Limits};
 use futures::future::BoxFuture;
 use tokio::sync::OnceCell;
@@ -14,20 +15,32 @@ use crate::images::open_images;
 
 /// Runs policies from a master's image store. Initialised on the first call.
 pub(crate) struct Policies {
-    images: Option<std::path::PathBuf>,
+    images: PolicyImages,
     functions: OnceCell<Functions>,
 }
 
+/// The image store that holds the policies.
+pub(crate) enum PolicyImages {
+    /// The store in this directory, opened on the first call.
+    Directory(PathBuf),
+    /// The store that the masters and nodes of an ephemeral cluster share.
+    Shared(Store),
+}
+
 impl Policies {
-    /// Uses the image store in `images`; with `None`, only the samples are available.
-    pub(crate) fn new(images: Option<&Path>) -> Self {
-        Self { images: images.map(Path::to_owned), functions: OnceCell::new() }
+    pub(crate) fn new(images: PolicyImages) -> Self {
+        Self { images, functions: OnceCell::new() }
     }
 
     async fn functions(&self) -> Result<&Functions> {
-        self.functions
-            .get_or_try_init(|| async { Ok(Functions::new(open_images(self.images.as_deref())?)?) })
-            .await
+        self.functions.get_or_try_init(|| async { Ok(Functions::new(self.image_store()?)?) }).await
+    }
+
+    fn image_store(&self) -> Result<Store> {
+        match &self.images {
+            PolicyImages::Directory(dir) => open_images(Some(dir.as_path())),
+            PolicyImages::Shared(store) => Ok(store.clone()),
+        }
     }
 }
 

@@ -34,7 +34,7 @@ use crate::expired_certs::NodeCertRenewer;
 use crate::heartbeats::Heartbeats;
 use crate::masters::{Membership, MembershipApi, Peering, claim_fabric_ip};
 use crate::overrides::Overrides;
-use crate::policies::Policies;
+use crate::policies::{Policies, PolicyImages};
 use crate::progress::Progress;
 use crate::renewals::Renewals;
 use crate::snapshot::Snapshot;
@@ -95,6 +95,14 @@ impl ServerConfig {
     /// The snapshot to restore. `None` for a joining master, which replicates the state from its peers.
     fn origin(&self) -> Option<&Snapshot> {
         self.test_tools.as_ref()?.origin.as_deref().filter(|_| !matches!(self.peering, Peering::Join(..)))
+    }
+
+    /// Where this master finds the images of admission policies.
+    fn policy_images(&self) -> PolicyImages {
+        match &self.test_tools {
+            Some(tools) => PolicyImages::Shared(tools.files.images.clone()),
+            None => PolicyImages::Directory(self.dir.join("images")),
+        }
     }
 
     /// The address advertised to nodes and other masters.
@@ -600,9 +608,7 @@ fn api_config(
         mount_listen: config.registry.registry_port.map(|port| SocketAddr::new(config.listen.ip(), port)),
         frontend: None,
         other_metrics: None,
-        policies: Some(Arc::new(Policies::new(
-            (!config.ephemeral).then(|| config.dir.join("images")).as_deref(),
-        ))),
+        policies: Some(Arc::new(Policies::new(config.policy_images()))),
         authentication: Authentication::default(),
         authorization_webhook: None,
         encryption: Encryption::default(),
