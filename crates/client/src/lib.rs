@@ -29,14 +29,26 @@ pub use api_servers::ApiServers;
 pub use connect::{in_process, read_kubeconfig, remote, remote_impersonating, remote_with_tls};
 pub use informer::{Change, Informer, Informers, Object, ObjectKey, Subscription};
 
-/// An error and its sources as one line.
+/// Formats an error and its causes on one line, omitting the API client's wrapper errors.
 #[must_use]
-pub fn error_chain(error: &dyn Error) -> String {
-    with_sources(error).map(ToString::to_string).collect::<Vec<_>>().join(": ")
+pub fn error_chain(error: &(dyn Error + 'static)) -> String {
+    let mut causes: Vec<String> = Vec::new();
+    for cause in with_sources(error) {
+        if let Some(request @ (kube::Error::Api(_) | kube::Error::Service(_))) = cause.downcast_ref() {
+            causes.push(api_message(request));
+            break;
+        }
+        // Some libraries' errors print their source themselves.
+        let message = cause.to_string();
+        if !causes.last().is_some_and(|outer| outer.ends_with(&message)) {
+            causes.push(message);
+        }
+    }
+    causes.join(": ")
 }
 
-fn with_sources(error: &dyn Error) -> impl Iterator<Item = &dyn Error> {
-    std::iter::successors(Some(error), |&error| error.source().map(|source| source as &dyn Error))
+fn with_sources<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
 }
 
 /// The API server's status message, or a description of the transport error.

@@ -27,7 +27,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // If stderr is closed, there is nowhere to report the error.
-            let _ = writeln!(std::io::stderr(), "error: {}", commands::error_message(&error));
+            let _ = writeln!(std::io::stderr(), "error: {}", coracle_client::error_chain(&*error));
             ExitCode::FAILURE
         }
     }

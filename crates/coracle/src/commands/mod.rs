@@ -108,24 +108,6 @@ pub fn run(command: Command) -> Result<()> {
     }
 }
 
-/// Formats an error and its causes on one line, omitting the API client's wrapper errors.
-#[must_use]
-pub fn error_message(error: &anyhow::Error) -> String {
-    let mut causes: Vec<String> = Vec::new();
-    for cause in error.chain() {
-        if let Some(request @ (kube::Error::Api(_) | kube::Error::Service(_))) = cause.downcast_ref() {
-            causes.push(coracle_client::api_message(request));
-            break;
-        }
-        // Some libraries' errors print their source themselves.
-        let message = cause.to_string();
-        if !causes.last().is_some_and(|outer| outer.ends_with(&message)) {
-            causes.push(message);
-        }
-    }
-    causes.join(": ")
-}
-
 /// Like [`block_on`], for commands that `coracle upgrade` can replace. May exec another binary before or
 /// after `task`.
 fn run_upgradable<F: Future<Output = Result<()>>>(
@@ -175,20 +157,4 @@ async fn shutdown_signal() -> Result<()> {
         _ = interrupt.recv() => {}
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io;
-
-    use super::*;
-
-    #[test]
-    fn an_error_names_each_cause_once() {
-        let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
-        let request = anyhow::Error::new(kube::Error::Service(Box::new(timed_out()))).context("hello");
-        assert_eq!(error_message(&request), "hello: no answer from the API server: timed out");
-        assert_eq!(error_message(&anyhow::Error::new(timed_out()).context("a.wasm")), "a.wasm: timed out");
-        assert_eq!(error_message(&anyhow::Error::new(timed_out()).context("a: timed out")), "a: timed out");
-    }
 }

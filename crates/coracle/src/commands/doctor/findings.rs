@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use coracle_api::meta::{self, text};
+use coracle_client::error_chain;
 use hyper_util::client::proxy::matcher::Matcher;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -224,7 +225,7 @@ pub(super) fn unreadable_certificates(error: &anyhow::Error) -> Finding {
     finding(
         Level::Problem,
         "certificates",
-        format!("{error:#}"),
+        error_chain(&**error),
         "Run as the directory's owner, or restore the file.",
     )
 }
@@ -235,7 +236,8 @@ pub(super) fn check_nodes(server: &str, nodes: anyhow::Result<Value>) -> Vec<Fin
         Ok(list) => list["items"].as_array().cloned().unwrap_or_default(),
         Err(error) => {
             let advice = "Start it with `coracle up`, or point KUBECONFIG at one that runs.";
-            return vec![finding(Level::Problem, "cluster", format!("{server}: {error:#}"), advice)];
+            let text = format!("{server}: {}", error_chain(&*error));
+            return vec![finding(Level::Problem, "cluster", text, advice)];
         }
     };
     let problems = nodes.iter().flat_map(|node| {

@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 use coracle_api::meta::text;
 use hyper_util::client::proxy::matcher::Matcher;
 use jiff::Timestamp;
@@ -116,8 +116,7 @@ fn limits() -> Limits {
 async fn list_nodes(kubeconfig: &Path, server_time: &mut Option<Timestamp>) -> Result<Value> {
     let client = coracle_client::remote(kubeconfig, &crate::server::user_agent("doctor")).await?;
     let request = http::Request::get("/api/v1/nodes").body(kube::client::Body::empty())?;
-    let response =
-        client.send(request).await.map_err(|error| anyhow!(coracle_client::api_message(&error)))?;
+    let response = client.send(request).await?;
     let date = response.headers().get(http::header::DATE).and_then(|date| date.to_str().ok());
     *server_time = date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
     let status = response.status();

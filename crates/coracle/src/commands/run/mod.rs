@@ -70,7 +70,7 @@ impl Deployer<'_> {
         loop {
             let deploy = async {
                 if let Err(error) = self.deploy(Some(file)).await {
-                    eprintln!("error: {error:#}");
+                    eprintln!("error: {}", coracle_client::error_chain(&*error));
                 }
                 std::future::pending::<()>().await;
             };
