@@ -215,10 +215,12 @@ pub(super) fn check_certificates(certificates: &[Certificate], now: Timestamp) -
         };
         Some(finding(level, "certificates", text, advice))
     };
-    or_ok(
-        certificates.iter().filter_map(check),
-        ok("certificates", format!("{} are valid", certificates.len())),
-    )
+    let summary = match certificates.len() {
+        0 => "none on disk".to_owned(),
+        1 => "1 is valid".to_owned(),
+        count => format!("{count} are valid"),
+    };
+    or_ok(certificates.iter().filter_map(check), ok("certificates", summary))
 }
 
 pub(super) fn unreadable_certificates(error: &anyhow::Error) -> Finding {
