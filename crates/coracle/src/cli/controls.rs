@@ -116,6 +116,7 @@ fn duration(text: &str) -> Result<Duration, String> {
         return Err("it must not be negative".to_owned());
     }
     coracle_api::time::parse_duration(text)
+        .map_err(|error| format!("{error}; valid units are ns, us, ms, s, m and h"))
 }
 
 #[cfg(test)]
