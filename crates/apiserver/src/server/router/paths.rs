@@ -110,11 +110,11 @@ impl HandlerChain {
     fn openid_configuration(&self) -> Value {
         let issuer = self.config.token_signer.issuer();
         json!({
-                            "issuer": issuer,
-                            "jwks_uri": format!("{}{JWKS_PATH}", issuer.trim_end_matches('/')),
-                            "response_types_supported": ["id_token"],
-                            "subject_types_supported": ["public"],
-                            "id_token_signing_alg_values_supported": self.config.token_verifier.algorithms(),
+            "issuer": issuer,
+            "jwks_uri": format!("{}{JWKS_PATH}", issuer.trim_end_matches('/')),
+            "response_types_supported": ["id_token"],
+            "subject_types_supported": ["public"],
+            "id_token_signing_alg_values_supported": self.config.token_verifier.algorithms(),
         })
     }
 
