@@ -7,8 +7,8 @@
 
 use wasmtime::component::{HasData, Linker, Resource, ResourceTable};
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode;
-use wasmtime_wasi::runtime::spawn_blocking;
 
+use crate::blocking::spawn_blocking;
 use crate::files::{Bucket, ContainerFs};
 
 mod generated {

@@ -39,6 +39,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod account;
+mod blocking;
 mod compiler;
 mod cost;
 mod cpu;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use wasmtime::component::{HasData, Linker};
 use wasmtime_wasi::p2::bindings::filesystem::types::ErrorCode as FileError;
-use wasmtime_wasi::runtime::spawn_blocking;
 
+use crate::blocking::spawn_blocking;
 use crate::files::{BaseDirectory, ContainerFs, Credentials, FileResult, Permissions};
 
 mod generated {

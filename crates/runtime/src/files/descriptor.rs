@@ -14,7 +14,6 @@ use wasmtime_wasi::p2::bindings::filesystem::types::{
     MetadataHashValue, NewTimestamp, OpenFlags, PathFlags,
 };
 use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, FsError, FsResult, IoError};
-use wasmtime_wasi::runtime::spawn_blocking;
 
 use super::Files;
 use super::device::StandardStream;
@@ -22,6 +21,7 @@ use super::node::{FileId, NewTimes, OpenFile, Result};
 use super::operations::{self, DirStream, FileDescription};
 use super::path::BaseDirectory;
 use super::stream::{self, Reader, Writer};
+use crate::blocking::spawn_blocking;
 use crate::handles::{retag, retag_owned};
 
 /// The resource table entry behind a guest's descriptor.

@@ -15,9 +15,9 @@ use rustix::fs::{Mode, OFlags};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorStat, DescriptorType, ErrorCode};
-use wasmtime_wasi::runtime::spawn_blocking;
 
 use super::node::{FileId, Result, stat};
+use crate::blocking::spawn_blocking;
 
 /// A device that may be opened. It need not be plugged in.
 #[derive(Debug)]

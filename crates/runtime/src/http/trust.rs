@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use rustls::ClientConfig;
 use tokio::sync::{Mutex, OnceCell};
-use wasmtime_wasi::runtime::spawn_blocking;
 
+use crate::blocking::spawn_blocking;
 use crate::files::ContainerFs;
 
 /// The usual path of an image's CA bundle.

@@ -5,12 +5,12 @@ use std::io;
 use bytes::Bytes;
 use tokio::io::Interest;
 use wasmtime_wasi::p2::{InputStream, OutputStream, StreamError};
-use wasmtime_wasi::runtime::spawn_blocking;
 
 use super::abi::{Errno, Fdstat, Filetype, Version, fdflags, filestat, rights};
 use super::descriptors::{Descriptor, File};
 use super::paths::new_times;
 use super::{Call, Failure, Result};
+use crate::blocking::spawn_blocking;
 use crate::files::{self, FileDescription, OpenDevice, guest_file_id};
 
 /// Maximum bytes per read or write, which bounds buffering. Guests continue after a short count.

@@ -6,9 +6,9 @@ use std::time::SystemTime;
 use wasmtime::component::{HasData, Linker, Resource, ResourceTable};
 use wasmtime_wasi::p2::bindings::filesystem::types::{DescriptorFlags, OpenFlags};
 use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, DynPollable, subscribe};
-use wasmtime_wasi::runtime::spawn_blocking;
 
 use super::{Child, Environment, SpawnError, Spawner};
+use crate::blocking::spawn_blocking;
 use crate::files::{ContainerFs, FileDescription, OpenFile};
 use crate::process::{MAIN_PID, Process};
 use crate::stdio::{PipeReader, PipeWriter, Sink, Stdin, Stdio, pipe_pair};

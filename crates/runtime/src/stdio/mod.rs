@@ -18,13 +18,13 @@ use wasmtime_wasi::cli::{IsTerminal, StdinStream, StdoutStream};
 use wasmtime_wasi::p2::{
     DynInputStream, DynOutputStream, InputStream, OutputStream, Pollable, StreamError, StreamResult,
 };
-use wasmtime_wasi::runtime::spawn_blocking;
 use wasmtime_wasi::{WasiCtxBuilder, async_trait};
 
 pub(crate) use console::{Attachment, Console};
 pub(crate) use pipe::{Closed, PIPE_BYTES, Pipe, PipeReader, PipeWriter, pipe_pair};
 pub(crate) use terminal::{Terminal, process_output};
 
+use crate::blocking::spawn_blocking;
 use crate::files::OpenFile;
 use crate::log::Source;
 
