@@ -60,6 +60,7 @@ mod stream;
 mod traffic;
 mod tunnel;
 
+pub use coracle_uplink::BoxIo;
 pub use datagram::{DATAGRAM_BYTES_MAX, Datagram};
 pub use egress::{Egress, forbidden_reason};
 pub use error::Error;

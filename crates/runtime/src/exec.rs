@@ -122,7 +122,7 @@ impl Workload {
         stdio: Stdio,
         signals: Signals,
         parent: u32,
-        streams: impl Send + 'static,
+        streams: Box<dyn Send>,
     ) -> Result<(u32, JoinHandle<Exit>), ExecError> {
         let Command { program, args } = command;
         let account = Arc::clone(&self.process().account);
@@ -178,7 +178,8 @@ impl Workload {
         let environment = Environment { variables: spec.env.clone(), working_dir: spec.working_dir.clone() };
         let signals = Signals::default();
         let streams = StreamsGuard { stdin: stdin.clone(), outputs: [stdout.clone(), stderr.clone()] };
-        let (_, task) = self.spawn_process(command, environment, stdio, signals.clone(), 0, streams)?;
+        let (_, task) =
+            self.spawn_process(command, environment, stdio, signals.clone(), 0, Box::new(streams))?;
         Ok(ExecProcess { stdin, stdout, stderr, signals, guest: AbortOnDropHandle::new(task) })
     }
 
@@ -240,7 +241,7 @@ impl Container for Workload {
         parent: u32,
     ) -> Result<(u32, JoinHandle<Exit>), SpawnError> {
         let command = self.resolve_command(args).await?;
-        Ok(self.spawn_process(command, environment, stdio, signals, parent, ())?)
+        Ok(self.spawn_process(command, environment, stdio, signals, parent, Box::new(()))?)
     }
 }
 

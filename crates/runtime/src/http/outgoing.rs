@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_network::{Error as NetworkError, PodNet, Stream};
+use coracle_network::{BoxIo, Error as NetworkError, PodNet, Stream};
 use http::uri::{Authority, Scheme};
 use http::{Request, Response, Uri};
 use http_body_util::BodyExt;
@@ -13,7 +13,6 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use wasmtime_wasi::runtime::{AbortOnDropJoinHandle, spawn};
@@ -76,10 +75,11 @@ async fn exchange(
     let authority = authority.ok_or(Error::HttpRequestUriInvalid)?;
     let connecting = async {
         let stream = connect(net, &authority, is_secure).await?;
-        match is_secure {
-            true => http_handshake(tls_handshake(trust, &authority, stream).await?).await,
-            false => http_handshake(stream).await,
-        }
+        let stream: BoxIo = match is_secure {
+            true => Box::new(tls_handshake(trust, &authority, stream).await?),
+            false => Box::new(stream),
+        };
+        http_handshake(stream).await
     };
     let connect_timeout = options.and_then(|options| options.connect_timeout).unwrap_or(CONNECT_TIMEOUT);
     let connected = tokio::time::timeout(connect_timeout, connecting).await;
@@ -96,10 +96,7 @@ async fn exchange(
     Ok((response, connection))
 }
 
-async fn http_handshake<T>(stream: T) -> Result<(SendRequest<Body>, Connection), Error>
-where
-    T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+async fn http_handshake(stream: BoxIo) -> Result<(SendRequest<Body>, Connection), Error> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     Ok((sender, spawn(connection)))
 }

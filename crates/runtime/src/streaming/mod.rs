@@ -18,14 +18,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use coracle_network::PodNet;
+use coracle_network::{BoxIo, PodNet};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -158,7 +157,7 @@ impl StreamingServer {
         }
         let Some((upgrade, (session, protocol))) = upgraded.into_inner() else { return };
         match upgrade.await {
-            Ok(stream) => serve(TokioIo::new(stream), session, &protocol).await,
+            Ok(stream) => serve(Box::new(TokioIo::new(stream)), session, &protocol).await,
             Err(error) => tracing::debug!(%error, "streams were not taken up"),
         }
     }
@@ -195,10 +194,7 @@ impl StreamingServer {
     }
 }
 
-async fn serve<T>(io: T, session: Session, protocol: &NegotiatedProtocol)
-where
-    T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+async fn serve(io: BoxIo, session: Session, protocol: &NegotiatedProtocol) {
     let (target, requested) = match session {
         Session::Exec { workload, command, requested } => {
             (workload.upgrade().map(|workload| Target::Exec { workload, command }), requested)

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::{Bytes, BytesMut};
-use coracle_network::PodNet;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use coracle_network::{BoxIo, PodNet};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 
 use super::channel::{Output, queue};
@@ -20,24 +20,19 @@ const UNPAIRED_MAX: usize = 256;
 const PORTS_MAX: usize = 100;
 
 /// Serves one port forwarding session.
-pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-    io: T,
-    framing: Framing,
-    net: PodNet,
-    ports: &[u16],
-) {
+pub(super) async fn serve(io: BoxIo, framing: Framing, net: PodNet, ports: &[u16]) {
     match framing {
         Framing::Spdy => over_spdy(io, net).await,
         Framing::Tunnel => {
             let (inner, driver) = websocket::tunnel(io);
-            drive_session(over_spdy(inner, net), driver).await;
+            drive_session(over_spdy(Box::new(inner), net), driver).await;
         }
         Framing::WebSocket { base64 } => over_websocket(io, base64, net, ports).await,
     }
 }
 
 /// Each forwarded connection uses a pair of streams: data and error.
-async fn over_spdy<T: AsyncRead + AsyncWrite + Send + 'static>(io: T, net: PodNet) {
+async fn over_spdy(io: BoxIo, net: PodNet) {
     let (mut streams, driver) = spdy::serve(io);
     let session = async move {
         let mut unpaired: HashMap<String, spdy::Stream> = HashMap::new();
@@ -67,12 +62,7 @@ async fn over_spdy<T: AsyncRead + AsyncWrite + Send + 'static>(io: T, net: PodNe
 }
 
 /// Opens one connection per port up front. Each channel starts with its port number.
-async fn over_websocket<T: AsyncRead + AsyncWrite + Unpin + Send>(
-    io: T,
-    base64: bool,
-    net: PodNet,
-    ports: &[u16],
-) {
+async fn over_websocket(io: BoxIo, base64: bool, net: PodNet, ports: &[u16]) {
     let (chunks, queued) = queue();
     let channels = ports.iter().take(PORTS_MAX).zip((0_u8..).step_by(2)).map(|(port, channel)| {
         let output = |channel: u8| Output::new(u32::from(channel), chunks.clone());

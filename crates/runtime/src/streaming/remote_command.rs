@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coracle_network::BoxIo;
 use serde_json::{Value, json};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
 
 use super::channel::{Output, queue};
@@ -75,8 +75,8 @@ struct Client {
 }
 
 /// Serves one session until the client disconnects or the process exits.
-pub(super) async fn serve<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-    io: T,
+pub(super) async fn serve(
+    io: BoxIo,
     protocol: &NegotiatedProtocol,
     requested: RequestedStreams,
     target: Target,
