@@ -15,7 +15,9 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_stream::Stream;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::codegen::BoxFuture;
+use tonic::service::Routes;
+use tonic::transport::{Channel, Endpoint, Server, Uri};
 
 /// Largest message either side accepts, in bytes. The gRPC default of 4 MiB is too
 /// small for the list of containers of a node with thousands of pods, and this is what
@@ -127,6 +129,19 @@ impl Incoming {
     /// Where it listens.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Serves `routes` until `shutdown` has resolved and all clients have disconnected.
+    ///
+    /// # Errors
+    /// When the gRPC server fails.
+    pub fn serve(
+        self,
+        routes: Routes,
+        shutdown: Pin<Box<dyn Future<Output = ()> + Send>>,
+    ) -> BoxFuture<(), tonic::transport::Error> {
+        // Not generic, so that the server is compiled here, where it shares HTTP/2 with the client.
+        Box::pin(Server::builder().add_routes(routes).serve_with_incoming_shutdown(self, shutdown))
     }
 }
 

@@ -12,7 +12,6 @@ use coracle_network::{Fabric, node_network_server};
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
-use tonic::transport::Server;
 
 use crate::host::{Host, HostError};
 use crate::node::Node;
@@ -115,11 +114,11 @@ impl Service {
         let _stop_guard = stop.clone().drop_guard();
         let incoming = coracle_cri::bind(&self.socket).await?;
         let stop_streams = stop.clone();
-        let serving =
-            Server::builder().add_routes(self.routes).serve_with_incoming_shutdown(incoming, async move {
-                shutdown.cancelled().await;
-                stop_streams.cancel();
-            });
+        let stopping = async move {
+            shutdown.cancelled().await;
+            stop_streams.cancel();
+        };
+        let serving = incoming.serve(self.routes, Box::pin(stopping));
         // Do not wait indefinitely for clients to disconnect.
         let drain_deadline = async {
             stop.cancelled().await;
