@@ -282,12 +282,21 @@ impl Fabric {
     ///
     /// # Errors
     /// As [`PodNet::connect`](crate::PodNet::connect), and [`Error::NameNotFound`].
-    pub async fn dial_for_client(&self, client: IpAddr, host: &str, port: u16) -> Result<Stream, Error> {
-        let (from, to) =
-            (self.node_source(), SocketAddr::new(self.lookup_for_node(host).await?.to_canonical(), port));
-        let (io, load) = self.open_connection(Originator::Remote(client), from, to).await?;
-        let stream = Stream::new(io, from, to, None).with_load_guard(load);
-        stream.into_current_runtime().map_err(|error| Error::Unreachable { to, reason: error.to_string() })
+    pub fn dial_for_client<'a>(
+        &'a self,
+        client: IpAddr,
+        host: &'a str,
+        port: u16,
+    ) -> BoxFuture<'a, Result<Stream, Error>> {
+        Box::pin(async move {
+            let (from, to) =
+                (self.node_source(), SocketAddr::new(self.lookup_for_node(host).await?.to_canonical(), port));
+            let (io, load) = self.open_connection(Originator::Remote(client), from, to).await?;
+            let stream = Stream::new(io, from, to, None).with_load_guard(load);
+            stream
+                .into_current_runtime()
+                .map_err(|error| Error::Unreachable { to, reason: error.to_string() })
+        })
     }
 
     /// Connects to a sandbox's own loopback, as `kubectl port-forward` does.

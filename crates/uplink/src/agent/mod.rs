@@ -1,6 +1,7 @@
 //! The client side of an uplink: a handle that opens and accepts streams over the current connection.
 //!
-//! `session` is one connection, and `keeper` decides when it is replaced.
+//! `session` is one connection, and `keeper` decides when it is replaced. The futures that open streams are
+//! boxed, so that they are compiled here and not in each crate that awaits them.
 
 mod keeper;
 mod session;
@@ -10,6 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -153,22 +155,26 @@ impl Uplink {
     ///
     /// # Errors
     /// [`Error::Offline`], [`Error::Refused`]; [`Error::Unsupported`] in a master's own process.
-    pub async fn open_api(&self) -> Result<BoxIo, Error> {
-        match self.settled_state().await {
-            State::Unsupported(masters) => connect_any(&masters).await,
-            state => Ok(Box::new(state.opener()?.open(&Target::Api).await?)),
-        }
+    pub fn open_api(&self) -> BoxFuture<'_, Result<BoxIo, Error>> {
+        Box::pin(async move {
+            match self.settled_state().await {
+                State::Unsupported(masters) => connect_any(&masters).await,
+                state => Ok(Box::new(state.opener()?.open(&Target::Api).await?)),
+            }
+        })
     }
 
     /// A stream to a port of another node, relayed by one or two masters.
     ///
     /// # Errors
     /// Every kind of [`Error`].
-    pub async fn open(&self, node: &str, port: Port) -> Result<BoxIo, Error> {
-        match self.settled_state().await {
-            State::Local(open) => open(node.to_owned(), port).await,
-            state => Ok(Box::new(state.opener()?.open(&Target::Node(node.to_owned(), port)).await?)),
-        }
+    pub fn open<'a>(&'a self, node: &'a str, port: Port) -> BoxFuture<'a, Result<BoxIo, Error>> {
+        Box::pin(async move {
+            match self.settled_state().await {
+                State::Local(open) => open(node.to_owned(), port).await,
+                state => Ok(Box::new(state.opener()?.open(&Target::Node(node.to_owned(), port)).await?)),
+            }
+        })
     }
 
     /// Calls `updated` with the directory, and again after each change, across reconnects. Returns only if

@@ -118,7 +118,11 @@ impl Hub {
     ///
     /// # Errors
     /// [`Error::NotConnected`], [`Error::NoAnswer`]; [`Error::Refused`] if a master is at its relay limit.
-    pub async fn open(&self, node: &str, port: Port) -> Result<BoxIo, Error> {
+    pub fn open<'a>(&'a self, node: &'a str, port: Port) -> BoxFuture<'a, Result<BoxIo, Error>> {
+        Box::pin(self.open_anywhere(node, port))
+    }
+
+    async fn open_anywhere(&self, node: &str, port: Port) -> Result<BoxIo, Error> {
         let mut here = Box::pin(self.open_here(node, port));
         let mut failure = Error::NotConnected { node: node.to_owned() };
         let mut attempts = FuturesUnordered::<BoxFuture<'_, _>>::new();
