@@ -8,17 +8,15 @@ use h2::client::SendRequest;
 use http::{HeaderMap, Request, Uri};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Listeners;
 use crate::error::Error;
 use crate::read_ahead::ReadAhead;
-use crate::stream::Stream;
+use crate::stream::{BoxIo, Stream};
 use crate::tcp::{self, bare_host, connect};
 use crate::wire::{self, Notice, Port, Target};
 
@@ -88,10 +86,7 @@ pub(super) struct Session {
 }
 
 /// Establishes TCP and TLS to a master, without registering as the node's uplink yet.
-pub(super) async fn handshake(
-    master: &str,
-    tls: &TlsConnector,
-) -> Result<TlsStream<ReadAhead<TcpStream>>, Error> {
+pub(super) async fn handshake(master: &str, tls: &TlsConnector) -> Result<BoxIo, Error> {
     let offline = |reason: &dyn std::fmt::Display| Error::Offline { reason: format!("{master}: {reason}") };
     let url: Uri = master.parse().map_err(|error| offline(&error))?;
     let name = ServerName::try_from(bare_host(&url).to_owned()).map_err(|error| offline(&error))?;
@@ -100,16 +95,12 @@ pub(super) async fn handshake(
     if socket.get_ref().1.alpn_protocol() != Some(wire::ALPN) {
         return Err(Error::Unsupported);
     }
-    Ok(socket)
+    Ok(Box::new(socket))
 }
 
 impl Session {
     /// Starts HTTP/2 and opens the control stream, which registers the uplink for `ports`.
-    pub(super) async fn start(
-        master: &str,
-        socket: TlsStream<ReadAhead<TcpStream>>,
-        ports: &[Port],
-    ) -> Result<Self, Error> {
+    pub(super) async fn start(master: &str, socket: BoxIo, ports: &[Port]) -> Result<Self, Error> {
         // A master-to-master link has no ports. It carries many nodes' streams, which must not block each
         // other.
         let window = if ports.is_empty() { i32::MAX.unsigned_abs() } else { wire::NODE_WINDOW_BYTES };
