@@ -57,6 +57,7 @@ mod resolver;
 mod routes;
 mod service;
 mod stream;
+mod task;
 mod traffic;
 mod tunnel;
 

@@ -24,6 +24,7 @@ use crate::pod::{HostPort, Pod};
 use crate::routes::Routes;
 use crate::service::PortRoute;
 use crate::stream::{Io, Stream};
+use crate::task;
 
 /// Maximum concurrent connections across all node ports; further ones wait in the kernel's backlog.
 const CONNECTIONS_MAX: usize = 4096;
@@ -196,7 +197,7 @@ impl NodePorts {
         let acceptor =
             Acceptor { target, fabric: Arc::downgrade(&fabric.inner), permits: Arc::clone(&self.permits) };
         let stopped = stop.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             stopped.run_until_cancelled_owned(acceptor.serve(socket)).await;
         });
         Ok(stop.drop_guard())
@@ -228,7 +229,7 @@ impl Acceptor {
             match socket.accept().await {
                 Ok((client, from)) => {
                     let Some(inner) = self.fabric.upgrade() else { return };
-                    tokio::spawn(forward_connection(Fabric { inner }, self.target, client, from, permit));
+                    task::spawn(forward_connection(Fabric { inner }, self.target, client, from, permit));
                 }
                 Err(error) => {
                     warn!(inside = ?self.target, %error, "a port of the host cannot accept");

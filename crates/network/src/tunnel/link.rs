@@ -18,6 +18,7 @@ use tracing::debug;
 pub(crate) use yamux::Mode;
 
 use super::cork::Cork;
+use crate::task;
 
 /// The yamux stream limit per connection, for both sides together.
 const STREAMS_MAX: usize = 4096;
@@ -90,7 +91,7 @@ impl Link {
             used: true,
             active: Arc::clone(&link.active),
         };
-        tokio::spawn(driver.run(accept, link.stop.clone()));
+        task::spawn(driver.run(accept, link.stop.clone()));
         link
     }
 
