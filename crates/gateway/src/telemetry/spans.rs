@@ -9,16 +9,16 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderMap, Request, Uri};
-use http_body_util::Full;
-use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use super::{Outcome, RequestSummary, text};
+use crate::body::RequestBody;
 use crate::io::BoxIo;
 use crate::network::Network;
 use crate::settings::Config;
+use crate::upstream::Sender;
 
 const TRACEPARENT: &str = "traceparent";
 /// Maximum queued spans; further ones are dropped.
@@ -175,12 +175,11 @@ impl Collector {
         let request = Request::post(format!("{}/v1/traces", self.url.path().trim_end_matches('/')))
             .header(HOST, self.url.authority().map_or("", |authority| authority.as_str()))
             .header(CONTENT_TYPE, "application/json")
-            .body(Full::new(Bytes::from(body.to_string())))
+            .body(RequestBody::Full(Box::new(Bytes::from(body.to_string()))))
             .map_err(io::Error::other)?;
-        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(self.connect().await?));
-        let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
-        tokio::spawn(connection);
-        let status = sender.send_request(request).await.map_err(io::Error::other)?.status();
+        let mut sender = Sender::handshake(self.connect().await?, false).await?;
+        let status =
+            sender.send(request).await.map_err(|error| io::Error::other(error.into_error()))?.status();
         if status.is_success() {
             Ok(())
         } else {
