@@ -1,44 +1,44 @@
 //! The `Auth` service. Every call is rejected: access is controlled by client certificates.
 
-use tonic::{Request, Response, Status, async_trait};
+use std::{
+    convert::Infallible,
+    task::{Context, Poll},
+};
 
-use super::pb::etcdserverpb::{self as pb, auth_server::Auth as Service};
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use http_body_util::BodyExt;
+use tonic::{Status, body::Body, server::NamedService};
+use tower::Service;
+
+use super::pb::etcdserverpb::auth_server::SERVICE_NAME;
 
 /// The error message of every call.
 const UNSUPPORTED: &str = "users and roles are not supported: clients are authenticated by their TLS certificate, use client certificates";
 
+/// Replaces the generated server, which would compile a codec for each method only to reject the call.
+#[derive(Clone)]
 pub(super) struct AuthService;
 
-macro_rules! refuse {
-    ($($method:ident: $request:ident -> $response:ident;)+) => {
-        #[async_trait]
-        impl Service for AuthService {
-            $(async fn $method(
-                &self,
-                _: Request<pb::$request>,
-            ) -> Result<Response<pb::$response>, Status> {
-                Err(Status::unimplemented(UNSUPPORTED))
-            })+
-        }
-    };
+impl NamedService for AuthService {
+    const NAME: &'static str = SERVICE_NAME;
 }
 
-refuse! {
-    auth_enable: AuthEnableRequest -> AuthEnableResponse;
-    auth_disable: AuthDisableRequest -> AuthDisableResponse;
-    auth_status: AuthStatusRequest -> AuthStatusResponse;
-    authenticate: AuthenticateRequest -> AuthenticateResponse;
-    user_add: AuthUserAddRequest -> AuthUserAddResponse;
-    user_get: AuthUserGetRequest -> AuthUserGetResponse;
-    user_list: AuthUserListRequest -> AuthUserListResponse;
-    user_delete: AuthUserDeleteRequest -> AuthUserDeleteResponse;
-    user_change_password: AuthUserChangePasswordRequest -> AuthUserChangePasswordResponse;
-    user_grant_role: AuthUserGrantRoleRequest -> AuthUserGrantRoleResponse;
-    user_revoke_role: AuthUserRevokeRoleRequest -> AuthUserRevokeRoleResponse;
-    role_add: AuthRoleAddRequest -> AuthRoleAddResponse;
-    role_get: AuthRoleGetRequest -> AuthRoleGetResponse;
-    role_list: AuthRoleListRequest -> AuthRoleListResponse;
-    role_delete: AuthRoleDeleteRequest -> AuthRoleDeleteResponse;
-    role_grant_permission: AuthRoleGrantPermissionRequest -> AuthRoleGrantPermissionResponse;
-    role_revoke_permission: AuthRoleRevokePermissionRequest -> AuthRoleRevokePermissionResponse;
+impl Service<Request<Body>> for AuthService {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let mut body = request.into_body();
+        Box::pin(async move {
+            // Answering before the request has ended would reset its stream.
+            while let Some(Ok(_)) = body.frame().await {}
+            Ok(Status::unimplemented(UNSUPPORTED).into_http())
+        })
+    }
 }

@@ -29,8 +29,8 @@ use super::{
     pb::{
         DESCRIPTORS,
         etcdserverpb::{
-            auth_server::AuthServer, cluster_server::ClusterServer, kv_server::KvServer,
-            lease_server::LeaseServer, maintenance_server::MaintenanceServer, watch_server::WatchServer,
+            cluster_server::ClusterServer, kv_server::KvServer, lease_server::LeaseServer,
+            maintenance_server::MaintenanceServer, watch_server::WatchServer,
         },
     },
     watch::WatchService,
@@ -188,7 +188,7 @@ async fn build_dispatcher(node: &EtcdMember) -> Result<Dispatcher, ServeError> {
         .add_service(LeaseServer::new(LeaseService::new(node)))
         .add_service(ClusterServer::new(ClusterService::new(node)))
         .add_service(MaintenanceServer::new(MaintenanceService::new(node)))
-        .add_service(AuthServer::new(AuthService))
+        .add_service(AuthService)
         .add_service(health_service)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?);
