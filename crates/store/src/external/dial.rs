@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use futures::TryFutureExt;
 use hyper_util::rt::TokioIo;
 use rustls::{
     ClientConfig, RootCertStore,
@@ -23,6 +24,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 use tonic::{
+    ConnectError,
     codegen::Service,
     transport::{Channel, Endpoint, Uri},
 };
@@ -78,7 +80,8 @@ fn channel(url: &str, config: &ExternalConfig, tls: &Option<TlsConnector>) -> Re
         .keep_alive_timeout(config.keepalive_timeout)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    Ok(endpoint.connect_with_connector_lazy(dialer))
+    // `connect_with_connector_lazy` would compile a second HTTP/2 client, for its own connect timeout.
+    Ok(Channel::new(dialer, endpoint))
 }
 
 /// Builds the TLS connector, or `None` if no CA is configured.
@@ -159,15 +162,16 @@ impl Dialer {
 
 impl Service<Uri> for Dialer {
     type Response = TokioIo<Box<dyn Stream>>;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
+    type Error = ConnectError;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, ConnectError>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        Box::pin(self.clone().connect())
+        // This error type marks a request as never sent, and so as safe to retry.
+        Box::pin(self.clone().connect().map_err(|error| ConnectError(error.into())))
     }
 }
 
