@@ -192,6 +192,11 @@ impl Embedded {
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// Not generic, so that it is compiled once for all tasks.
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let closing = self.closing.clone();
         self.tasks.spawn(async move {
             tokio::select! {

@@ -166,16 +166,16 @@ async fn report_health(health: &tonic_health::server::HealthReporter, node: &Etc
     health.set_service_status("", status).await;
 }
 
+async fn health_loop(health: tonic_health::server::HealthReporter, node: EtcdMember) {
+    while node.stopping.run_until_cancelled(tokio::time::sleep(HEALTH_INTERVAL)).await.is_some() {
+        report_health(&health, &node).await;
+    }
+}
+
 async fn build_dispatcher(node: &EtcdMember) -> Result<Dispatcher, ServeError> {
     let (health, health_service) = tonic_health::server::health_reporter();
     report_health(&health, node).await;
-    let (member, stopping) = (node.clone(), node.stopping.clone());
-    tokio::spawn(stopping.run_until_cancelled_owned(async move {
-        loop {
-            tokio::time::sleep(HEALTH_INTERVAL).await;
-            report_health(&health, &member).await;
-        }
-    }));
+    crate::task::spawn(health_loop(health, node.clone()));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(DESCRIPTORS)

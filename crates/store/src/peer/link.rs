@@ -77,8 +77,8 @@ impl Link {
             shared: shared.clone(),
             budget: Semaphore::new(REQUEST_BYTES_IN_FLIGHT_MAX),
         };
-        tokio::spawn(write_loop(writer, queue, shared.closed.clone()));
-        tokio::spawn(read_loop(reader, out, shared));
+        crate::task::spawn(write_loop(writer, queue, shared.closed.clone()));
+        crate::task::spawn(read_loop(reader, out, shared));
         Arc::new(link)
     }
 
