@@ -42,6 +42,7 @@ pub mod request;
 mod resources;
 mod server;
 mod storage;
+mod task;
 #[cfg(test)]
 mod testing;
 

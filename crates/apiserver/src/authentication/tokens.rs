@@ -132,7 +132,7 @@ impl ServiceAccountTokens {
         }
         secret["metadata"]["labels"][LAST_USED] = day(now).into();
         let registry = self.registry.clone();
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let path = ResourcePath::core("secrets")
                 .in_namespace(meta::namespace(&secret))
                 .named(meta::name(&secret));

@@ -5,11 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use axum::body::Body;
 use coracle_pki::Credential;
 use coracle_pki::tls::{self, Identity};
 use coracle_uplink::{Dialed, Io};
 use futures::future::BoxFuture;
 use http::Uri;
+use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -72,6 +74,21 @@ pub(super) async fn pod_connection(
     let (kubelets, kubelet) = resolver.kubelet(node)?;
     let stream = kubelet::connect(kubelets, &kubelet, &format!("/connect/{address}/{port}")).await?;
     Ok(Box::new(stream))
+}
+
+/// Speaks HTTP/1.1 on a dedicated connection, until the response body ends or is dropped.
+///
+/// # Errors
+/// If the handshake fails.
+pub(crate) async fn http1_client(stream: Box<dyn Io>) -> hyper::Result<http1::SendRequest<Body>> {
+    // The stream type of `Connector`, so that hyper's client is compiled once.
+    let (sender, connection) = http1::handshake(TokioIo::new(Dialed(stream))).await?;
+    crate::task::spawn(async move {
+        if let Err(error) = connection.with_upgrades().await {
+            tracing::debug!(%error, "an outbound connection ended");
+        }
+    });
+    Ok(sender)
 }
 
 /// Opens TLS connections for one server's HTTP client.

@@ -19,14 +19,12 @@ use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
 /// Timeout for connecting and receiving the response headers. Reported as 500, like an unreachable kubelet.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -205,11 +203,12 @@ pub(crate) async fn connect(
 ///
 /// # Errors
 /// If dialling or the handshake fails.
-pub(super) async fn open(kubelets: &Kubelets, endpoint: &Endpoint) -> Result<TlsStream<BoxIo>, Error> {
+pub(super) async fn open(kubelets: &Kubelets, endpoint: &Endpoint) -> Result<BoxIo, Error> {
     let stream = dial(&kubelets.hub, endpoint).await?;
     let name = ServerName::try_from(endpoint.node.clone())
         .map_err(|_| Error::NodeName { node: endpoint.node.clone() })?;
-    TlsConnector::from(kubelets.tls.clone()).connect(name, stream).await.map_err(Error::Handshake)
+    let stream = TlsConnector::from(kubelets.tls.clone()).connect(name, stream).await;
+    Ok(Box::new(stream.map_err(Error::Handshake)?))
 }
 
 /// Prefers the node's uplink, since its address may be unreachable from the masters.
@@ -233,14 +232,7 @@ async fn round_trip(
     request: http::request::Builder,
 ) -> Result<Response<Incoming>, Error> {
     let exchange = async {
-        let stream = TokioIo::new(open(kubelets, endpoint).await?);
-        let (mut sender, connection) = http1::handshake(stream).await?;
-        tokio::spawn(async move {
-            // Finishes when the response body ends or is dropped.
-            if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(%error, "connection to a kubelet ended");
-            }
-        });
+        let mut sender = super::http1_client(open(kubelets, endpoint).await?).await?;
         let request = request.header(HOST, endpoint.authority()).body(Body::empty())?;
         Ok::<_, Error>(sender.send_request(request).await?)
     };

@@ -34,6 +34,7 @@ use tokio_rustls::TlsConnector;
 
 use connect::Connector;
 
+pub(crate) use connect::http1_client;
 pub(crate) use coracle_uplink::Io;
 pub use error::AddressError;
 pub(crate) use error::{CallError, ConnectError, SendError};
@@ -191,7 +192,7 @@ impl Outbound {
     /// If the kubelet is unreachable or fails TLS verification.
     pub(crate) async fn connect_kubelet(&self, node: &Value) -> Result<Box<dyn Io>, ConnectError> {
         let (kubelets, endpoint) = self.resolver.kubelet(node)?;
-        Ok(Box::new(kubelet::open(kubelets, &endpoint).await?))
+        Ok(kubelet::open(kubelets, &endpoint).await?)
     }
 
     /// Sends a GET to a node's kubelet and parses the JSON response.

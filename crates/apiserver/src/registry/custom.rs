@@ -165,7 +165,7 @@ impl Registry {
         }
         let registry = self.clone();
         let prefix = row.stored.prefix().to_owned();
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             tokio::select! {
                 // Check shutdown first: the store closes right after, which should not be logged as a
                 // failure.

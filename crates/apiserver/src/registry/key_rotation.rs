@@ -41,7 +41,7 @@ impl Registry {
             self.refresh_keys(Timestamp::now()).await;
         }
         let registry = self.clone();
-        tokio::spawn(shutdown.run_until_cancelled_owned(async move {
+        let refreshing = async move {
             loop {
                 tokio::time::sleep(REFRESH_INTERVAL).await;
                 if registry.refresh_keys(Timestamp::now()).await {
@@ -51,7 +51,10 @@ impl Registry {
                     tracing::warn!(why, "the keys of encryption at rest may be out of date");
                 }
             }
-        }));
+        };
+        crate::task::spawn(async move {
+            shutdown.run_until_cancelled(refreshing).await;
+        });
         Ok(())
     }
 

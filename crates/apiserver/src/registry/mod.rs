@@ -246,7 +246,7 @@ impl Registry {
         self.repair_ip_addresses().await?;
         // The Node authorizer needs the pod cache, and new quotas may need their initial usage.
         let registry = self.clone();
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             if let Err(status) = registry.0.lister.list("", "pods").await {
                 tracing::warn!(%status, "the pods could not be read; whoever asks next tries again");
             }

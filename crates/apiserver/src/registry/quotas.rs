@@ -173,7 +173,7 @@ impl Registry {
             return;
         }
         let (registry, quota) = (self.clone(), quota.clone());
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let (namespace, name) = (meta::namespace(&quota), meta::name(&quota));
             let log_error = |status: Status| {
                 tracing::warn!(namespace, name, %status, "a quota could not be counted; its next use tries again");

@@ -338,7 +338,7 @@ impl Registry {
             let request = coracle_store::TxnRequest { success: writes.to_vec(), ..Default::default() };
             self.0.storage.kv.txn(request).await.map_err(|error| store_error(error.into()))?;
         }
-        tokio::spawn(self.0.services.clone().watch_claims(self.0.storage.kv.clone(), shutdown));
+        crate::task::spawn(self.0.services.clone().watch_claims(self.0.storage.kv.clone(), shutdown));
         Ok(())
     }
 }

@@ -147,7 +147,7 @@ impl Service {
         }
         tracing::info!(%address, "API server is ready");
         if let Some(interval) = config.compact_every {
-            tokio::spawn(compaction::run(kv.clone(), interval, running.clone()));
+            crate::task::spawn(compaction::run(kv.clone(), interval, running.clone()));
         }
 
         let stopping = handle.readiness.shutdown_token();

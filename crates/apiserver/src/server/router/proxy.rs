@@ -19,7 +19,6 @@ use http::header::{AUTHORIZATION, CONNECTION, HOST, LOCATION, TE, TRAILER, TRANS
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
@@ -27,7 +26,7 @@ use serde_json::{Value, json};
 use crate::aggregator::Extension;
 use crate::endpoints::respond;
 use crate::loopback::{self, ResourcePath};
-use crate::outbound::{Io, ServerLocation};
+use crate::outbound::{Io, ServerLocation, http1_client};
 use crate::registry::Registry;
 use crate::request::{Peer, RequestInfo, Verb};
 use links::Links;
@@ -309,12 +308,7 @@ async fn forward(
     parts: &Parts,
     body: Body,
 ) -> Result<Response<Body>, Status> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(unreachable)?;
-    tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "a proxied connection ended");
-        }
-    });
+    let mut sender = http1_client(stream).await.map_err(unreachable)?;
     let uri: Uri = path.parse().map_err(unreachable)?;
     let mut request = Request::new(body);
     (*request.method_mut(), *request.uri_mut()) = (parts.method.clone(), uri);
@@ -331,7 +325,7 @@ pub(super) fn relay_response(parts: &Parts, mut response: Response<Incoming>) ->
         && let Some(client) = parts.extensions.get::<OnUpgrade>().cloned()
     {
         let server = hyper::upgrade::on(&mut response);
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
             let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
             if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut server).await {
