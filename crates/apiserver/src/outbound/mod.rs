@@ -8,8 +8,8 @@ mod error;
 mod kubeconfig;
 pub(crate) mod kubelet;
 mod resolver;
+mod transport;
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,18 +21,16 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use coracle_api::meta::text;
 use coracle_api::user::UserInfo;
+use futures::future::BoxFuture;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Method, Request, Response, Uri};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
-use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 use tokio_rustls::TlsConnector;
 
-use connect::Connector;
+use transport::{Clients, Transport};
 
 pub(crate) use connect::http1_client;
 pub(crate) use coracle_uplink::Io;
@@ -46,10 +44,6 @@ pub(crate) use resolver::ServiceResolver;
 const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The user for the aggregator's own requests to extension servers.
 const AGGREGATOR: &str = "system:kube-aggregator";
-/// How long an idle connection stays in the pool.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of cached clients. The cache is cleared when full.
-const CLIENTS_MAX: usize = 256;
 
 /// A remote server and its TLS settings.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -143,18 +137,15 @@ pub(crate) fn parse_client_config(client_config: &Value) -> Result<(Server, Stri
     Ok((Server { location, ca_pem, skip_verification: false, auth: ServerAuth::None }, path))
 }
 
-type HttpClient = Client<Connector, Body>;
-
 /// Calls servers; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Outbound {
-    resolver: ServiceResolver,
-    clients: Arc<Mutex<HashMap<Server, HttpClient>>>,
+    transport: Arc<dyn Transport>,
 }
 
 impl Outbound {
     pub(crate) fn new(resolver: ServiceResolver) -> Self {
-        Self { resolver, clients: Arc::default() }
+        Self { transport: Arc::new(Clients::new(resolver)) }
     }
 
     /// Opens a connection to a server, without TLS.
@@ -162,7 +153,7 @@ impl Outbound {
     /// # Errors
     /// If resolving or dialling fails.
     pub(crate) async fn connect(&self, location: &ServerLocation) -> Result<Box<dyn Io>, ConnectError> {
-        connect::open(&self.resolver, location).await
+        connect::open(self.transport.resolver(), location).await
     }
 
     /// A connection to an address of the pods' network, through the kubelet of a node.
@@ -175,7 +166,7 @@ impl Outbound {
         address: IpAddr,
         port: u16,
     ) -> Result<Box<dyn Io>, ConnectError> {
-        connect::pod_connection(&self.resolver, node, address, port).await
+        connect::pod_connection(self.transport.resolver(), node, address, port).await
     }
 
     /// The kubelet client.
@@ -183,7 +174,7 @@ impl Outbound {
     /// # Errors
     /// [`kubelet::Error::NotConfigured`].
     pub(crate) fn kubelets(&self) -> Result<&kubelet::Kubelets, kubelet::Error> {
-        self.resolver.kubelets()
+        self.transport.resolver().kubelets()
     }
 
     /// Opens a TLS connection to a node's kubelet.
@@ -191,7 +182,7 @@ impl Outbound {
     /// # Errors
     /// If the kubelet is unreachable or fails TLS verification.
     pub(crate) async fn connect_kubelet(&self, node: &Value) -> Result<Box<dyn Io>, ConnectError> {
-        let (kubelets, endpoint) = self.resolver.kubelet(node)?;
+        let (kubelets, endpoint) = self.transport.resolver().kubelet(node)?;
         Ok(kubelet::open(kubelets, &endpoint).await?)
     }
 
@@ -205,7 +196,7 @@ impl Outbound {
         path: &str,
         timeout: Duration,
     ) -> Result<Value, kubelet::ReadError> {
-        let (kubelets, endpoint) = self.resolver.kubelet(node)?;
+        let (kubelets, endpoint) = self.transport.resolver().kubelet(node)?;
         let round_trip = kubelet::get_json(kubelets, &endpoint, path, RESPONSE_BYTES_MAX);
         tokio::time::timeout(timeout, round_trip).await.unwrap_or(Err(kubelet::ReadError::Timeout))
     }
@@ -224,22 +215,6 @@ impl Outbound {
         Ok(Box::new(TlsConnector::from(tls).connect(name, stream).await?))
     }
 
-    fn client(&self, server: &Server) -> Result<HttpClient, ConnectError> {
-        let mut clients = self.clients.lock();
-        if let Some(client) = clients.get(server) {
-            return Ok(client.clone());
-        }
-        if clients.len() >= CLIENTS_MAX {
-            clients.clear();
-        }
-        let connector = Connector::new(self.resolver.clone(), server)?;
-        let mut builder = Client::builder(TokioExecutor::new());
-        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
-        let client = builder.build(connector);
-        clients.insert(server.clone(), client.clone());
-        Ok(client)
-    }
-
     /// Sends a request whose URI has only path and query.
     ///
     /// # Errors
@@ -249,42 +224,42 @@ impl Outbound {
         server: &Server,
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, SendError> {
-        let client = self.client(server)?;
         let authority = server.location.authority();
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
         *request.uri_mut() = format!("https://{authority}{path}").parse().map_err(http::Error::from)?;
         request.headers_mut().insert(HOST, authority.parse().map_err(http::Error::from)?);
-        Ok(client.request(request).await?)
+        let response = self.transport.client(server)?.request(request);
+        Ok(response.await?)
     }
 
     /// Posts JSON and parses the JSON response.
     ///
     /// # Errors
     /// The failure, worded as in Go's HTTP client.
-    pub(crate) async fn post_json(
-        &self,
-        server: &Server,
+    pub(crate) fn post_json<'a>(
+        &'a self,
+        server: &'a Server,
         path: &str,
         body: &Value,
         timeout: Duration,
-    ) -> Result<Value, CallError> {
+    ) -> BoxFuture<'a, Result<Value, CallError>> {
         let mark = if path.contains('?') { '&' } else { '?' };
         let path = format!("{path}{mark}timeout={}s", timeout.as_secs().max(1));
         let request = Request::post(&path).header(CONTENT_TYPE, "application/json");
-        self.exchange(server, request, Bytes::from(body.to_string()), timeout).await
+        Box::pin(self.exchange(server, request, Bytes::from(body.to_string()), timeout))
     }
 
     /// Sends a GET and parses the JSON response.
     ///
     /// # Errors
     /// Same as [`Outbound::post_json`].
-    pub(crate) async fn get(
-        &self,
-        server: &Server,
+    pub(crate) fn get<'a>(
+        &'a self,
+        server: &'a Server,
         path: &str,
         timeout: Duration,
-    ) -> Result<Value, CallError> {
-        self.exchange(server, Request::get(path), Bytes::new(), timeout).await
+    ) -> BoxFuture<'a, Result<Value, CallError>> {
+        Box::pin(self.exchange(server, Request::get(path), Bytes::new(), timeout))
     }
 
     async fn exchange(

@@ -115,7 +115,9 @@ struct Seed {
 pub(crate) struct KmsProvider {
     name: String,
     timeout: Duration,
-    client: KeyManagementServiceClient<Channel>,
+    /// Returns a handle of the one connection. A closure hides tonic's deep types, which the compiler would
+    /// otherwise prove `Sync` again for every boxed future that can reach a stored kind.
+    client: Box<dyn Fn() -> KeyManagementServiceClient<Channel> + Send + Sync>,
     /// The first is the write key.
     seeds: ArcSwap<Vec<Seed>>,
     /// Seeds that failed to decrypt, so that each is logged once.
@@ -143,9 +145,10 @@ impl KmsProvider {
         let timeout = Duration::try_from(timeout.unwrap_or(TIMEOUT)).ok().filter(|time| !time.is_zero());
         let timeout = timeout.ok_or_else(|| invalid("timeout must be positive"))?;
         let channel = coracle_cri::connect_lazy(path.as_ref());
+        let client = KeyManagementServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         Ok(Self {
             timeout,
-            client: KeyManagementServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX),
+            client: Box::new(move || client.clone()),
             seeds: ArcSwap::default(),
             undecryptable: Mutex::default(),
             last_error: Mutex::new(Some(PluginError::NotPolled)),
@@ -180,7 +183,7 @@ impl KmsProvider {
     }
 
     async fn sync_seeds(&self, kv: &dyn Kv, now: Timestamp) -> Result<bool, PluginError> {
-        let mut client = self.client.clone();
+        let mut client = (self.client)();
         let status = self.with_timeout(client.status(StatusRequest {})).await?;
         if !matches!(status.version.as_str(), "v2" | "v2beta1") {
             return Err(PluginError::Version { version: status.version });
@@ -239,7 +242,7 @@ impl KmsProvider {
     ) -> Result<Record, PluginError> {
         let seed: [u8; SEED_BYTES] = rand::random();
         let request = EncryptRequest { plaintext: seed.to_vec(), uid: uuid::Uuid::new_v4().to_string() };
-        let mut client = self.client.clone();
+        let mut client = (self.client)();
         let sealed = self.with_timeout(client.encrypt(request)).await?;
         if sealed.key_id != key_id {
             return Err(PluginError::KeyChanged);
@@ -285,7 +288,7 @@ impl KmsProvider {
             key_id: record.key_id.clone(),
             annotations: annotations.collect::<Result<_, base64::DecodeError>>()?,
         };
-        let mut client = self.client.clone();
+        let mut client = (self.client)();
         Ok(self.with_timeout(client.decrypt(request)).await?.plaintext)
     }
 
