@@ -7,11 +7,12 @@ use std::{
 
 use futures::future::BoxFuture;
 use http::{Request, Response};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Limited};
 use tonic::{Status, body::Body, server::NamedService};
 use tower::Service;
 
 use super::pb::etcdserverpb::auth_server::SERVICE_NAME;
+use crate::kv::REQUEST_BYTES_MAX;
 
 /// The error message of every call.
 const UNSUPPORTED: &str = "users and roles are not supported: clients are authenticated by their TLS certificate, use client certificates";
@@ -34,7 +35,7 @@ impl Service<Request<Body>> for AuthService {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let mut body = request.into_body();
+        let mut body = Limited::new(request.into_body(), REQUEST_BYTES_MAX);
         Box::pin(async move {
             // Answering before the request has ended would reset its stream.
             while let Some(Ok(_)) = body.frame().await {}

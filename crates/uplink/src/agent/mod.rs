@@ -159,7 +159,7 @@ impl Uplink {
         Box::pin(async move {
             match self.settled_state().await {
                 State::Unsupported(masters) => connect_any(&masters).await,
-                state => Ok(Box::new(state.opener()?.open(&Target::Api).await?)),
+                state => Ok(Box::new(state.opener()?.open(&Target::Api).await?) as BoxIo),
             }
         })
     }
@@ -172,7 +172,9 @@ impl Uplink {
         Box::pin(async move {
             match self.settled_state().await {
                 State::Local(open) => open(node.to_owned(), port).await,
-                state => Ok(Box::new(state.opener()?.open(&Target::Node(node.to_owned(), port)).await?)),
+                state => {
+                    Ok(Box::new(state.opener()?.open(&Target::Node(node.to_owned(), port)).await?) as BoxIo)
+                }
             }
         })
     }
