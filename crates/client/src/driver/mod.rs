@@ -59,10 +59,15 @@ impl SnapshotError {
     }
 }
 
+/// What a controller's work queue can hold.
+pub trait QueueKey: Clone + Eq + Hash + fmt::Display + Send + Sync + 'static {}
+
+impl<T> QueueKey for T where T: Clone + Eq + Hash + fmt::Display + Send + Sync + 'static {}
+
 /// A controller's snapshot and planning logic. The [`Driver`] does the watching, queueing and applying.
 pub trait Controller: Send + Sync + 'static {
     /// The work queue key; no key is reconciled concurrently with itself.
-    type Key: Clone + Eq + Hash + fmt::Display + Send + Sync + 'static;
+    type Key: QueueKey;
     /// All inputs of a plan, except the time.
     type Snapshot: Send + Sync + 'static;
 
@@ -129,13 +134,7 @@ impl<C: Controller> Driver<C> {
     /// Plans with this clock, and requeues all delayed keys when it jumps.
     #[must_use]
     pub fn clock(mut self, clock: Clock) -> Self {
-        let (mut jumps, queue) = (clock.jumps(), self.queue.clone());
-        self.sources.push(Box::pin(async move {
-            loop {
-                jumps.next().await;
-                queue.flush_delayed();
-            }
-        }));
+        self.sources.push(flush_on_jumps(&clock, self.queue.clone()));
         self.executor.set_clock(clock.clone());
         Self { clock, ..self }
     }
@@ -148,16 +147,8 @@ impl<C: Controller> Driver<C> {
         informer: &Informer<K>,
         map: impl Fn(&Change<K>, &Queue<C::Key>) + Send + 'static,
     ) -> Self {
-        self = self.depends_on(informer);
-        let queue = self.queue.clone();
-        let informer = informer.clone();
-        self.sources.push(Box::pin(async move {
-            let mut changes = informer.subscribe();
-            while let Some(change) = changes.next().await {
-                map(&change, &queue);
-            }
-        }));
-        self
+        self.sources.push(handle_changes(informer, &self.queue, Box::new(map)));
+        self.depends_on(informer)
     }
 
     /// Waits for an informer to sync before the first reconcile and uses it to observe writes, without adding
@@ -165,8 +156,7 @@ impl<C: Controller> Driver<C> {
     #[must_use]
     pub fn depends_on<K: Object>(mut self, informer: &Informer<K>) -> Self {
         self.executor.observe_writes_with(informer);
-        let informer = informer.clone();
-        self.synced.push(Box::pin(async move { informer.synced().await }));
+        self.synced.push(informer.synced_owned());
         self
     }
 
@@ -202,23 +192,39 @@ impl<C: Controller> Driver<C> {
     /// that key.
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
         let Driver { controller, executor, queue, workers, clock, synced, sources } = self;
-        let worker = || -> BoxFuture<'static, ()> {
-            let (controller, executor) = (Arc::clone(&controller), executor.clone());
-            let (queue, clock, shutdown) = (queue.clone(), clock.clone(), shutdown.clone());
-            Box::pin(Worker { controller, executor, queue, clock, shutdown }.run())
-        };
-        let tasks = DriverTasks {
-            name: controller.name(),
-            synced,
-            handlers: sources,
-            workers: (0..workers).map(|_| worker()).collect(),
-            close_queue: Box::new({
-                let queue = queue.clone();
-                move || queue.close()
-            }),
-        };
-        Box::pin(tasks.run(shutdown))
+        let (name, backoff_max) = (controller.name(), controller.backoff_max());
+        let worker = Worker::<C::Key> { name, backoff_max, controller, executor, queue, clock, shutdown };
+        worker.run_pool(workers, synced, sources)
     }
+}
+
+// Nothing below is generic over the controller, except `Planner`'s implementation: most controllers have
+// the same key type, and so share one compiled copy.
+
+type EventHandler<K, Key> = Box<dyn Fn(&Change<K>, &Queue<Key>) + Send>;
+
+fn handle_changes<K: Object, Key: QueueKey>(
+    informer: &Informer<K>,
+    queue: &Queue<Key>,
+    handler: EventHandler<K, Key>,
+) -> BoxFuture<'static, ()> {
+    let (informer, queue) = (informer.clone(), queue.clone());
+    Box::pin(async move {
+        let mut changes = informer.subscribe();
+        while let Some(change) = changes.next().await {
+            handler(&change, &queue);
+        }
+    })
+}
+
+fn flush_on_jumps<Key: QueueKey>(clock: &Clock, queue: Queue<Key>) -> BoxFuture<'static, ()> {
+    let mut jumps = clock.jumps();
+    Box::pin(async move {
+        loop {
+            jumps.next().await;
+            queue.flush_delayed();
+        }
+    })
 }
 
 /// A controller's type-erased tasks, so that this code is compiled only once.
@@ -267,24 +273,81 @@ async fn first_panic(tasks: &mut JoinSet<()>) -> JoinError {
     }
 }
 
-struct Worker<C: Controller> {
-    controller: Arc<C>,
+/// A [`Controller`] as a trait object.
+trait Planner<Key>: Send + Sync {
+    fn snapshot_and_plan<'a>(
+        &'a self,
+        key: &'a Key,
+        clock: &'a Clock,
+    ) -> BoxFuture<'a, Result<Planned, SnapshotError>>;
+    fn report_outcome(&self, key: &Key, outcome: &Outcome);
+}
+
+enum Planned {
+    /// There is nothing to reconcile.
+    Nothing,
+    /// The snapshot predates a clock jump.
+    Stale,
+    /// A plan, and the time for which it was made.
+    Ready(Plan, Timestamp),
+}
+
+impl<C: Controller> Planner<C::Key> for C {
+    fn snapshot_and_plan<'a>(
+        &'a self,
+        key: &'a C::Key,
+        clock: &'a Clock,
+    ) -> BoxFuture<'a, Result<Planned, SnapshotError>> {
+        Box::pin(async move {
+            let offset = clock.offset();
+            let Some(snapshot) = self.snapshot(key).await? else { return Ok(Planned::Nothing) };
+            let now = clock.now();
+            if clock.offset() != offset {
+                return Ok(Planned::Stale);
+            }
+            Ok(Planned::Ready(self.plan(&snapshot, now), now))
+        })
+    }
+
+    fn report_outcome(&self, key: &C::Key, outcome: &Outcome) {
+        self.on_outcome(key, outcome);
+    }
+}
+
+#[derive(Clone)]
+struct Worker<Key> {
+    name: &'static str,
+    backoff_max: Duration,
+    controller: Arc<dyn Planner<Key>>,
     executor: Executor,
-    queue: Queue<C::Key>,
+    queue: Queue<Key>,
     clock: Clock,
     shutdown: CancellationToken,
 }
 
-impl<C: Controller> Worker<C> {
+impl<Key: QueueKey> Worker<Key> {
+    /// Runs `handlers` and `size` copies of this worker, once the informers have `synced`.
+    fn run_pool(
+        self,
+        size: usize,
+        synced: Vec<BoxFuture<'static, ()>>,
+        handlers: Vec<BoxFuture<'static, ()>>,
+    ) -> BoxFuture<'static, ()> {
+        let workers = (0..size).map(|_| self.clone().run().boxed()).collect();
+        let Worker { name, queue, shutdown, .. } = self;
+        let close_queue = Box::new(move || queue.close());
+        Box::pin(DriverTasks { name, synced, handlers, workers, close_queue }.run(shutdown))
+    }
+
     async fn run(self) {
         while let Some(key) = self.queue.next().await {
-            let attempt = Attempt::new(self.controller.name(), &key, &self.executor);
+            let attempt = Attempt::new(self.name, &key, &self.executor);
             // A panic on one object must not stop the controller for all others.
             let reconciled = AssertUnwindSafe(self.reconcile(&key, &attempt)).catch_unwind().await;
             let result = reconciled.unwrap_or_else(|panic| attempt.panicked(&*panic));
             match result.is_done {
                 true => self.queue.forget(&key),
-                false => self.queue.add_rate_limited(key.clone(), self.controller.backoff_max()),
+                false => self.queue.add_rate_limited(key.clone(), self.backoff_max),
             }
             if let Some(delay) = result.requeue_after {
                 self.queue.add_after(key.clone(), delay);
@@ -293,26 +356,21 @@ impl<C: Controller> Worker<C> {
         }
     }
 
-    async fn reconcile(&self, key: &C::Key, attempt: &Attempt<'_>) -> ReconcileResult {
-        let offset = self.clock.offset();
-        let snapshot = match self.controller.snapshot(key).await {
-            Ok(Some(snapshot)) => snapshot,
-            Ok(None) => return ReconcileResult { is_done: true, requeue_after: None },
+    async fn reconcile(&self, key: &Key, attempt: &Attempt<'_>) -> ReconcileResult {
+        let (plan, now) = match self.controller.snapshot_and_plan(key, &self.clock).await {
+            Ok(Planned::Ready(plan, now)) => (plan, now),
+            Ok(Planned::Nothing) => return ReconcileResult { is_done: true, requeue_after: None },
+            Ok(Planned::Stale) => {
+                return ReconcileResult { is_done: true, requeue_after: Some(Duration::ZERO) };
+            }
             Err(error) => return attempt.snapshot_failed(&error),
         };
-        let now = self.clock.now();
-        if self.clock.offset() != offset {
-            // The snapshot predates a clock jump.
-            return ReconcileResult { is_done: true, requeue_after: Some(Duration::ZERO) };
-        }
-        let plan = self.controller.plan(&snapshot, now);
-        drop(snapshot);
         let requeue_after = plan.requeue_at.map(|at| match at > now {
             true => at.duration_since(now).unsigned_abs(),
             false => BACKOFF_MIN,
         });
         let outcome = attempt.apply(plan).await;
-        self.controller.on_outcome(key, &outcome);
+        self.controller.report_outcome(key, &outcome);
         let is_done = attempt.finish(outcome, &self.shutdown).await;
         ReconcileResult { is_done, requeue_after }
     }

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use kube::api::ApiResource;
 use kube::runtime::watcher;
 use kube::{Api, Resource};
@@ -235,6 +236,11 @@ impl<K: Object> Informer<K> {
         self.store.synced().await;
     }
 
+    /// Like [`Self::synced`], without borrowing the informer.
+    pub(crate) fn synced_owned(&self) -> BoxFuture<'static, ()> {
+        store_synced(Arc::clone(&self.store))
+    }
+
     /// Whether [`Self::synced`] would return at once.
     #[must_use]
     pub fn has_synced(&self) -> bool {
@@ -327,6 +333,10 @@ impl<K: Object> Informer<K> {
     fn all_typed(&self, erased: Vec<store::ErasedObject>) -> Vec<Arc<K>> {
         erased.into_iter().filter_map(|erased| downcast_filtered(erased, &self.filter)).collect()
     }
+}
+
+fn store_synced(store: Arc<Store>) -> BoxFuture<'static, ()> {
+    Box::pin(async move { store.synced().await })
 }
 
 /// Not generic, so that the watch is compiled here and not in each crate that starts one.
