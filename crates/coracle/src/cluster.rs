@@ -7,6 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, bail};
 use coracle_api::user::UserInfo;
 use coracle_client::ApiServers;
+use coracle_client::{ObjectKey, await_condition};
 use coracle_clock::Clock;
 use coracle_kubelet::{FAKE_NODES_MAX, FakeNodes, FakeSpec, ImagePulls, NodeInformers, Settings};
 use coracle_network::NodePortStates;
@@ -15,8 +16,6 @@ use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all, select_all};
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::ServiceAccount;
-use kube::Api;
-use kube::runtime::wait::await_condition;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -298,9 +297,9 @@ impl Cluster {
         }
         if config.agents == 0 && config.overrides.controllers.has("serviceaccount") {
             // A Ready node shows that the controllers are running. Without nodes, wait for this instead.
-            let accounts: Api<ServiceAccount> = Api::default_namespaced(self.admin_client());
+            let key = ObjectKey::new("default", "default");
             let account_created =
-                await_condition(accounts, "default", |account: Option<&ServiceAccount>| account.is_some());
+                await_condition::<ServiceAccount>(self.admin_client(), key, |account| account.is_some());
             self.unless_failed(async {
                 account_created.await.context("waiting for the default ServiceAccount")
             })

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use coracle_client::{ApiServers, api_message, remote_with_tls};
+use coracle_client::{ApiServers, ObjectKey, api_message, await_condition, remote_with_tls};
 use coracle_pki::tls::{self, Identity};
 use coracle_pki::{CertRequest, Credential, Usage};
 use http::uri::Uri;
@@ -22,7 +22,6 @@ use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateS
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::PostParams;
-use kube::runtime::wait::await_condition;
 
 use crate::api_servers;
 use crate::datadir::{create_private_dir, write_private};
@@ -345,7 +344,7 @@ async fn submit_csr(
     };
     let waiting = async {
         loop {
-            match await_condition(requests.clone(), &name, is_decided).await {
+            match await_condition(client.clone(), ObjectKey::new("", &name), is_decided).await {
                 Ok(request) => return request,
                 // The CSR still exists and may already be signed, so do not abandon it over a flaky link.
                 Err(error) => tracing::warn!(%error, "waiting for request {name} again"),

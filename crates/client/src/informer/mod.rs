@@ -12,6 +12,7 @@ mod store;
 mod subscription;
 #[cfg(test)]
 mod tests;
+mod wait;
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
@@ -32,6 +33,7 @@ pub use raw::OwnershipMetadata;
 use raw::RawObject;
 use store::{Filter, Store, decode, downcast_filtered};
 pub use subscription::{Change, Subscription};
+pub use wait::await_condition;
 
 /// Back-off after a watch's first failure; doubles with each consecutive one.
 const WATCH_RETRY_MIN: Duration = Duration::from_millis(50);

@@ -6,14 +6,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use coracle_client::Informers;
 use coracle_network::NodePortStates;
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use kube::api::DynamicObject;
-use kube::runtime::watcher;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use super::shutdown_signal;
 use crate::cli::{NodeIp, ReadyOutput, Up};
@@ -214,17 +215,18 @@ async fn wait_for_node_port(
 
 /// Waits until the Service of that name has a ready endpoint.
 async fn wait_for_endpoint(client: &kube::Client, service: &DynamicObject) -> Result<()> {
-    use futures::StreamExt as _;
-    use kube::runtime::WatchStreamExt as _;
     let (namespace, name) = namespace_and_name(service);
-    let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), &namespace);
-    let config = watcher::Config::default().labels(&format!("kubernetes.io/service-name={name}"));
-    let mut changes = std::pin::pin!(watcher(slices, config).default_backoff().applied_objects());
-    while let Some(slice) = changes.next().await {
+    let labels = format!("kubernetes.io/service-name={name}");
+    let fields = format!("metadata.namespace={namespace}");
+    let stop = CancellationToken::new();
+    let _stop_guard = stop.clone().drop_guard();
+    let informers = Informers::new(client.clone(), stop);
+    let mut changes = informers.get_filtered::<EndpointSlice>(Some(&labels), Some(&fields)).subscribe();
+    while let Some(change) = changes.next().await {
         let ready = |e: &k8s_openapi::api::discovery::v1::Endpoint| {
             e.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true)
         };
-        if slice.is_ok_and(|s| s.endpoints.unwrap_or_default().iter().any(ready)) {
+        if change.object().endpoints.iter().flatten().any(ready) {
             break;
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use axum::body::Body;
-use coracle_client::api_message;
+use coracle_client::{ObjectKey, api_message, await_condition};
 use coracle_plan::storage::{SELECTED_NODE, local_path};
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Limited};
@@ -19,7 +19,6 @@ use kube::Api;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::client::ConfigExt as _;
 use kube::config::KubeConfigOptions;
-use kube::runtime::wait::await_condition;
 use serde_json::{Value, json};
 use tokio_util::io::ReaderStream;
 use tower::{BoxError, ServiceBuilder, ServiceExt as _};
@@ -137,8 +136,9 @@ impl<'a> Claim<'a> {
         let patch = Patch::Merge(json!({"metadata": {"annotations": {SELECTED_NODE: node}}}));
         self.claims().patch(self.name, &PatchParams::default(), &patch).await?;
         let is_bound = |claim: Option<&PersistentVolumeClaim>| claim.and_then(volume_name).is_some();
+        let key = ObjectKey::new(&self.namespace, self.name);
         let bound =
-            tokio::time::timeout(BINDING_TIMEOUT, await_condition(self.claims(), self.name, is_bound)).await;
+            tokio::time::timeout(BINDING_TIMEOUT, await_condition(self.client.clone(), key, is_bound)).await;
         bound.with_context(|| {
             format!("the claim gets no volume: see `kubectl describe pvc {}`", self.name)
         })??;
