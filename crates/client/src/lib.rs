@@ -6,7 +6,8 @@
 //! - [`driver`]: the loop that every controller runs in: watch, de-duplicate, plan, apply;
 //! - [`events`]: a recorder of Kubernetes Events that never blocks its caller;
 //! - [`leader`]: leader election on Leases;
-//! - [`load`]: how nodes report the load of Services that scale to zero.
+//! - [`load`]: how nodes report the load of Services that scale to zero;
+//! - [`task`]: spawning of long-lived and blocking tasks.
 //!
 //! Architecture invariant: nothing here knows the API server's or the store's code. All of it
 //! also works against any other Kubernetes API server.
@@ -22,6 +23,7 @@ pub mod gateway_api;
 pub mod informer;
 pub mod leader;
 pub mod load;
+pub mod task;
 
 use std::error::Error;
 

@@ -8,13 +8,13 @@ use std::time::Duration;
 use coracle_client::driver::{BACKOFF_MAX, Executor, Queue};
 use coracle_client::events::{Recorder, Type};
 use coracle_client::informer::OwnershipMetadata;
-use coracle_client::{Change, Informer};
+use coracle_client::{Change, Informer, task};
 use coracle_plan::action::Kind;
 use coracle_plan::controllers::garbagecollector::{
     self, AbsentOwner, Decision, Graph, Observed, OwnerLookups,
 };
-use futures::StreamExt as _;
 use futures::future::join_all;
+use futures::{FutureExt as _, StreamExt as _};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::api::{Api, DynamicObject};
@@ -80,13 +80,13 @@ pub(crate) async fn run(client: kube::Client, pods: Informer<Pod>, shutdown: Can
     });
     let mut tasks = JoinSet::new();
     let (first, synced) = oneshot::channel();
-    tasks.spawn(sync_watches(Arc::clone(&shared), first));
+    tasks.spawn(sync_watches(Arc::clone(&shared), first).boxed());
     tokio::select! {
         () = shutdown.cancelled() => {}
         _ = tokio::time::timeout(SYNC_TIMEOUT, synced) => {}
     }
     for _ in 0..WORKERS {
-        tasks.spawn(run_worker(Arc::clone(&shared)));
+        tasks.spawn(run_worker(Arc::clone(&shared)).boxed());
     }
     shutdown.cancelled().await;
     shared.queue.close();
@@ -122,9 +122,9 @@ async fn sync_watches(shared: Arc<Shared>, first: oneshot::Sender<()>) {
             if !watches.contains_key(key) {
                 let (listed, wait) = oneshot::channel();
                 let watch = if one.resource == *shared.pods.resource() {
-                    tokio::spawn(watch_pods(Arc::clone(&shared), listed))
+                    task::spawn(watch_pods(Arc::clone(&shared), listed))
                 } else {
-                    tokio::spawn(watch_kind(Arc::clone(&shared), one.clone(), listed))
+                    task::spawn(watch_kind(Arc::clone(&shared), one.clone(), listed))
                 };
                 tasks.0.push(watch.abort_handle());
                 watches.insert(key.clone(), watch);

@@ -329,8 +329,8 @@ impl ControllerGroup {
 
     /// Spawns a controller that is not a [`Driver`]. On shutdown it is cancelled by dropping it.
     fn spawn(&mut self, controller: impl Future<Output = ()> + Send + 'static) {
-        let stopped = self.stop.clone().run_until_cancelled_owned(controller);
-        self.tasks.spawn(async { _ = stopped.await });
+        let stopped = self.stop.clone().run_until_cancelled_owned(controller.boxed());
+        self.tasks.spawn(stopped.map(drop).boxed());
     }
 
     async fn join(mut self) -> Result<(), Error> {

@@ -30,8 +30,8 @@ impl Tasks {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Into<anyhow::Error>,
     {
-        // An async block would store `task` twice.
-        self.set.spawn(task.map(move |result| (name, result.map_err(Into::into))));
+        // An async block would store `task` twice. Boxed, so that tokio's task code is compiled once.
+        self.set.spawn(task.map(move |result| (name, result.map_err(Into::into))).boxed());
     }
 
     /// Waits until a component exits and returns an error naming it. Never completes if the set is empty.
