@@ -8,7 +8,6 @@ use bytes::Bytes;
 use coracle_api::status::Status;
 use coracle_pki::tls;
 use http::{Request, StatusCode, header};
-use http_body_util::Full;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -34,7 +33,8 @@ pub(crate) struct Outbound {
     /// Its CAs; empty to use the system's.
     ca_pem: String,
     permits: Semaphore,
-    client: OnceCell<Client<HttpsConnector<HttpConnector>, Full<Bytes>>>,
+    /// The same type as in `coracle volume`, so that it is compiled once.
+    client: OnceCell<Client<HttpsConnector<HttpConnector>, Body>>,
 }
 
 impl Outbound {
@@ -51,7 +51,7 @@ impl Outbound {
         if !form.is_empty() {
             request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
         }
-        let request = request.header(header::ACCEPT, "application/json").body(Full::from(form));
+        let request = request.header(header::ACCEPT, "application/json").body(Body::from(form));
         let request = request.map_err(|error| self.bad_gateway(error))?;
         let result = tokio::time::timeout(CALL_TIMEOUT, self.exchange(request)).await;
         let (status, body) = result.map_err(|error| self.bad_gateway(error))??;
@@ -64,7 +64,7 @@ impl Outbound {
         Status::failure(502, "BadGateway", format!("{}: {reason}", self.name))
     }
 
-    async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<(StatusCode, Bytes), Status> {
+    async fn exchange(&self, request: Request<Body>) -> Result<(StatusCode, Bytes), Status> {
         let _permit = self.permits.acquire().await;
         let client = self.client.get_or_try_init(async || {
             let mut tls = match self.ca_pem.as_str() {
