@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_api::user::UserInfo;
-use coracle_client::{ApiServers, task};
-use coracle_client::{ObjectKey, await_condition};
+use coracle_client::{ApiServers, ObjectKey, await_condition, task};
 use coracle_clock::Clock;
 use coracle_kubelet::{FAKE_NODES_MAX, FakeNodes, FakeSpec, ImagePulls, NodeInformers, Settings};
 use coracle_network::NodePortStates;

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
+use futures::future::BoxFuture;
 use serde_json::json;
 use tar::{Builder, EntryType, Header};
 
@@ -142,28 +143,37 @@ impl Puller {
         if loaded.is_empty() { Err(ArchiveError::NoImage("it holds no image")) } else { Ok(loaded) }
     }
 
-    async fn import_image(&self, entry: &Descriptor, name: &Reference) -> Result<ImageInfo, PullError> {
-        let read = |digest: Digest| {
-            let (mut file, path) = open(self.inner(), &digest)?;
-            let mut bytes = Vec::new();
-            let read = Read::by_ref(&mut file).take(DOCUMENT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
-            read.map_err(DiskError::new("read", &path))?;
-            Ok::<_, PullError>(bytes)
-        };
-        let (mut id, mut body) = (entry.digest, read(entry.digest)?);
-        if let Document::Index(index) = Document::parse(&body)? {
-            id = form::select_manifest(&index)?.digest;
-            body = read(id)?;
-        }
-        let progress = Progress::default();
-        let fetcher =
-            Fetcher { inner: self.inner(), session: None, progress: &progress, purpose: Purpose::Run };
-        let image = assemble(&fetcher, body.into(), id, references_to_store(name, entry.digest, id)).await?;
-        let ingest = self.store().ingest_dir()?;
-        for digest in [entry.digest, id] {
-            disk::remove(&ingest.join(digest.to_hex()))?;
-        }
-        Ok(image)
+    /// Boxed, so that callers in other crates do not compile the assembly of an image again.
+    fn import_image<'a>(
+        &'a self,
+        entry: &'a Descriptor,
+        name: &'a Reference,
+    ) -> BoxFuture<'a, Result<ImageInfo, PullError>> {
+        Box::pin(async move {
+            let (mut id, mut body) = (entry.digest, self.read_document(&entry.digest)?);
+            if let Document::Index(index) = Document::parse(&body)? {
+                id = form::select_manifest(&index)?.digest;
+                body = self.read_document(&id)?;
+            }
+            let progress = Progress::default();
+            let fetcher =
+                Fetcher { inner: self.inner(), session: None, progress: &progress, purpose: Purpose::Run };
+            let image =
+                assemble(&fetcher, body.into(), id, references_to_store(name, entry.digest, id)).await?;
+            let ingest = self.store().ingest_dir()?;
+            for digest in [entry.digest, id] {
+                disk::remove(&ingest.join(digest.to_hex()))?;
+            }
+            Ok(image)
+        })
+    }
+
+    fn read_document(&self, digest: &Digest) -> Result<Vec<u8>, PullError> {
+        let (mut file, path) = open(self.inner(), digest)?;
+        let mut bytes = Vec::new();
+        let read = Read::by_ref(&mut file).take(DOCUMENT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
+        read.map_err(DiskError::new("read", &path))?;
+        Ok(bytes)
     }
 }
 
