@@ -13,8 +13,9 @@ use coracle_plan::storage::claim::{is_bound, selected_node};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Binding, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::core::Request;
+use kube::{Api, Resource as _};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tracing::{debug, error, warn};
@@ -156,11 +157,7 @@ impl BindingTask {
                     let _: Value = with_timeout(written).await?.map_err(classify)?;
                 }
                 Action::PreBindVolume { name, volume } => {
-                    let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
-                    let volume =
-                        serde_json::from_value(volume).map_err(|e| BindError::Volumes(e.to_string()))?;
-                    let params = PostParams::default();
-                    with_timeout(volumes.replace(&name, &params, &volume))
+                    with_timeout(replace_volume(&self.client, &name, &volume))
                         .await?
                         .map_err(|e| volume_error(&e))?;
                 }
@@ -239,6 +236,12 @@ async fn delete_victim(client: kube::Client, pod: &PodInfo, message: String, now
 /// Applies the write timeout to a request.
 async fn with_timeout<T>(response: impl Future<Output = T>) -> Result<T, BindError> {
     tokio::time::timeout(WRITE_TIMEOUT, response).await.map_err(|_| BindError::TimedOut)
+}
+
+async fn replace_volume(client: &kube::Client, name: &str, volume: &Value) -> Result<(), kube::Error> {
+    let volumes = Request::new(PersistentVolume::url_path(&(), None));
+    let request = volumes.replace(name, &PostParams::default(), volume.to_string().into_bytes());
+    client.request_text(request.map_err(kube::Error::BuildRequest)?).await.map(drop)
 }
 
 fn volume_error(error: &kube::Error) -> BindError {
