@@ -24,7 +24,6 @@ pub(crate) use console::{Attachment, Console};
 pub(crate) use pipe::{Closed, PIPE_BYTES, Pipe, PipeReader, PipeWriter, pipe_pair};
 pub(crate) use terminal::{Terminal, process_output};
 
-use crate::blocking::spawn_blocking;
 use crate::files::OpenFile;
 use crate::log::Source;
 
@@ -147,7 +146,7 @@ impl Sink {
             Self::File(file) => {
                 let file = file.clone();
                 // Not awaited, to avoid blocking on the disk; a reader may briefly miss the data.
-                drop(spawn_blocking(move || file.write(&bytes, None)));
+                tokio::task::spawn_blocking(move || file.write(&bytes, None));
             }
             Self::Discarded => {}
         }
@@ -292,5 +291,23 @@ impl OutputStream for Output {
 
     fn check_write(&mut self) -> StreamResult<usize> {
         self.sink.writable_bytes().map_err(|Closed| StreamError::Closed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_to_a_file_waits_for_a_busy_blocking_pool() {
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        let _context = runtime.enter();
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        runtime.spawn_blocking(move || released.recv());
+        let file = Arc::new(tempfile::tempfile().unwrap());
+        Sink::File(OpenFile::Host(Arc::clone(&file))).write("trap".into());
+        drop(release);
+        let metadata = runtime.block_on(runtime.spawn_blocking(move || file.metadata()));
+        assert_eq!(metadata.unwrap().unwrap().len(), 4);
     }
 }
