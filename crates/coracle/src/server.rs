@@ -156,7 +156,7 @@ impl Server {
                     return Err(error);
                 }
             };
-        let mut renewals = std::mem::take(&mut membership.renewals);
+        let renewals = std::mem::take(&mut membership.renewals);
         let api = service.handle();
         let url = format!("https://{}", reachable(api.local_addr()));
         let kubeconfig = config.dir.join("kubeconfig");
