@@ -1,12 +1,18 @@
 //! Detects dependency cycles between a crate's modules, so that a directory can be changed without knowing
 //! its dependents.
+//!
+//! Siblings are compared at every depth. Paths are read as written; re-exports are not followed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 
-/// Each top-level module of a crate, and the others that it references.
+/// A module's path from the crate root.
+type ModulePath = Vec<String>;
+/// Each file of a crate, and the paths that it references.
+type References = BTreeMap<ModulePath, Vec<ModulePath>>;
+/// Each child of a module, and the siblings that it references.
 type Uses = BTreeMap<String, BTreeSet<String>>;
 
 /// Checks every crate of the workspace.
@@ -21,10 +27,9 @@ pub fn check(root: &Path) -> Result<()> {
         if !source.is_dir() {
             continue;
         }
-        let (uses, folders) = read(&source)?;
-        let cycles = find_cycles(&uses, &folders);
-        violations
-            .extend(cycles.iter().map(|cycle| format!("{name}: these modules know each other: {cycle}")));
+        let mut references = References::new();
+        read(&source, &[], &mut references)?;
+        violations.extend(cycles(&references).map(|cycle| format!("a cycle of modules: {name}::{cycle}")));
     }
     if !violations.is_empty() {
         bail!("{}", violations.join("\n"));
@@ -33,78 +38,86 @@ pub fn check(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns a crate's module graph and the set of modules that are directories.
-fn read(source: &Path) -> Result<(Uses, BTreeSet<String>)> {
-    let (mut uses, mut folders) = (Uses::new(), BTreeSet::new());
-    for entry in std::fs::read_dir(source).with_context(|| source.display().to_string())? {
+/// Reads the files below `directory`, which holds the children of `parent`, except for tests.
+fn read(directory: &Path, parent: &[String], references: &mut References) -> Result<()> {
+    for entry in std::fs::read_dir(directory).with_context(|| directory.display().to_string())? {
         let path = entry?.path();
-        let module = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        let module = match &*path.file_stem().unwrap_or_default().to_string_lossy() {
+            name if name.ends_with("tests") || name == "testing" => continue,
+            "mod" => parent.to_vec(),
+            name => [parent, &[name.to_owned()]].concat(),
+        };
         if path.is_dir() {
-            folders.insert(module.clone());
+            read(&path, &module, references)?;
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
+            references.insert(module.clone(), referenced_paths(&text, &module));
         }
-        collect(&path, uses.entry(module).or_default())?;
-    }
-    let modules: BTreeSet<String> = uses.keys().cloned().collect();
-    for (module, used) in &mut uses {
-        used.retain(|other| other != module && modules.contains(other));
-    }
-    Ok((uses, folders))
-}
-
-fn collect(path: &Path, used: &mut BTreeSet<String>) -> Result<()> {
-    if path.is_dir() {
-        for entry in std::fs::read_dir(path)? {
-            collect(&entry?.path(), used)?;
-        }
-        return Ok(());
-    }
-    let name = path.file_stem().unwrap_or_default().to_string_lossy();
-    let is_for_tests =
-        matches!(&*name, "tests" | "testing") || path.components().any(|c| c.as_os_str() == "tests");
-    if path.extension().is_some_and(|e| e == "rs") && !is_for_tests {
-        let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
-        used.extend(referenced_modules(&text));
     }
     Ok(())
 }
 
-/// Returns the top-level modules that a file references through `crate::`, ignoring tests and comments.
-fn referenced_modules(text: &str) -> BTreeSet<String> {
+/// Resolves the paths that begin with `crate::` or `super::` in a module's text, ignoring tests and comments.
+fn referenced_paths(text: &str, module: &[String]) -> Vec<ModulePath> {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let code: Vec<&str> = text.lines().map(|line| line.split("//").next().unwrap_or_default()).collect();
     let code = code.join(" ");
-    let mut found = BTreeSet::new();
-    for rest in code.split("crate::").skip(1) {
-        match rest.strip_prefix('{') {
-            Some(list) => found.extend(first_segments(list)),
-            None => found.extend(word(rest)),
+    let mut found = Vec::new();
+    for (at, _) in code.match_indices("crate::").chain(code.match_indices("super::")) {
+        if !code[..at].ends_with("::") {
+            expand_use_tree(&code[at..], module.to_vec(), &mut found);
         }
     }
     found
 }
 
-/// Returns the first segment of each path in a `use` list, up to its closing brace.
-fn first_segments(list: &str) -> Vec<String> {
-    let (mut depth, mut found, mut begins) = (0, Vec::new(), true);
-    for (at, letter) in list.char_indices() {
-        match letter {
-            '{' => depth += 1,
-            '}' if depth == 0 => break,
-            '}' => depth -= 1,
-            ',' if depth == 0 => begins = true,
-            _ if begins && !letter.is_whitespace() => {
-                found.extend(word(&list[at..]));
-                begins = false;
-            }
-            _ => {}
+/// Appends each path of the `use` tree that `text` begins with to `path`. Returns the text after the tree.
+fn expand_use_tree<'a>(text: &'a str, mut path: ModulePath, found: &mut Vec<ModulePath>) -> &'a str {
+    let mut text = text.trim_start();
+    if text.starts_with('{') {
+        while let Some(item) = text.strip_prefix(['{', ',']) {
+            // Skips a glob or an alias.
+            text = expand_use_tree(item, path.clone(), found).trim_start_matches(|c| !matches!(c, ',' | '}'));
         }
+        return text.strip_prefix('}').unwrap_or(text);
     }
-    found
+    let rest = text.trim_start_matches(|letter: char| letter.is_alphanumeric() || letter == '_');
+    match &text[..text.len() - rest.len()] {
+        "" | "self" => {}
+        "crate" => path.clear(),
+        "super" => _ = path.pop(),
+        segment => path.push(segment.to_owned()),
+    }
+    let Some(subtree) = rest.strip_prefix("::") else {
+        found.push(path);
+        return rest;
+    };
+    expand_use_tree(subtree, path, found)
 }
 
-fn word(text: &str) -> Option<String> {
-    let end = text.find(|letter: char| !letter.is_alphanumeric() && letter != '_').unwrap_or(text.len());
-    Some(text[..end].to_owned()).filter(|word| !word.is_empty())
+/// Returns a crate's cycles in the form `parent::{a, b}`.
+fn cycles(references: &References) -> impl Iterator<Item = String> {
+    let parents: BTreeSet<&[String]> =
+        references.keys().filter_map(|path| Some(path.split_last()?.1)).collect();
+    parents.into_iter().flat_map(|parent| {
+        let (uses, folders) = children(references, parent);
+        let groups = find_cycles(&uses, &folders).into_iter();
+        groups.map(move |group| [parent, &[format!("{{{group}}}")]].concat().join("::"))
+    })
+}
+
+/// Returns the graph of `parent`'s children, and those of them that are directories.
+fn children(references: &References, parent: &[String]) -> (Uses, BTreeSet<String>) {
+    let (mut uses, mut folders) = (Uses::new(), BTreeSet::new());
+    for (module, paths) in references {
+        let Some([child, below @ ..]) = module.strip_prefix(parent) else { continue };
+        if !below.is_empty() {
+            folders.insert(child.clone());
+        }
+        let siblings = paths.iter().filter_map(|path| path.strip_prefix(parent)?.first());
+        uses.entry(child.clone()).or_default().extend(siblings.cloned());
+    }
+    (uses, folders)
 }
 
 /// Returns the strongly connected groups of modules that include a directory.
@@ -113,7 +126,8 @@ fn find_cycles(uses: &Uses, folders: &BTreeSet<String>) -> Vec<String> {
         uses.keys().map(|from| (from, reachable(uses, from))).collect();
     let mut groups = BTreeSet::new();
     for (module, others) in &reached {
-        let mutual = others.iter().copied().filter(|other| reached[*other].contains(module));
+        let mutual =
+            others.iter().copied().filter(|other| reached.get(other).is_some_and(|it| it.contains(module)));
         let group: BTreeSet<&str> = mutual.map(String::as_str).collect();
         if group.len() > 1 && group.iter().any(|one| folders.contains(*one)) {
             groups.insert(group.into_iter().collect::<Vec<_>>().join(", "));
@@ -139,10 +153,22 @@ fn reachable<'a>(uses: &'a Uses, from: &'a String) -> BTreeSet<&'a String> {
 mod tests {
     use super::*;
 
+    fn path(text: &str) -> ModulePath {
+        text.split("::").map(str::to_owned).collect()
+    }
+
     #[test]
-    fn names_are_found_in_every_form() {
-        let text = "use crate::{a::{x, y}, b};\n// crate::no\nfn f() { crate::c::g() }\n#[cfg(test)]\nmod tests {use crate::d;}";
-        assert_eq!(referenced_modules(text), ["a", "b", "c"].map(str::to_owned).into());
+    fn paths_are_found_in_every_form() {
+        let text = "use crate::{a::{x as z, self}, b::*};\n// crate::no\nfn f() { super::c::g(super::super::D) }\n\
+                    #[cfg(test)]\nmod tests {use crate::no;}";
+        assert_eq!(referenced_paths(text, &path("m::n")), ["a::x", "a", "b", "m::c::g", "D"].map(path));
+    }
+
+    #[test]
+    fn a_cycle_below_the_top_level_is_found() {
+        let edges = [("m", "m::a"), ("m::a::x", "m::b::B"), ("m::b", "m::a::A"), ("m::c", "m::Item")];
+        let references = edges.map(|(from, to)| (path(from), vec![path(to)])).into();
+        assert_eq!(Vec::from_iter(cycles(&references)), ["m::{a, b}"]);
     }
 
     #[test]
