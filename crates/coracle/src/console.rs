@@ -109,7 +109,7 @@ impl Frontend for Console {
         Service::serves(parts)
     }
 
-    fn handle(&self, backend: Backend, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
+    fn handle(&self, backend: Arc<dyn Backend>, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
         self.0.handle(Arc::new(Api(backend)), request)
     }
 }
@@ -120,7 +120,7 @@ impl TokenAuthenticator for Console {
     }
 }
 
-struct Api(Backend);
+struct Api(Arc<dyn Backend>);
 
 impl ApiServer for Api {
     fn authenticate<'a>(&'a self, parts: &'a Parts) -> BoxFuture<'a, Result<Caller, Status>> {
@@ -145,11 +145,11 @@ impl ApiServer for Api {
     }
 
     fn call(&self, user: UserInfo, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
-        self.0.call(user, request).boxed()
+        self.0.call(user, request)
     }
 
     fn proxy(&self, user: UserInfo, prefix: String, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
-        self.0.proxy(user, prefix, request).boxed()
+        self.0.proxy(user, prefix, request)
     }
 
     fn stopping(&self) -> CancellationToken {

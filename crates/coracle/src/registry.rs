@@ -42,7 +42,7 @@ impl Mount for RegistryMount {
         Service::serves(path)
     }
 
-    fn handle<'a>(&'a self, access: Access<'a>, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
+    fn handle<'a>(&'a self, access: &'a dyn Access, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
         async move { self.0.handle(&Authorizer(access), request).await }.boxed()
     }
 
@@ -52,7 +52,7 @@ impl Mount for RegistryMount {
 }
 
 /// Authorizes registry requests through the API server.
-struct Authorizer<'a>(Access<'a>);
+struct Authorizer<'a>(&'a dyn Access);
 
 impl Authorizer<'_> {
     /// Whether the caller is a node that needs this repository. Anyone who can create a pod controls that.

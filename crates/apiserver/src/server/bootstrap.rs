@@ -15,6 +15,9 @@ mod policy;
 mod reconciler;
 mod service_range;
 
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+
 use coracle_api::meta;
 use coracle_api::status::Status;
 use futures::future::try_join_all;
@@ -24,14 +27,16 @@ use crate::loopback::{self, ResourcePath};
 use crate::registry::Registry;
 use crate::request::MANAGER;
 use crate::server::config::Config;
-use crate::server::masters::Masters;
-use crate::server::service::Error;
+use crate::server::error::Error;
 
 pub use dns_service::name_server_ip;
 pub(crate) use reconciler::Reconciler;
 
 /// Maximum attempts of a write that conflicts with another master's.
 const ATTEMPTS_MAX: usize = 5;
+
+/// Each master's host address, by fabric address.
+pub(crate) type Masters = BTreeMap<Ipv4Addr, SocketAddr>;
 
 /// An object that must exist.
 struct RequiredObject {

@@ -23,7 +23,7 @@ pub use crate::metrics::OtherMetrics;
 pub use crate::outbound::ConfigFile;
 pub use crate::outbound::kubelet::Kubelets;
 pub use crate::registry::EVENT_TTL_S;
-pub use crate::server::router::{Access, AuthenticationMethod, Backend};
+pub use crate::server::embedding::{Access, AuthenticationMethod, Backend};
 pub use crate::storage::{Encryption, EncryptionError};
 
 /// A JSON endpoint outside the Kubernetes API, handled by the embedding program.
@@ -53,7 +53,7 @@ pub trait Mount: Send + Sync {
     fn serves(&self, path: &str) -> bool;
 
     /// Handles a request, including its authorization.
-    fn handle<'a>(&'a self, access: Access<'a>, request: Request<Body>) -> BoxFuture<'a, Response<Body>>;
+    fn handle<'a>(&'a self, access: &'a dyn Access, request: Request<Body>) -> BoxFuture<'a, Response<Body>>;
 
     /// The response to invalid credentials.
     fn unauthorized(&self) -> Response<Body>;
@@ -66,7 +66,7 @@ pub trait Frontend: Send + Sync {
     fn serves(&self, parts: &Parts) -> bool;
 
     /// Handles a request. There is no deadline.
-    fn handle(&self, backend: Backend, request: Request<Body>) -> BoxFuture<'_, Response<Body>>;
+    fn handle(&self, backend: Arc<dyn Backend>, request: Request<Body>) -> BoxFuture<'_, Response<Body>>;
 }
 
 /// Settings of one API server.

@@ -4,7 +4,6 @@
 //! record on shutdown; after a crash the record expires in [`LEASE_TTL_S`]. All masters watch the records and
 //! reconcile the endpoints; the first writes, and the rest find nothing to do.
 
-use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use coracle_store::{Error, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnReques
 use tokio_util::sync::CancellationToken;
 
 use crate::registry::Registry;
-use crate::server::bootstrap::Reconciler;
+use crate::server::bootstrap::{Masters, Reconciler};
 use crate::server::config::Config;
 
 /// The key prefix of the records, followed by the master's fabric address.
@@ -25,9 +24,6 @@ const LEASE_TTL_S: i64 = 15;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for revoking the lease at shutdown, when the store may have lost quorum.
 const REVOKE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Each master's host address, by fabric address.
-pub(crate) type Masters = BTreeMap<Ipv4Addr, SocketAddr>;
 
 /// Returns the host addresses of the live masters.
 ///

@@ -3,6 +3,7 @@
 //! | concern | module |
 //! |---|---|
 //! | settings | [`config`] |
+//! | what the embedding program's handlers may call | [`embedding`] |
 //! | startup and shutdown | [`service`] |
 //! | TCP accept, TLS, client certificate, connection limits | [`listener`] |
 //! | the request filter chain | [`router`] |
@@ -16,6 +17,8 @@
 mod bootstrap;
 mod compaction;
 pub mod config;
+mod embedding;
+mod error;
 mod flow_control;
 mod health;
 mod listener;
@@ -28,5 +31,6 @@ mod zpages;
 
 pub use bootstrap::name_server_ip;
 pub use config::{Config, Extension};
+pub use error::Error;
 pub use masters::masters;
-pub use service::{Error, Handle, Service};
+pub use service::{Handle, Service};

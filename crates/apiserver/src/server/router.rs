@@ -63,8 +63,7 @@ const REASON: &str = "authorization.k8s.io/reason";
 /// A request may queue for a seat for the request timeout divided by this, as in kube-apiserver.
 const QUEUE_WAIT_DIVISOR: u32 = 4;
 
-pub use frontend::{AuthenticationMethod, Backend};
-pub use mount::Access;
+use frontend::ChainBackend;
 
 /// The API as a `tower::Service`; clones share everything.
 ///
@@ -263,9 +262,8 @@ impl HandlerChain {
         // A proxied page has already passed the frontend and is admitted by its ticket, whatever its origin.
         if parts.extensions.get::<proxy::PagePrefix>().is_none() {
             if let Some(frontend) = self.config.frontend.as_ref().filter(|frontend| frontend.serves(parts)) {
-                return Ok(frontend
-                    .handle(Backend(self.clone()), Request::from_parts(parts.clone(), body))
-                    .await);
+                let backend = Arc::new(ChainBackend(self.clone()));
+                return Ok(frontend.handle(backend, Request::from_parts(parts.clone(), body)).await);
             }
             check_origin(parts)?;
         }

@@ -11,48 +11,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::audit::{self, Audit};
 use crate::authentication;
-use crate::outbound::{KubeconfigError, ReviewWebhook};
+use crate::outbound::ReviewWebhook;
 use crate::registry::{self, Registry};
 use crate::server::config::Config;
+use crate::server::error::Error;
 use crate::server::health::Readiness;
 use crate::server::masters::Master;
 use crate::server::rbac_informer::RbacInformer;
 use crate::server::router::Router;
 use crate::server::{bootstrap, compaction, listener};
-
-/// Why an API server failed to start or run.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The address cannot be listened on.
-    #[error("cannot listen on {address}: choose another port or stop what uses it")]
-    Listen {
-        /// The address asked for.
-        address: SocketAddr,
-        /// The I/O error.
-        #[source]
-        source: io::Error,
-    },
-    /// An authentication configuration file is invalid.
-    #[error(transparent)]
-    Authentication(#[from] authentication::SettingsError),
-    /// The authorization webhook's kubeconfig is invalid.
-    #[error("the kubeconfig of the authorization webhook")]
-    AuthorizationWebhook(#[source] KubeconfigError),
-    /// The audit policy is invalid, or the log cannot be opened.
-    #[error(transparent)]
-    Audit(#[from] audit::OpenError),
-    /// The registry could not read the store.
-    #[error("the registry could not start")]
-    Registry(#[source] registry::StartError),
-    /// A default object could not be written.
-    #[error("bootstrap of {what} failed: {message}")]
-    Bootstrap {
-        /// The object concerned.
-        what: String,
-        /// The registry's error message.
-        message: String,
-    },
-}
 
 /// An API server that is bound but not yet serving.
 pub struct Service {

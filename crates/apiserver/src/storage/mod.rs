@@ -24,10 +24,10 @@ mod predicate;
 mod transaction;
 
 pub(crate) use cache::{
-    Attached, Caches, Event, EventType, INDEXED_FIELD, KeyScope, KindCache, Object, Resume,
-    SelectionAttributes, Subscription, frame_of, protobuf_frame_of,
+    Attached, Caches, Event, EventType, INDEXED_FIELD, KeyScope, KindCache, Object, Resume, Subscription,
+    frame_of, protobuf_frame_of,
 };
-pub(crate) use codec::Codec;
+pub(crate) use codec::{Codec, SelectionAttributes};
 pub(crate) use encryption::Keyring;
 pub use encryption::{Encryption, EncryptionError};
 pub use envelope::EnvelopeError;

@@ -107,7 +107,7 @@ impl Compiler {
         }))
     }
 
-    async fn route(&self, access: Access<'_>, request: Request<Body>) -> HandlerResult {
+    async fn route(&self, access: &dyn Access, request: Request<Body>) -> HandlerResult {
         if !access.user().in_group("system:nodes") {
             return Err((StatusCode::FORBIDDEN, "code is compiled for nodes only".to_owned()));
         }
@@ -126,7 +126,7 @@ impl Mount for Compiler {
         path.starts_with(PREFIX)
     }
 
-    fn handle<'a>(&'a self, access: Access<'a>, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
+    fn handle<'a>(&'a self, access: &'a dyn Access, request: Request<Body>) -> BoxFuture<'a, Response<Body>> {
         async move { self.route(access, request).await.into_response() }.boxed()
     }
 

@@ -10,7 +10,7 @@ use ipnet::Ipv4Net;
 use serde_json::{Value, json};
 
 use super::RequiredObject;
-use crate::server::masters::Masters;
+use crate::server::bootstrap::Masters;
 
 /// Port of the API inside the cluster's network, whatever the ports on the hosts are.
 const FABRIC_PORT: u16 = 6443;

@@ -21,8 +21,8 @@ use ipnet::Ipv4Net;
 use super::{RequiredObject, api_service, ensure_with_retry, flow_control, objects, service_range};
 use crate::loopback::{DriftWatch, ResourcePath};
 use crate::registry::Registry;
+use crate::server::bootstrap::Masters;
 use crate::server::config::Config;
-use crate::server::masters::Masters;
 
 /// The paths watched for drift. Flow control collections are watched whole, since they hold little else.
 const WATCHED: [ResourcePath<'static>; 11] = [

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_plan::node_access::node_of;
-use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Method, Request, Response};
 use tokio_util::sync::CancellationToken;
@@ -18,35 +18,13 @@ use super::{HandlerChain, Router, Routes, check_origin};
 use crate::audit::AuditContext;
 use crate::authentication::bearer_token;
 use crate::request::{Peer, RequestInfo};
+use crate::server::embedding::{AuthenticationMethod, Backend};
 
-/// The server, as its [`crate::config::Frontend`] sees it.
-#[derive(Clone)]
-pub struct Backend(pub(super) Arc<HandlerChain>);
+pub(super) struct ChainBackend(pub(super) Arc<HandlerChain>);
 
-/// How a client was authenticated.
-pub enum AuthenticationMethod {
-    /// By this bearer token.
-    Token(String),
-    /// By a client certificate with this expiry, in Unix seconds.
-    Certificate(i64),
-    /// Through impersonation by another user.
-    Impersonation,
-}
-
-impl Backend {
-    /// Authenticates a request and starts auditing it.
-    ///
-    /// # Errors
-    /// 401 without credentials; 403 for a node or a cross-origin upgrade.
-    pub fn identify<'a>(
-        &'a self,
-        parts: &'a Parts,
-    ) -> BoxFuture<'a, Result<(UserInfo, AuthenticationMethod), Status>> {
-        // Boxed, or the caller's crate would compile the authenticators and the registry again.
-        Box::pin(self.authenticate(parts))
-    }
-
-    async fn authenticate(&self, parts: &Parts) -> Result<(UserInfo, AuthenticationMethod), Status> {
+#[async_trait]
+impl Backend for ChainBackend {
+    async fn identify(&self, parts: &Parts) -> Result<(UserInfo, AuthenticationMethod), Status> {
         check_origin(parts)?;
         let user = self.0.authenticator.identify(parts, &self.0.authorizer).await?;
         let peer = parts.extensions.get::<Peer>().filter(|peer| peer.certificate.is_some());
@@ -68,31 +46,22 @@ impl Backend {
         Ok((user, method))
     }
 
-    /// Whether the user may make such a request.
-    ///
-    /// # Errors
-    /// 403, worded as for the request itself.
-    pub async fn authorize(&self, user: &UserInfo, method: &Method, path: &str) -> Result<(), Status> {
+    async fn authorize(&self, user: &UserInfo, method: &Method, path: &str) -> Result<(), Status> {
         self.0.authorize(user, &RequestInfo::parse(method, path, None)).await
     }
 
-    /// Handles a request as `user`.
-    pub async fn call(&self, user: UserInfo, mut request: Request<Body>) -> Response<Body> {
+    async fn call(&self, user: UserInfo, mut request: Request<Body>) -> Response<Body> {
         request.extensions_mut().insert(user);
         let Ok(response) = Router(self.0.clone(), Routes::All).call(request).await;
         response
     }
 
-    /// Like [`Backend::call`], for a `proxy` subresource whose root the browser sees at `prefix`. An empty
-    /// prefix means that the page has its own host, and so needs no sandbox.
-    pub async fn proxy(&self, user: UserInfo, prefix: String, mut request: Request<Body>) -> Response<Body> {
+    async fn proxy(&self, user: UserInfo, prefix: String, mut request: Request<Body>) -> Response<Body> {
         request.extensions_mut().insert(PagePrefix(prefix));
         self.call(user, request).await
     }
 
-    /// Cancelled when the server stops.
-    #[must_use]
-    pub fn shutdown_token(&self) -> CancellationToken {
+    fn shutdown_token(&self) -> CancellationToken {
         self.0.stopping.clone()
     }
 }

@@ -1,6 +1,7 @@
 //! Paths handled by another component of this program, with its own protocol. Authentication and RBAC are the
 //! same as for API requests.
 
+use async_trait::async_trait;
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,39 +16,25 @@ use super::HandlerChain;
 use crate::audit::AuditContext;
 use crate::request::{Query, RequestInfo, Verb};
 use crate::server::config::Mount;
+use crate::server::embedding::Access;
 
-/// The authenticated user of a request, with the means to authorize them.
-pub struct Access<'a> {
+struct ChainAccess<'a> {
     chain: &'a HandlerChain,
     user: UserInfo,
 }
 
-impl std::fmt::Debug for Access<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Access").field("user", &self.user).finish_non_exhaustive()
-    }
-}
-
-impl Access<'_> {
-    /// The user.
-    #[must_use]
-    pub fn user(&self) -> &UserInfo {
+#[async_trait]
+impl Access for ChainAccess<'_> {
+    fn user(&self) -> &UserInfo {
         &self.user
     }
 
-    /// Whether the user is a node with a bound pod whose image `is_match` accepts.
-    #[must_use]
-    pub fn runs_image(&self, is_match: &dyn Fn(&str) -> bool) -> bool {
+    fn runs_image(&self, is_match: &dyn Fn(&str) -> bool) -> bool {
         let node = node_of(&self.user.name, &self.user.groups);
         node.zip(self.chain.authorizer.relations()).is_some_and(|(node, all)| all.has_image(node, is_match))
     }
 
-    /// Authorizes `verb` on a resource, which need not exist in the API. No namespace means cluster scope,
-    /// and no name means any object.
-    ///
-    /// # Errors
-    /// 403, worded as for every resource.
-    pub async fn authorize(
+    async fn authorize(
         &self,
         verb: Verb,
         (group, plural): (&str, &str),
@@ -88,7 +75,7 @@ pub(super) async fn serve(
     }
     let running = chain.metrics.track_long_running(info.verb.as_str(), "", "");
     let request = Request::from_parts(parts.clone(), body);
-    let response = mount.handle(Access { chain, user }, request).await;
+    let response = mount.handle(&ChainAccess { chain, user }, request).await;
     chain.until_stopped(response, (running, None))
 }
 

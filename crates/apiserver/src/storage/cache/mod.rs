@@ -28,6 +28,6 @@ mod tests;
 pub(crate) use event::{Event, EventType};
 pub(crate) use feed::Caches;
 pub(crate) use kind::{Attached, KeyScope, KindCache, Subscription};
-pub(crate) use object::{Object, SelectionAttributes, frame_of, protobuf_frame_of};
+pub(crate) use object::{Object, frame_of, protobuf_frame_of};
 pub(crate) use ring::Resume;
 pub(crate) use watchers::{INDEXED_FIELD, WatcherScope};

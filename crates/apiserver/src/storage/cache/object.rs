@@ -3,48 +3,15 @@
 //! The bytes are laid out as this version's watch frame, with the object as a slice of it, so GET, LIST and
 //! all watchers share one allocation.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use coracle_machinery::protobuf;
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use crate::storage::Stored;
 use crate::storage::cache::event::EventType;
-
-/// The labels and fields that selectors match, parsed once per version.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct SelectionAttributes {
-    /// `metadata.labels`. A map would take ten times the memory, for a handful of them.
-    labels: Box<[(Box<str>, Box<str>)]>,
-    /// The kind's selectable fields with their values, without `metadata.*`.
-    fields: Box<[(Cow<'static, str>, Box<str>)]>,
-}
-
-impl SelectionAttributes {
-    /// Collects an object's labels and selectable fields.
-    pub(crate) fn new(labels: Option<&Map<String, Value>>, fields: Vec<(Cow<'static, str>, String)>) -> Self {
-        let labels = labels.into_iter().flatten();
-        Self {
-            labels: labels
-                .filter_map(|(key, value)| Some((key.as_str().into(), value.as_str()?.into())))
-                .collect(),
-            fields: fields.into_iter().map(|(name, value)| (name, value.into_boxed_str())).collect(),
-        }
-    }
-
-    /// The value of a label.
-    pub(crate) fn label(&self, key: &str) -> Option<&str> {
-        self.labels.iter().find(|(k, _)| **k == *key).map(|(_, v)| &**v)
-    }
-
-    /// The value of a selectable field.
-    pub(crate) fn field(&self, name: &str) -> Option<&str> {
-        self.fields.iter().find(|(n, _)| n == name).map(|(_, v)| &**v)
-    }
-}
+use crate::storage::{SelectionAttributes, Stored};
 
 /// A version of an object. Immutable; shared as `Arc`.
 #[derive(Debug)]

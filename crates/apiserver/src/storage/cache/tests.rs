@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::storage::Stored;
 use crate::storage::cache::watchers::{QUEUE_EVENTS_MAX, Watchers};
+use crate::storage::{SelectionAttributes, Stored};
 
 fn object(name: &str, revision: i64, color: &str) -> Arc<Object> {
     let value = json!({"kind": "Secret", "apiVersion": "v1",

@@ -1,0 +1,70 @@
+//! What the embedding program's handlers may ask of the server. The router implements it.
+
+use async_trait::async_trait;
+use axum::body::Body;
+use coracle_api::status::Status;
+use coracle_api::user::UserInfo;
+use http::request::Parts;
+use http::{Method, Request, Response};
+use tokio_util::sync::CancellationToken;
+
+use crate::request::Verb;
+
+/// The authenticated user of a request to a [`crate::config::Mount`], with the means to authorize them.
+#[async_trait]
+pub trait Access: Send + Sync {
+    /// The user.
+    fn user(&self) -> &UserInfo;
+
+    /// Whether the user is a node with a bound pod whose image `is_match` accepts.
+    fn runs_image(&self, is_match: &dyn Fn(&str) -> bool) -> bool;
+
+    /// Authorizes `verb` on a resource, which need not exist in the API. No namespace means cluster scope,
+    /// and no name means any object.
+    ///
+    /// # Errors
+    /// 403, worded as for every resource.
+    async fn authorize(
+        &self,
+        verb: Verb,
+        group_and_plural: (&str, &str),
+        namespace: Option<&str>,
+        name: Option<&str>,
+    ) -> Result<(), Status>;
+}
+
+/// The server, as its [`crate::config::Frontend`] sees it.
+#[async_trait]
+pub trait Backend: Send + Sync {
+    /// Authenticates a request and starts auditing it.
+    ///
+    /// # Errors
+    /// 401 without credentials; 403 for a node or a cross-origin upgrade.
+    async fn identify(&self, parts: &Parts) -> Result<(UserInfo, AuthenticationMethod), Status>;
+
+    /// Whether the user may make such a request.
+    ///
+    /// # Errors
+    /// 403, worded as for the request itself.
+    async fn authorize(&self, user: &UserInfo, method: &Method, path: &str) -> Result<(), Status>;
+
+    /// Handles a request as `user`.
+    async fn call(&self, user: UserInfo, request: Request<Body>) -> Response<Body>;
+
+    /// Like [`Backend::call`], for a `proxy` subresource whose root the browser sees at `prefix`. An empty
+    /// prefix means that the page has its own host, and so needs no sandbox.
+    async fn proxy(&self, user: UserInfo, prefix: String, request: Request<Body>) -> Response<Body>;
+
+    /// Cancelled when the server stops.
+    fn shutdown_token(&self) -> CancellationToken;
+}
+
+/// How a client was authenticated.
+pub enum AuthenticationMethod {
+    /// By this bearer token.
+    Token(String),
+    /// By a client certificate with this expiry, in Unix seconds.
+    Certificate(i64),
+    /// Through impersonation by another user.
+    Impersonation,
+}

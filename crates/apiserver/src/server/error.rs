@@ -1,0 +1,41 @@
+//! Errors of starting a server.
+
+use std::io;
+use std::net::SocketAddr;
+
+use crate::outbound::KubeconfigError;
+use crate::{audit, authentication, registry};
+
+/// Why an API server failed to start or run.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The address cannot be listened on.
+    #[error("cannot listen on {address}: choose another port or stop what uses it")]
+    Listen {
+        /// The address asked for.
+        address: SocketAddr,
+        /// The I/O error.
+        #[source]
+        source: io::Error,
+    },
+    /// An authentication configuration file is invalid.
+    #[error(transparent)]
+    Authentication(#[from] authentication::SettingsError),
+    /// The authorization webhook's kubeconfig is invalid.
+    #[error("the kubeconfig of the authorization webhook")]
+    AuthorizationWebhook(#[source] KubeconfigError),
+    /// The audit policy is invalid, or the log cannot be opened.
+    #[error(transparent)]
+    Audit(#[from] audit::OpenError),
+    /// The registry could not read the store.
+    #[error("the registry could not start")]
+    Registry(#[source] registry::StartError),
+    /// A default object could not be written.
+    #[error("bootstrap of {what} failed: {message}")]
+    Bootstrap {
+        /// The object concerned.
+        what: String,
+        /// The registry's error message.
+        message: String,
+    },
+}
