@@ -13,8 +13,7 @@ use coracle_api::status::Status;
 use coracle_machinery::kinds;
 use serde_json::{Value, json};
 
-use crate::registry::services::Reservation;
-use crate::registry::strategy::Strategy;
+use crate::registry::strategy::{Reservation, Strategy};
 use crate::registry::{Registry, StartError, managed_fields, metadata};
 use crate::request;
 use crate::resources::InternalObject;
@@ -54,7 +53,7 @@ impl Strategy for IpAddressStrategy {
         old: Option<&Value>,
         new: Option<&mut Value>,
         _: bool,
-    ) -> Result<Option<Reservation>, Status> {
+    ) -> Result<Option<Box<dyn Reservation>>, Status> {
         let address = old.filter(|_| new.is_none()).and_then(|old| meta::name(old).parse::<Ipv4Addr>().ok());
         let Some(address) = address.filter(|address| registry.0.services.claim_key(*address).is_some())
         else {

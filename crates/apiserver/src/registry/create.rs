@@ -13,7 +13,7 @@ use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::guaranteed_update::ObjectPart;
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::rights::WriteRequest;
-use crate::registry::services::Reservation;
+use crate::registry::strategy::Reservation;
 use crate::registry::{Registry, Reply, bodies, custom, metadata, render, strategy};
 use crate::request::Call;
 use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
@@ -105,7 +105,7 @@ impl Registry {
         namespace: &str,
         (object, generated): (ServedObject, Option<String>),
         managers: FieldTracking<'_>,
-    ) -> Result<(InternalObject, Vec<String>, Option<Reservation>), Status> {
+    ) -> Result<(InternalObject, Vec<String>, Option<Box<dyn Reservation>>), Status> {
         let schema = row.internal_schema()?;
         let (mut object, managers) = default_and_track(row, schema, object, managers)?;
         let (given, prefix) = (meta::name(&object).to_owned(), meta::generate_name(&object).to_owned());
@@ -174,7 +174,7 @@ impl Registry {
         call: &Call,
         namespace: &str,
         object: InternalObject,
-        reservation: Option<Reservation>,
+        reservation: Option<Box<dyn Reservation>>,
     ) -> Result<CreateOutcome, Status> {
         let key = row.key(namespace, meta::name(&object))?;
         let stored = row.encode(&object)?;

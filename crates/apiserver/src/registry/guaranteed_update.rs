@@ -15,7 +15,7 @@ use coracle_store::KeyValue;
 use serde_json::Value;
 
 use crate::registry::managed_fields::FieldTracking;
-use crate::registry::services::Reservation;
+use crate::registry::strategy::Reservation;
 use crate::registry::{Registry, strategy};
 use crate::request::{Call, Verb};
 use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
@@ -169,7 +169,7 @@ enum UpdateAction {
     /// The update is a no-op.
     Unchanged,
     /// Store this object.
-    Write(InternalObject, Option<Reservation>),
+    Write(InternalObject, Option<Box<dyn Reservation>>),
     /// Nothing blocks deletion any more: delete the object. This is its last state.
     Remove(InternalObject),
 }

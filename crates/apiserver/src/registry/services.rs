@@ -22,7 +22,7 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use crate::registry::allocate::Bitmap;
-use crate::registry::strategy::Strategy;
+use crate::registry::strategy::{Reservation, Strategy};
 use crate::registry::{Registry, StartError};
 use crate::storage::{Codec as _, StorageError, Transaction};
 
@@ -72,13 +72,14 @@ impl Strategy for ServiceStrategy {
         old: Option<&Value>,
         new: Option<&mut Value>,
         dry_run: bool,
-    ) -> Result<Option<Reservation>, Status> {
+    ) -> Result<Option<Box<dyn Reservation>>, Status> {
         let allocators = &registry.0.services;
-        match (old, new) {
-            (old, Some(new)) => allocators.reserve(new, old, dry_run).map(Some),
-            (Some(old), None) => Ok(Some(allocators.free(allocators.allocation_of(old)))),
-            (None, None) => Ok(None),
-        }
+        let reservation: Box<dyn Reservation> = match (old, new) {
+            (old, Some(new)) => Box::new(allocators.reserve(new, old, dry_run)?),
+            (Some(old), None) => allocators.free(allocators.allocation_of(old)),
+            (None, None) => return Ok(None),
+        };
+        Ok(Some(reservation))
     }
 
     fn extend_transaction(
@@ -94,7 +95,7 @@ impl Strategy for ServiceStrategy {
 
 /// What a write has reserved, and what it frees when it succeeds.
 #[must_use]
-pub(crate) struct Reservation {
+pub(super) struct ServiceReservation {
     allocators: Allocators,
     taken: Allocation,
     freed: Allocation,
@@ -106,9 +107,9 @@ struct Allocation {
     ports: BTreeSet<u16>,
 }
 
-impl Reservation {
-    /// Adds the claims to the write of the object at `owner`.
-    pub(super) fn add_to(&self, transaction: &mut Transaction, owner: &Bytes) {
+#[async_trait]
+impl Reservation for ServiceReservation {
+    fn add_to(&self, transaction: &mut Transaction, owner: &Bytes) {
         for claim in self.taken.claims() {
             transaction.add_put_if_absent(claim, owner.clone());
         }
@@ -117,16 +118,11 @@ impl Reservation {
         }
     }
 
-    /// Reloads the claims after a conflict with another master.
-    ///
-    /// # Errors
-    /// The store's error, if the read fails.
-    pub(super) async fn refresh(&self, kv: &dyn Kv) -> Result<(), StorageError> {
+    async fn refresh(&self, kv: &dyn Kv) -> Result<(), StorageError> {
         self.allocators.refresh(kv).await.map(drop)
     }
 
-    /// Keeps the new allocations and releases the freed ones, after a successful write.
-    pub(super) fn commit(mut self) {
+    fn commit(mut self: Box<Self>) {
         self.taken = Allocation::default();
         let freed = std::mem::take(&mut self.freed);
         self.allocators.release(&freed);
@@ -153,7 +149,7 @@ impl Allocation {
     }
 }
 
-impl Drop for Reservation {
+impl Drop for ServiceReservation {
     fn drop(&mut self) {
         self.allocators.release(&self.taken);
     }
@@ -235,12 +231,12 @@ impl Allocators {
     }
 
     /// Returns a reservation that releases `freed` on commit.
-    fn free(&self, freed: Allocation) -> Reservation {
-        Reservation { allocators: self.clone(), taken: Allocation::default(), freed }
+    fn free(&self, freed: Allocation) -> Box<dyn Reservation> {
+        Box::new(ServiceReservation { allocators: self.clone(), taken: Allocation::default(), freed })
     }
 
     /// Returns a reservation that releases `address` on commit.
-    pub(super) fn release_on_commit(&self, address: Ipv4Addr) -> Reservation {
+    pub(super) fn release_on_commit(&self, address: Ipv4Addr) -> Box<dyn Reservation> {
         self.free(Allocation { addresses: BTreeSet::from([address]), ports: BTreeSet::new() })
     }
 

@@ -8,9 +8,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use coracle_api::resource::Subresource;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
+use coracle_store::Kv;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -18,14 +20,13 @@ use serde_json::Value;
 use crate::registry::delete::DeleteAction;
 use crate::registry::guaranteed_update::ObjectPart;
 use crate::registry::options::DeleteOptions;
-use crate::registry::services::{self, Reservation};
 use crate::registry::{
     Registry, Reply, addresses, binding, components, csr, custom, jobs, namespaces, pods, priority_classes,
-    quotas, resource_slices, secrets,
+    quotas, resource_slices, secrets, services,
 };
 use crate::request::Call;
 use crate::resources::{ResourceRow, StoredKind};
-use crate::storage::{ObjectKey, Transaction};
+use crate::storage::{ObjectKey, StorageError, Transaction};
 
 /// The default propagation policy of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +89,7 @@ pub(crate) trait Strategy: Send + Sync {
         _old: Option<&Value>,
         _new: Option<&mut Value>,
         _dry_run: bool,
-    ) -> Result<Option<Reservation>, Status> {
+    ) -> Result<Option<Box<dyn Reservation>>, Status> {
         Ok(None)
     }
 
@@ -148,6 +149,22 @@ pub(crate) trait Strategy: Send + Sync {
     ) -> Option<BoxFuture<'a, Result<Reply, Status>>> {
         None
     }
+}
+
+/// What a strategy holds for one attempt of a write. Dropping it without a commit rolls it back.
+#[async_trait]
+pub(crate) trait Reservation: Send + Sync {
+    /// Adds the claims to the write of the object at `owner`.
+    fn add_to(&self, transaction: &mut Transaction, owner: &Bytes);
+
+    /// Reloads the claims after a conflict with another master.
+    ///
+    /// # Errors
+    /// The store's error, if the read fails.
+    async fn refresh(&self, kv: &dyn Kv) -> Result<(), StorageError>;
+
+    /// Keeps the new allocations and releases the freed ones, after a successful write.
+    fn commit(self: Box<Self>);
 }
 
 /// The strategy of ordinary kinds.

@@ -11,7 +11,7 @@ use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::rights::WriteRequest;
 use crate::registry::scale::{scale_of, set_scale};
-use crate::registry::services::Reservation;
+use crate::registry::strategy::Reservation;
 use crate::registry::{Registry, create, custom, metadata, strategy};
 use crate::resources::{InternalObject, ResourceRow, failure};
 
@@ -198,7 +198,7 @@ fn update_action(
     new: InternalObject,
     current: &ExistingObject,
     row: &ResourceRow,
-    reservation: Option<Reservation>,
+    reservation: Option<Box<dyn Reservation>>,
 ) -> UpdateAction {
     if metadata::is_finalized(&new) && strategy::settings_of(&row.stored).strategy.is_finalized(&new) {
         UpdateAction::Remove(new)

@@ -12,7 +12,7 @@ use coracle_api::status::Status;
 use coracle_machinery::kinds;
 use serde_json::{Value, json};
 
-use super::{Allocation, Allocators, Reservation, node_ports};
+use super::{Allocation, Allocators, ServiceReservation, node_ports};
 use crate::resources::failure;
 
 /// Maximum size of the static band: the start of a range, which dynamic allocation uses last.
@@ -39,11 +39,11 @@ impl Allocators {
         new: &mut Value,
         old: Option<&Value>,
         dry_run: bool,
-    ) -> Result<Reservation, Status> {
+    ) -> Result<ServiceReservation, Status> {
         let stored = old.unwrap_or(&Value::Null);
         kinds::init_ip_families(new, stored)
             .map_err(|errors| Status::invalid("", "Service", meta::name(new), errors))?;
-        let reservation = Reservation {
+        let reservation = ServiceReservation {
             allocators: self.clone(),
             taken: Allocation::default(),
             freed: Allocation::default(),
@@ -110,7 +110,7 @@ impl AllocationError {
 
 /// The state of one allocation pass over a Service.
 struct AllocationPass {
-    reservation: Reservation,
+    reservation: ServiceReservation,
     dry_run: bool,
     /// The ports handed out in a dry run.
     dry_run_ports: BTreeSet<i64>,

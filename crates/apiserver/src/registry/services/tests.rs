@@ -40,7 +40,7 @@ fn claims_go_with_the_write() {
     let mut transaction = Transaction::default();
     reserved.add_to(&mut transaction, &Bytes::from("owner"));
     assert_eq!((transaction.compare.len(), transaction.success.len()), (2, 2));
-    reserved.commit();
+    Box::new(reserved).commit();
     let claims: Vec<Bytes> = all.allocation_of(&new).claims().collect();
     assert_eq!(claims, ["/coracle/claims/address/10.0.0.9", "/coracle/claims/port/30001"]);
     for claim in &claims {
@@ -87,14 +87,14 @@ fn an_update_keeps_what_it_has_and_frees_what_it_gives_up() {
     let all = allocators();
     let mut old = service(json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
         "healthCheckNodePort": 30_002, "ports": [{"port": 1, "nodePort": 30_001}]}));
-    all.reserve(&mut old, None, false).unwrap().commit();
+    Box::new(all.reserve(&mut old, None, false).unwrap()).commit();
     assert_eq!(refused(&all, json!({"type": "NodePort", "ports": [{"nodePort": 30_002}]}), None).code, 422);
     let twice = json!({"type": "NodePort", "clusterIP": old["spec"]["clusterIP"], "clusterIPs": old["spec"]["clusterIPs"],
         "ports": [{"port": 1, "protocol": "TCP", "nodePort": 30_001}, {"port": 2, "protocol": "TCP", "nodePort": 30_001}]});
     assert_eq!(refused(&all, twice, Some(&old)).message, "duplicate nodePort: {TCP 30001}");
     let mut plain = old.clone();
     plain["spec"]["type"] = json!("ClusterIP");
-    all.reserve(&mut plain, Some(&old), false).unwrap().commit();
+    Box::new(all.reserve(&mut plain, Some(&old), false).unwrap()).commit();
     for port in [30_001, 30_002] {
         let spec = json!({"type": "NodePort", "ports": [{"port": 1, "nodePort": port}]});
         assert!(all.reserve(&mut service(spec), None, false).is_ok());
@@ -106,7 +106,7 @@ fn a_name_gives_its_address_up() {
     let old = service(json!({"type": "ClusterIP", "clusterIP": "10.0.0.9", "clusterIPs": ["10.0.0.9"]}));
     let all = allocators();
     all.mark_allocated(&all.allocation_of(&old));
-    all.reserve(&mut service(json!({"type": "ExternalName"})), Some(&old), false).unwrap().commit();
+    Box::new(all.reserve(&mut service(json!({"type": "ExternalName"})), Some(&old), false).unwrap()).commit();
     let mut next = service(json!({"clusterIP": "10.0.0.9", "clusterIPs": ["10.0.0.9"]}));
     assert!(all.reserve(&mut next, None, false).is_ok());
 }
@@ -127,7 +127,7 @@ fn a_dry_run_claims_nothing() {
     let ports = json!([{"port": 80}, {"port": 81}, {"port": 82, "nodePort": 80}]);
     for _ in 0..2 {
         let mut new = service(json!({"type": "NodePort", "ports": ports}));
-        all.reserve(&mut new, None, true).unwrap().commit();
+        Box::new(all.reserve(&mut new, None, true).unwrap()).commit();
         assert_eq!(new["spec"]["clusterIP"], "10.0.0.0");
         let given: Vec<&Value> =
             new["spec"]["ports"].as_array().unwrap().iter().map(|p| &p["nodePort"]).collect();
