@@ -84,106 +84,104 @@ impl Strategy for IpAddressStrategy {
     }
 }
 
-impl Registry {
-    /// Adds IPAddress writes and deletes to the transaction that changes a Service from `old` to `new`.
-    ///
-    /// # Errors
-    /// 500 if an IPAddress cannot be built, which should not happen.
-    pub(super) fn add_ip_address_writes(
-        &self,
-        old: Option<&Value>,
-        new: Option<&Value>,
-        transaction: &mut Transaction,
-    ) -> Result<(), Status> {
-        let of = |service: Option<&Value>| -> BTreeSet<Ipv4Addr> {
-            service.map(|service| self.0.services.addresses_of(service)).unwrap_or_default()
-        };
-        let (held, desired) = (of(old), of(new));
-        for gone in held.difference(&desired) {
-            transaction.add_delete(key_of(*gone).bytes());
-        }
-        for made in desired.difference(&held) {
-            let Some(service) = new else { continue };
-            transaction.add_put(key_of(*made).bytes(), self.address_object(*made, service)?);
-        }
-        Ok(())
+/// Adds IPAddress writes and deletes to the transaction that changes a Service from `old` to `new`.
+///
+/// # Errors
+/// 500 if an IPAddress cannot be built, which should not happen.
+pub(super) fn add_ip_address_writes(
+    registry: &Registry,
+    old: Option<&Value>,
+    new: Option<&Value>,
+    transaction: &mut Transaction,
+) -> Result<(), Status> {
+    let of = |service: Option<&Value>| -> BTreeSet<Ipv4Addr> {
+        service.map(|service| registry.0.services.addresses_of(service)).unwrap_or_default()
+    };
+    let (held, desired) = (of(old), of(new));
+    for gone in held.difference(&desired) {
+        transaction.add_delete(key_of(*gone).bytes());
     }
+    for made in desired.difference(&held) {
+        let Some(service) = new else { continue };
+        transaction.add_put(key_of(*made).bytes(), address_object(registry, *made, service)?);
+    }
+    Ok(())
+}
 
-    /// Builds a Service's IPAddress, encoded for storage.
-    fn address_object(&self, address: Ipv4Addr, service: &Value) -> Result<bytes::Bytes, Status> {
-        let index = self.resources();
-        let row = index
-            .find(GROUP, "v1", PLURAL)
-            .ok_or_else(|| Status::internal("there is no resource for addresses"))?;
-        let parent = json!({"resource": "services", "namespace": meta::namespace(service),
-            "name": meta::name(service)});
-        let mut object = InternalObject(json!({
-            "kind": row.resource.kind,
-            "apiVersion": row.api_version,
-            "metadata": {
-                "name": address.to_string(),
-                "labels": { FAMILY_LABEL: "IPv4", MANAGER_LABEL: MANAGER },
-            },
-            "spec": { "parentRef": parent },
-        }));
-        managed_fields::track(row, &managed_fields::writer(row, request::MANAGER, ""), None, &mut object)?;
-        let managed_fields = managed_fields::take(&mut object);
-        kinds::prepare_create(row.rules, row.internal_schema()?, &mut object);
-        metadata::init_system_fields(&mut object, "", crate::clock::now());
-        managed_fields::put(&mut object, managed_fields);
-        row.stored.seal(&key_of(address).bytes(), &row.encode(&object)?)
-    }
+/// Builds a Service's IPAddress, encoded for storage.
+fn address_object(registry: &Registry, address: Ipv4Addr, service: &Value) -> Result<bytes::Bytes, Status> {
+    let index = registry.resources();
+    let row = index
+        .find(GROUP, "v1", PLURAL)
+        .ok_or_else(|| Status::internal("there is no resource for addresses"))?;
+    let parent = json!({"resource": "services", "namespace": meta::namespace(service),
+        "name": meta::name(service)});
+    let mut object = InternalObject(json!({
+        "kind": row.resource.kind,
+        "apiVersion": row.api_version,
+        "metadata": {
+            "name": address.to_string(),
+            "labels": { FAMILY_LABEL: "IPv4", MANAGER_LABEL: MANAGER },
+        },
+        "spec": { "parentRef": parent },
+    }));
+    managed_fields::track(row, &managed_fields::writer(row, request::MANAGER, ""), None, &mut object)?;
+    let managed_fields = managed_fields::take(&mut object);
+    kinds::prepare_create(row.rules, row.internal_schema()?, &mut object);
+    metadata::init_system_fields(&mut object, "", crate::clock::now());
+    managed_fields::put(&mut object, managed_fields);
+    row.stored.seal(&key_of(address).bytes(), &row.encode(&object)?)
+}
 
-    /// Repairs IPAddresses at startup: creates those missing for Services written by an older version,
-    /// deletes orphans, and claims those created by clients. Services must be loaded first.
-    ///
-    /// # Errors
-    /// [`StartError`] if the store fails.
-    pub(super) async fn repair_ip_addresses(&self) -> Result<(), StartError> {
-        let mut owners: BTreeMap<Ipv4Addr, Value> = BTreeMap::new();
-        for service in self.load_cached("", "services").await?.iter().filter_map(|object| object.value()) {
-            for address in self.0.services.addresses_of(&service) {
-                owners.entry(address).or_insert_with(|| service.clone());
-            }
+/// Repairs IPAddresses at startup: creates those missing for Services written by an older version,
+/// deletes orphans, and claims those created by clients. Services must be loaded first.
+///
+/// # Errors
+/// [`StartError`] if the store fails.
+pub(super) async fn repair_ip_addresses(registry: &Registry) -> Result<(), StartError> {
+    let mut owners: BTreeMap<Ipv4Addr, Value> = BTreeMap::new();
+    for service in load_cached(registry, "", "services").await?.iter().filter_map(|object| object.value()) {
+        for address in registry.0.services.addresses_of(&service) {
+            owners.entry(address).or_insert_with(|| service.clone());
         }
-        let store_error = |source| StartError::Store { what: "IPAddresses", source };
-        let kv = &*self.0.storage.kv;
-        for object in self.load_cached(GROUP, PLURAL).await? {
-            let Ok(address) = object.name().parse::<Ipv4Addr>() else { continue };
-            let value = object.value().unwrap_or_default();
-            if let Some(owner) = owners.get(&address) {
-                if has_parent(&value, owner) {
-                    owners.remove(&address);
-                }
-                continue;
-            }
-            let manager = meta::labels(&value).and_then(|labels| labels.get(MANAGER_LABEL));
-            if manager.and_then(Value::as_str) == Some(MANAGER) {
-                let key = key_of(address).bytes();
-                Transaction::default().commit_delete(kv, key, object.revision).await.map_err(store_error)?;
-            } else if let Some(claim) = self.0.services.claim_key(address) {
-                let owner = key_of(address).bytes();
-                storage::put(kv, claim, 0, owner).await.map_err(store_error)?;
-            }
-        }
-        for (address, service) in &owners {
-            let made = self.address_object(*address, service);
-            let made = made.map_err(|e| StartError::Object { what: "Service", message: e.message })?;
-            let key = key_of(*address).bytes();
-            let found = storage::get(kv, key.clone()).await.map_err(store_error)?;
-            let expected = found.map_or(0, |kv| kv.mod_revision);
-            // Another master may do the same; one of them is enough.
-            storage::put(kv, key, expected, made).await.map_err(store_error)?;
-        }
-        Ok(())
     }
+    let store_error = |source| StartError::Store { what: "IPAddresses", source };
+    let kv = &*registry.0.storage.kv;
+    for object in load_cached(registry, GROUP, PLURAL).await? {
+        let Ok(address) = object.name().parse::<Ipv4Addr>() else { continue };
+        let value = object.value().unwrap_or_default();
+        if let Some(owner) = owners.get(&address) {
+            if has_parent(&value, owner) {
+                owners.remove(&address);
+            }
+            continue;
+        }
+        let manager = meta::labels(&value).and_then(|labels| labels.get(MANAGER_LABEL));
+        if manager.and_then(Value::as_str) == Some(MANAGER) {
+            let key = key_of(address).bytes();
+            Transaction::default().commit_delete(kv, key, object.revision).await.map_err(store_error)?;
+        } else if let Some(claim) = registry.0.services.claim_key(address) {
+            let owner = key_of(address).bytes();
+            storage::put(kv, claim, 0, owner).await.map_err(store_error)?;
+        }
+    }
+    for (address, service) in &owners {
+        let made = address_object(registry, *address, service);
+        let made = made.map_err(|e| StartError::Object { what: "Service", message: e.message })?;
+        let key = key_of(*address).bytes();
+        let found = storage::get(kv, key.clone()).await.map_err(store_error)?;
+        let expected = found.map_or(0, |kv| kv.mod_revision);
+        // Another master may do the same; one of them is enough.
+        storage::put(kv, key, expected, made).await.map_err(store_error)?;
+    }
+    Ok(())
+}
 
-    /// Loads a resource's watch cache and returns its objects.
-    async fn load_cached(&self, group: &str, plural: &str) -> Result<Vec<Arc<Object>>, StartError> {
-        let index = self.resources();
-        let Some(row) = index.find_storage_version(group, plural) else { return Ok(Vec::new()) };
-        let cache = self.0.storage.caches.get_or_load(&row.stored).await;
-        let cache = cache.map_err(|source| StartError::Store { what: "addresses", source })?;
-        Ok(cache.snapshot(&KeyScope::All, None).objects)
-    }
+/// Loads a resource's watch cache and returns its objects.
+async fn load_cached(registry: &Registry, group: &str, plural: &str) -> Result<Vec<Arc<Object>>, StartError> {
+    let index = registry.resources();
+    let Some(row) = index.find_storage_version(group, plural) else { return Ok(Vec::new()) };
+    let cache = registry.0.storage.caches.get_or_load(&row.stored).await;
+    let cache = cache.map_err(|source| StartError::Store { what: "addresses", source })?;
+    Ok(cache.snapshot(&KeyScope::All, None).objects)
 }

@@ -36,7 +36,7 @@ impl Strategy for BindingStrategy {
             let index = registry.resources();
             let pods = index.find("", "v1", "pods").ok_or_else(failure::resource_not_found)?;
             let subresource = pods.resource.subresource("binding").ok_or_else(failure::resource_not_found)?;
-            registry.bind(row, subresource, call).await
+            bind(registry, row, subresource, call).await
         }))
     }
 }
@@ -90,36 +90,34 @@ impl ObjectUpdate for Bind {
     }
 }
 
-impl Registry {
-    /// POST of a Binding, to a pod's subresource or to `bindings`.
-    pub(super) async fn bind(
-        &self,
-        row: &Arc<ResourceRow>,
-        subresource: &Subresource,
-        call: &Call,
-    ) -> Result<Reply, Status> {
-        let Decoded { value: mut binding, warnings } = bodies::decode_subresource(row, subresource, call)?;
-        let namespace = call.info.namespace.as_deref().unwrap_or_default();
-        let body_name = meta::name(&binding).to_owned();
-        let name = call.info.name.as_deref().unwrap_or(&body_name);
-        if body_name != name {
-            return Err(Status::bad_request("name in URL does not match name in Binding object"));
-        }
-        let index = self.resources();
-        let pods = index.find("", "v1", "pods").ok_or_else(failure::resource_not_found)?;
-        let options = call.write_options();
-        let attributes = posted_attributes(pods, "binding", name, call, &options);
-        self.0.admission.admit(&attributes, &mut binding).await?;
-        check_target(&binding)?;
-        if name.is_empty() {
-            return Err(Status::bad_request("Name parameter required."));
-        }
-        let key = pods.key(namespace, name)?;
-        let target = UpdateTarget::for_server(pods, &key, &call.user, call.dry_run);
-        self.0.admission.validate(&attributes, &binding).await?;
-        self.guaranteed_update(&target, &Bind { binding, now: crate::clock::now() }).await?;
-        Ok(created_status()?.with_warnings(warnings).with_warnings(attributes.output.into_warnings()))
+/// POST of a Binding, to a pod's subresource or to `bindings`.
+pub(super) async fn bind(
+    registry: &Registry,
+    row: &Arc<ResourceRow>,
+    subresource: &Subresource,
+    call: &Call,
+) -> Result<Reply, Status> {
+    let Decoded { value: mut binding, warnings } = bodies::decode_subresource(row, subresource, call)?;
+    let namespace = call.info.namespace.as_deref().unwrap_or_default();
+    let body_name = meta::name(&binding).to_owned();
+    let name = call.info.name.as_deref().unwrap_or(&body_name);
+    if body_name != name {
+        return Err(Status::bad_request("name in URL does not match name in Binding object"));
     }
+    let index = registry.resources();
+    let pods = index.find("", "v1", "pods").ok_or_else(failure::resource_not_found)?;
+    let options = call.write_options();
+    let attributes = posted_attributes(pods, "binding", name, call, &options);
+    registry.0.admission.admit(&attributes, &mut binding).await?;
+    check_target(&binding)?;
+    if name.is_empty() {
+        return Err(Status::bad_request("Name parameter required."));
+    }
+    let key = pods.key(namespace, name)?;
+    let target = UpdateTarget::for_server(pods, &key, &call.user, call.dry_run);
+    registry.0.admission.validate(&attributes, &binding).await?;
+    registry.guaranteed_update(&target, &Bind { binding, now: crate::clock::now() }).await?;
+    Ok(created_status()?.with_warnings(warnings).with_warnings(attributes.output.into_warnings()))
 }
 
 /// Validates `target`. As in kube-apiserver, errors appear only in the message, not as causes.

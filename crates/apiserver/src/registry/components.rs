@@ -30,48 +30,46 @@ impl Strategy for ComponentStatusStrategy {
         _: Option<&'a Subresource>,
         call: &'a Call,
     ) -> Option<BoxFuture<'a, Result<Reply, Status>>> {
-        Some(Box::pin(registry.get_component_statuses(row, call)))
+        Some(Box::pin(get_component_statuses(registry, row, call)))
     }
 }
 
-impl Registry {
-    /// GET of all components, or of one.
-    pub(super) async fn get_component_statuses(
-        &self,
-        row: &ResourceRow,
-        call: &Call,
-    ) -> Result<Reply, Status> {
-        let shape = call.format.shape;
-        if let Some(name) = call.info.name.as_deref() {
-            let all = self.component_statuses().await;
-            let found = all.into_iter().find(|one| one["metadata"]["name"] == name);
-            let found = found.ok_or_else(|| failure::object_not_found(row, name))?;
-            return render::virtual_object(row, found, shape);
-        }
-        let list_options = call.info.list_options()?;
-        options::check_list(&list_options)?;
-        let selection = selection::from_options(row, None, None, &list_options)?;
-        let mut all = self.component_statuses().await;
-        all.retain(|one| selection.stored.matches_name(coracle_api::meta::name(one)));
-        render::virtual_list(row, &all, shape)
+/// GET of all components, or of one.
+async fn get_component_statuses(
+    registry: &Registry,
+    row: &ResourceRow,
+    call: &Call,
+) -> Result<Reply, Status> {
+    let shape = call.format.shape;
+    if let Some(name) = call.info.name.as_deref() {
+        let all = component_statuses(registry).await;
+        let found = all.into_iter().find(|one| one["metadata"]["name"] == name);
+        let found = found.ok_or_else(|| failure::object_not_found(row, name))?;
+        return render::virtual_object(row, found, shape);
     }
+    let list_options = call.info.list_options()?;
+    options::check_list(&list_options)?;
+    let selection = selection::from_options(row, None, None, &list_options)?;
+    let mut all = component_statuses(registry).await;
+    all.retain(|one| selection.stored.matches_name(coracle_api::meta::name(one)));
+    render::virtual_list(row, &all, shape)
+}
 
-    async fn component_statuses(&self) -> Vec<Value> {
-        let mut all = Vec::new();
-        for (name, lease) in ELECTED {
-            let lease = self
-                .0
-                .lister
-                .get_cached_or_latest("coordination.k8s.io", "leases", "kube-system", lease)
-                .await;
-            let lease = lease.ok().flatten().and_then(|lease| lease.value());
-            let has_leader = lease.is_some_and(|lease| is_held(&lease, Timestamp::now()));
-            all.push(component(name, (!has_leader).then(|| "nobody leads".to_owned())));
-        }
-        let problem = self.0.storage.kv.status().await.err();
-        all.push(component(STORE, problem.map(|error| error.to_string())));
-        all
+async fn component_statuses(registry: &Registry) -> Vec<Value> {
+    let mut all = Vec::new();
+    for (name, lease) in ELECTED {
+        let lease = registry
+            .0
+            .lister
+            .get_cached_or_latest("coordination.k8s.io", "leases", "kube-system", lease)
+            .await;
+        let lease = lease.ok().flatten().and_then(|lease| lease.value());
+        let has_leader = lease.is_some_and(|lease| is_held(&lease, Timestamp::now()));
+        all.push(component(name, (!has_leader).then(|| "nobody leads".to_owned())));
     }
+    let problem = registry.0.storage.kv.status().await.err();
+    all.push(component(STORE, problem.map(|error| error.to_string())));
+    all
 }
 
 /// Whether a lease has not expired.

@@ -14,7 +14,7 @@ use crate::registry::guaranteed_update::ObjectPart;
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::rights::WriteRequest;
 use crate::registry::strategy::Reservation;
-use crate::registry::{Registry, Reply, bodies, custom, metadata, render, strategy};
+use crate::registry::{Registry, Reply, bodies, custom, metadata, quotas, render, strategy};
 use crate::request::Call;
 use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
 use crate::storage::{self, Codec as _, StorageError, Stored, Transaction, TxnOutcome};
@@ -71,7 +71,7 @@ impl Registry {
         let generated = meta::name(&object).is_empty() && !prefix.is_empty();
         let mut attempts = if generated { NAME_ATTEMPTS_MAX } else { 1 };
         let strategy = strategy::settings_of(&row.stored).strategy;
-        let may_conflict = strategy.may_conflict() || self.has_quotas(namespace).await?;
+        let may_conflict = strategy.may_conflict() || quotas::has_quotas(self, namespace).await?;
         let mut retries = if may_conflict { CONFLICT_RETRIES_MAX } else { 0 };
         loop {
             let may_retry = generated || retries > 0;
@@ -183,7 +183,7 @@ impl Registry {
         if let Some(reservation) = &reservation {
             reservation.add_to(&mut transaction, &key.bytes());
         }
-        let quota_lock = self.charge_quotas(row, None, Some(&object.0), &mut transaction).await?;
+        let quota_lock = quotas::charge_quotas(self, row, None, Some(&object.0), &mut transaction).await?;
         if call.dry_run {
             let found = storage::get(&*self.0.storage.kv, key.bytes()).await?;
             return Ok(match found {

@@ -50,7 +50,7 @@ pub(super) struct DefinitionStrategy;
 #[async_trait]
 impl Strategy for DefinitionStrategy {
     async fn after_write(&self, registry: &Registry, key: &ObjectKey, _: Option<&Value>) {
-        registry.definition_changed(key.name()).await;
+        definition_changed(registry, key.name()).await;
     }
 
     /// Adds the clean-up finalizer, so that the objects are deleted first.
@@ -140,290 +140,289 @@ fn condition<'a>(definition: &'a Value, kind: &str) -> Option<&'a str> {
         .map(|condition| text(condition, "status"))
 }
 
-impl Registry {
-    /// Puts the stored definitions into the index.
-    pub(super) async fn load_custom_resources(&self, shutdown: CancellationToken) -> Result<(), StartError> {
-        let index = self.resources();
-        let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(()) };
-        let cache = self.0.storage.caches.get_or_load(&row.stored).await;
-        let cache =
-            cache.map_err(|source| StartError::Store { what: "CustomResourceDefinitions", source })?;
-        let (mut rows, mut pending) = (Vec::new(), Vec::new());
-        for object in cache.snapshot(&KeyScope::All, None).objects {
-            match object.value().filter(|definition| is_synced(definition, &index)) {
-                Some(definition) => {
-                    rows.extend(rows_of(&definition, false, &self.0.encryption, &self.0.outbound));
-                    self.0.synced_crds.lock().insert(object.name().to_owned(), object.revision);
+/// Puts the stored definitions into the index.
+pub(super) async fn load_custom_resources(
+    registry: &Registry,
+    shutdown: CancellationToken,
+) -> Result<(), StartError> {
+    let index = registry.resources();
+    let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(()) };
+    let cache = registry.0.storage.caches.get_or_load(&row.stored).await;
+    let cache = cache.map_err(|source| StartError::Store { what: "CustomResourceDefinitions", source })?;
+    let (mut rows, mut pending) = (Vec::new(), Vec::new());
+    for object in cache.snapshot(&KeyScope::All, None).objects {
+        match object.value().filter(|definition| is_synced(definition, &index)) {
+            Some(definition) => {
+                rows.extend(rows_of(&definition, false, &registry.0.encryption, &registry.0.outbound));
+                registry.0.synced_crds.lock().insert(object.name().to_owned(), object.revision);
+            }
+            None => pending.push(object),
+        }
+    }
+    registry.0.index.store(Arc::new(index.with_rows(rows)));
+    registry.0.index_changes.send_replace(());
+    for object in pending {
+        definition_changed(registry, object.name()).await;
+    }
+    let registry = registry.clone();
+    let prefix = row.stored.prefix().to_owned();
+    crate::task::spawn(async move {
+        tokio::select! {
+            // Check shutdown first: the store closes right after, which should not be logged as a
+            // failure.
+            biased;
+            () = shutdown.cancelled() => {}
+            () = watch_crds(&registry, &prefix) => {}
+        }
+    });
+    Ok(())
+}
+
+/// Syncs CRD changes made by other masters. Never returns.
+async fn watch_crds(registry: &Registry, prefix: &str) {
+    loop {
+        let mut changes =
+            match registry.0.storage.kv.watch(WatchRequest::new(KeyRange::prefix(prefix.to_owned()))).await {
+                Ok(changes) => changes,
+                Err(error) => {
+                    tracing::warn!(%error, "custom resource definitions cannot be watched; trying again");
+                    tokio::time::sleep(WATCH_RETRY_DELAY).await;
+                    continue;
                 }
-                None => pending.push(object),
-            }
-        }
-        self.0.index.store(Arc::new(index.with_rows(rows)));
-        self.0.index_changes.send_replace(());
-        for object in pending {
-            self.definition_changed(object.name()).await;
-        }
-        let registry = self.clone();
-        let prefix = row.stored.prefix().to_owned();
-        crate::task::spawn(async move {
-            tokio::select! {
-                // Check shutdown first: the store closes right after, which should not be logged as a
-                // failure.
-                biased;
-                () = shutdown.cancelled() => {}
-                () = registry.watch_crds(&prefix) => {}
-            }
-        });
-        Ok(())
-    }
-
-    /// Syncs CRD changes made by other masters. Never returns.
-    async fn watch_crds(&self, prefix: &str) {
-        loop {
-            let mut changes =
-                match self.0.storage.kv.watch(WatchRequest::new(KeyRange::prefix(prefix.to_owned()))).await {
-                    Ok(changes) => changes,
-                    Err(error) => {
-                        tracing::warn!(%error, "custom resource definitions cannot be watched; trying again");
-                        tokio::time::sleep(WATCH_RETRY_DELAY).await;
-                        continue;
-                    }
-                };
-            // Catch up on changes missed while not watching.
-            self.sync_all_crds(prefix).await;
-            while let Some(Ok(message)) = changes.recv().await {
-                let WatchMessage::Events { revision, events } = message else { continue };
-                for event in events {
-                    let name =
-                        std::str::from_utf8(&event.kv.key).ok().and_then(|key| key.strip_prefix(prefix));
-                    if let Some(name) = name {
-                        self.sync_crd_if_stale(name, revision).await;
-                    }
+            };
+        // Catch up on changes missed while not watching.
+        sync_all_crds(registry, prefix).await;
+        while let Some(Ok(message)) = changes.recv().await {
+            let WatchMessage::Events { revision, events } = message else { continue };
+            for event in events {
+                let name = std::str::from_utf8(&event.kv.key).ok().and_then(|key| key.strip_prefix(prefix));
+                if let Some(name) = name {
+                    sync_crd_if_stale(registry, name, revision).await;
                 }
             }
         }
     }
+}
 
-    /// Syncs all CRD writes committed so far, so that a new CRD is usable on every master at once.
-    pub(crate) async fn catch_up_definitions(&self) {
-        let index = self.resources();
-        if let Some(row) = index.find(GROUP, "v1", PLURAL) {
-            self.sync_all_crds(row.stored.prefix()).await;
+/// Syncs all CRD writes committed so far, so that a new CRD is usable on every master at once.
+pub(crate) async fn catch_up_definitions(registry: &Registry) {
+    let index = registry.resources();
+    if let Some(row) = index.find(GROUP, "v1", PLURAL) {
+        sync_all_crds(registry, row.stored.prefix()).await;
+    }
+}
+
+/// Syncs every stored CRD, and those that are deleted but still served.
+async fn sync_all_crds(registry: &Registry, prefix: &str) {
+    let request = RangeRequest { keys_only: true, ..RangeRequest::new(KeyRange::prefix(prefix.to_owned())) };
+    let Ok(stored) = registry.0.storage.kv.range(request).await else { return };
+    let mut gone: BTreeSet<String> = registry.0.synced_crds.lock().keys().cloned().collect();
+    for kv in stored.kvs {
+        let name = std::str::from_utf8(&kv.key).ok().and_then(|key| key.strip_prefix(prefix));
+        let Some(name) = name else { continue };
+        gone.remove(name);
+        sync_crd_if_stale(registry, name, kv.mod_revision).await;
+    }
+    for name in gone {
+        definition_changed(registry, &name).await;
+    }
+}
+
+/// Syncs a CRD unless it has already been synced at `revision` or later.
+async fn sync_crd_if_stale(registry: &Registry, name: &str, revision: i64) {
+    let _guard = registry.0.crd_writes.lock().await;
+    let synced = registry.0.synced_crds.lock().get(name).copied();
+    if synced.is_none_or(|synced| synced < revision) {
+        sync_crd_group(registry, name).await;
+    }
+}
+
+/// Syncs the index, conditions and clean-up after a CRD was written or deleted. Failures are logged, and
+/// retried on the next write or restart.
+async fn definition_changed(registry: &Registry, name: &str) {
+    let _guard = registry.0.crd_writes.lock().await;
+    // Boxed, or it would enlarge the future of every write.
+    Box::pin(sync_crd_group(registry, name)).await;
+}
+
+/// Syncs a CRD, then those that may be waiting for names it has freed.
+async fn sync_crd_group(registry: &Registry, name: &str) {
+    sync_crd(registry, name).await;
+    for other in unserved_siblings(registry, name) {
+        sync_crd(registry, &other).await;
+    }
+}
+
+/// The other CRDs of the same group that are not served.
+fn unserved_siblings(registry: &Registry, name: &str) -> BTreeSet<String> {
+    let group = |name: &str| name.split_once('.').map(|(_, group)| group.to_owned());
+    let (index, own) = (registry.resources(), group(name));
+    let definitions = registry.0.synced_crds.lock();
+    let others = definitions.keys().filter(|other| *other != name && group(other) == own);
+    others.filter(|other| index.crd_rows(other).next().is_none()).cloned().collect()
+}
+
+async fn sync_crd(registry: &Registry, name: &str) {
+    for _ in 0..STATUS_ATTEMPTS_MAX {
+        match try_sync_crd(registry, name).await {
+            Ok(true) => return,
+            Ok(false) => {}
+            // The server is stopping.
+            Err(StorageError::Store(coracle_store::Error::Closed)) => return,
+            Err(error) => {
+                tracing::error!(definition = name, %error, "a custom resource definition could not be put into effect");
+                return;
+            }
         }
     }
+    tracing::error!(definition = name, "the status of a custom resource definition keeps changing");
+}
 
-    /// Syncs every stored CRD, and those that are deleted but still served.
-    async fn sync_all_crds(&self, prefix: &str) {
-        let request =
-            RangeRequest { keys_only: true, ..RangeRequest::new(KeyRange::prefix(prefix.to_owned())) };
-        let Ok(stored) = self.0.storage.kv.range(request).await else { return };
-        let mut gone: BTreeSet<String> = self.0.synced_crds.lock().keys().cloned().collect();
-        for kv in stored.kvs {
-            let name = std::str::from_utf8(&kv.key).ok().and_then(|key| key.strip_prefix(prefix));
-            let Some(name) = name else { continue };
-            gone.remove(name);
-            self.sync_crd_if_stale(name, kv.mod_revision).await;
+/// One sync attempt; `false` on a write conflict.
+async fn try_sync_crd(registry: &Registry, name: &str) -> Result<bool, StorageError> {
+    let index = registry.resources();
+    let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(true) };
+    let Ok(key) = row.key("", name) else { return Ok(true) };
+    let stored = storage::get(&*registry.0.storage.kv, key.bytes()).await?;
+    match &stored {
+        Some(kv) => drop(registry.0.synced_crds.lock().insert(name.to_owned(), kv.mod_revision)),
+        None => drop(registry.0.synced_crds.lock().remove(name)),
+    }
+    let Some((kv, mut definition)) =
+        stored.and_then(|kv| Some((kv.mod_revision, row.stored.decode(&kv).ok()?.0.value().ok()?)))
+    else {
+        replace_rows(registry, name, Vec::new());
+        return Ok(true);
+    };
+    if meta::is_deleting(&definition) {
+        let rows = rows_of(&definition, true, &registry.0.encryption, &registry.0.outbound);
+        replace_rows(registry, name, rows);
+        tokio::spawn(clean_up(registry.clone(), name.to_owned()));
+        return Ok(true);
+    }
+    let before = without_versions(&definition);
+    let mut synced = before.clone();
+    let is_established = accept_names(&mut synced, &index, crate::clock::now());
+    if synced != before {
+        if let Ok(schema) = row.schema.get() {
+            managed::update(
+                Some(&before),
+                &mut synced,
+                schema,
+                &managed_fields::writer(row, MANAGER, "status"),
+            );
         }
-        for name in gone {
-            self.definition_changed(&name).await;
+        definition["metadata"] = synced["metadata"].take();
+        definition["status"] = synced["status"].take();
+        let value = row.stored.seal(&key.bytes(), &row.stored.encode(&definition));
+        let value = value.map_err(|_| StorageError::Store(coracle_store::Error::RequestTooLarge))?;
+        match storage::put(&*registry.0.storage.kv, key.bytes(), kv, value).await? {
+            TxnOutcome::Committed(revision) => {
+                registry.0.synced_crds.lock().insert(name.to_owned(), revision);
+            }
+            TxnOutcome::Conflict(_) => return Ok(false),
         }
     }
+    replace_rows(
+        registry,
+        name,
+        if is_established {
+            rows_of(&definition, false, &registry.0.encryption, &registry.0.outbound)
+        } else {
+            Vec::new()
+        },
+    );
+    Ok(true)
+}
 
-    /// Syncs a CRD unless it has already been synced at `revision` or later.
-    async fn sync_crd_if_stale(&self, name: &str, revision: i64) {
-        let _guard = self.0.crd_writes.lock().await;
-        let synced = self.0.synced_crds.lock().get(name).copied();
-        if synced.is_none_or(|synced| synced < revision) {
-            self.sync_crd_group(name).await;
+/// Replaces a CRD's rows in the index, and drops watch caches whose schema changed.
+fn replace_rows(registry: &Registry, definition: &str, rows: Vec<Arc<ResourceRow>>) {
+    let index = registry.resources();
+    for old in index.crd_rows(definition) {
+        let same = rows.iter().any(|new| new.stored.has_same_storage(&old.stored));
+        if !same {
+            registry.0.storage.caches.invalidate(old.stored.path());
         }
     }
-
-    /// Syncs the index, conditions and clean-up after a CRD was written or deleted. Failures are logged, and
-    /// retried on the next write or restart.
-    async fn definition_changed(&self, name: &str) {
-        let _guard = self.0.crd_writes.lock().await;
-        // Boxed, or it would enlarge the future of every write.
-        Box::pin(self.sync_crd_group(name)).await;
+    if rows.is_empty() && index.crd_rows(definition).next().is_none() {
+        return;
     }
+    registry.0.index.store(Arc::new(index.with_definition(definition, rows)));
+    registry.0.index_changes.send_replace(());
+}
 
-    /// Syncs a CRD, then those that may be waiting for names it has freed.
-    async fn sync_crd_group(&self, name: &str) {
-        self.sync_crd(name).await;
-        for other in self.unserved_siblings(name) {
-            self.sync_crd(&other).await;
-        }
-    }
-
-    /// The other CRDs of the same group that are not served.
-    fn unserved_siblings(&self, name: &str) -> BTreeSet<String> {
-        let group = |name: &str| name.split_once('.').map(|(_, group)| group.to_owned());
-        let (index, own) = (self.resources(), group(name));
-        let definitions = self.0.synced_crds.lock();
-        let others = definitions.keys().filter(|other| *other != name && group(other) == own);
-        others.filter(|other| index.crd_rows(other).next().is_none()).cloned().collect()
-    }
-
-    async fn sync_crd(&self, name: &str) {
-        for _ in 0..STATUS_ATTEMPTS_MAX {
-            match self.try_sync_crd(name).await {
+/// Deletes the objects of a definition, then the definition.
+fn clean_up(registry: Registry, definition: String) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        for _ in 0..CLEANUP_ATTEMPTS_MAX {
+            match clean_up_once(&registry, &definition).await {
                 Ok(true) => return,
                 Ok(false) => {}
-                // The server is stopping.
-                Err(StorageError::Store(coracle_store::Error::Closed)) => return,
-                Err(error) => {
-                    tracing::error!(definition = name, %error, "a custom resource definition could not be put into effect");
-                    return;
+                Err(status) => {
+                    tracing::warn!(definition, error = %status, "clean-up of a custom resource")
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(CLEANUP_DELAY_MS)).await;
+        }
+    })
+}
+
+/// Deletes the remaining objects, and finalizes the CRD if none are left. Returns `true` when done.
+async fn clean_up_once(registry: &Registry, definition: &str) -> Result<bool, Status> {
+    let index = registry.resources();
+    let row = index.crd_rows(definition).find(|row| row.is_storage_version()).cloned();
+    if let Some(row) = row {
+        for _ in 0..2 {
+            let objects = registry.0.lister.list_latest(&row, KeyScope::All).await?;
+            if objects.is_empty() {
+                return finalize_crd(registry, definition).await;
+            }
+            for object in objects {
+                let key = row.key(object.namespace(), object.name())?;
+                match registry.delete_object(&row, &key, &loopback_user(), &DeleteOptions::default()).await {
+                    Err(status) if status.code != 404 => return Err(status),
+                    _ => {}
                 }
             }
         }
-        tracing::error!(definition = name, "the status of a custom resource definition keeps changing");
+        return Ok(false);
     }
+    finalize_crd(registry, definition).await
+}
 
-    /// One sync attempt; `false` on a write conflict.
-    async fn try_sync_crd(&self, name: &str) -> Result<bool, StorageError> {
-        let index = self.resources();
-        let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(true) };
-        let Ok(key) = row.key("", name) else { return Ok(true) };
-        let stored = storage::get(&*self.0.storage.kv, key.bytes()).await?;
-        match &stored {
-            Some(kv) => drop(self.0.synced_crds.lock().insert(name.to_owned(), kv.mod_revision)),
-            None => drop(self.0.synced_crds.lock().remove(name)),
-        }
-        let Some((kv, mut definition)) =
-            stored.and_then(|kv| Some((kv.mod_revision, row.stored.decode(&kv).ok()?.0.value().ok()?)))
-        else {
-            self.replace_rows(name, Vec::new());
-            return Ok(true);
-        };
-        if meta::is_deleting(&definition) {
-            let rows = rows_of(&definition, true, &self.0.encryption, &self.0.outbound);
-            self.replace_rows(name, rows);
-            tokio::spawn(self.clone().clean_up(name.to_owned()));
-            return Ok(true);
-        }
-        let before = without_versions(&definition);
-        let mut synced = before.clone();
-        let is_established = accept_names(&mut synced, &index, crate::clock::now());
-        if synced != before {
-            if let Ok(schema) = row.schema.get() {
-                managed::update(
-                    Some(&before),
-                    &mut synced,
-                    schema,
-                    &managed_fields::writer(row, MANAGER, "status"),
-                );
-            }
-            definition["metadata"] = synced["metadata"].take();
-            definition["status"] = synced["status"].take();
-            let value = row.stored.seal(&key.bytes(), &row.stored.encode(&definition));
-            let value = value.map_err(|_| StorageError::Store(coracle_store::Error::RequestTooLarge))?;
-            match storage::put(&*self.0.storage.kv, key.bytes(), kv, value).await? {
-                TxnOutcome::Committed(revision) => {
-                    self.0.synced_crds.lock().insert(name.to_owned(), revision);
-                }
-                TxnOutcome::Conflict(_) => return Ok(false),
-            }
-        }
-        self.replace_rows(
-            name,
-            if is_established {
-                rows_of(&definition, false, &self.0.encryption, &self.0.outbound)
-            } else {
-                Vec::new()
-            },
-        );
-        Ok(true)
+/// Removes the clean-up finalizer, and deletes the CRD if it was the last. `false` on a conflict.
+async fn finalize_crd(registry: &Registry, name: &str) -> Result<bool, Status> {
+    let index = registry.resources();
+    let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(true) };
+    let key = row.key("", name)?;
+    let kv = &*registry.0.storage.kv;
+    let Some(found) = storage::get(kv, key.bytes()).await? else {
+        return Ok(true);
+    };
+    let (stored, _) = row.stored.decode(&found)?;
+    let mut definition = stored.value()?;
+    if !meta::is_deleting(&definition) {
+        return Ok(true);
     }
-
-    /// Replaces a CRD's rows in the index, and drops watch caches whose schema changed.
-    fn replace_rows(&self, definition: &str, rows: Vec<Arc<ResourceRow>>) {
-        let index = self.resources();
-        for old in index.crd_rows(definition) {
-            let same = rows.iter().any(|new| new.stored.has_same_storage(&old.stored));
-            if !same {
-                self.0.storage.caches.invalidate(old.stored.path());
-            }
-        }
-        if rows.is_empty() && index.crd_rows(definition).next().is_none() {
-            return;
-        }
-        self.0.index.store(Arc::new(index.with_definition(definition, rows)));
-        self.0.index_changes.send_replace(());
+    let left: Vec<String> = meta::finalizers(&definition)
+        .into_iter()
+        .filter(|f| *f != CLEANUP_FINALIZER)
+        .map(str::to_owned)
+        .collect();
+    let gone = left.is_empty();
+    meta::set(&mut definition, "finalizers", if gone { Value::Null } else { json!(left) });
+    let outcome = if gone {
+        Transaction::default().commit_delete(kv, key.bytes(), found.mod_revision).await
+    } else {
+        let value = row.stored.seal(&key.bytes(), &row.stored.encode(&definition))?;
+        storage::put(kv, key.bytes(), found.mod_revision, value).await
+    };
+    let done = matches!(outcome?, TxnOutcome::Committed(_));
+    if done {
+        let _guard = registry.0.crd_writes.lock().await;
+        replace_rows(registry, name, Vec::new());
     }
-
-    /// Deletes the objects of a definition, then the definition.
-    fn clean_up(self, definition: String) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            for _ in 0..CLEANUP_ATTEMPTS_MAX {
-                match self.clean_up_once(&definition).await {
-                    Ok(true) => return,
-                    Ok(false) => {}
-                    Err(status) => {
-                        tracing::warn!(definition, error = %status, "clean-up of a custom resource")
-                    }
-                }
-                tokio::time::sleep(Duration::from_millis(CLEANUP_DELAY_MS)).await;
-            }
-        })
-    }
-
-    /// Deletes the remaining objects, and finalizes the CRD if none are left. Returns `true` when done.
-    async fn clean_up_once(&self, definition: &str) -> Result<bool, Status> {
-        let index = self.resources();
-        let row = index.crd_rows(definition).find(|row| row.is_storage_version()).cloned();
-        if let Some(row) = row {
-            for _ in 0..2 {
-                let objects = self.0.lister.list_latest(&row, KeyScope::All).await?;
-                if objects.is_empty() {
-                    return self.finalize_crd(definition).await;
-                }
-                for object in objects {
-                    let key = row.key(object.namespace(), object.name())?;
-                    match self.delete_object(&row, &key, &loopback_user(), &DeleteOptions::default()).await {
-                        Err(status) if status.code != 404 => return Err(status),
-                        _ => {}
-                    }
-                }
-            }
-            return Ok(false);
-        }
-        self.finalize_crd(definition).await
-    }
-
-    /// Removes the clean-up finalizer, and deletes the CRD if it was the last. `false` on a conflict.
-    async fn finalize_crd(&self, name: &str) -> Result<bool, Status> {
-        let index = self.resources();
-        let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(true) };
-        let key = row.key("", name)?;
-        let kv = &*self.0.storage.kv;
-        let Some(found) = storage::get(kv, key.bytes()).await? else {
-            return Ok(true);
-        };
-        let (stored, _) = row.stored.decode(&found)?;
-        let mut definition = stored.value()?;
-        if !meta::is_deleting(&definition) {
-            return Ok(true);
-        }
-        let left: Vec<String> = meta::finalizers(&definition)
-            .into_iter()
-            .filter(|f| *f != CLEANUP_FINALIZER)
-            .map(str::to_owned)
-            .collect();
-        let gone = left.is_empty();
-        meta::set(&mut definition, "finalizers", if gone { Value::Null } else { json!(left) });
-        let outcome = if gone {
-            Transaction::default().commit_delete(kv, key.bytes(), found.mod_revision).await
-        } else {
-            let value = row.stored.seal(&key.bytes(), &row.stored.encode(&definition))?;
-            storage::put(kv, key.bytes(), found.mod_revision, value).await
-        };
-        let done = matches!(outcome?, TxnOutcome::Committed(_));
-        if done {
-            let _guard = self.0.crd_writes.lock().await;
-            self.replace_rows(name, Vec::new());
-        }
-        Ok(done)
-    }
+    Ok(done)
 }
 
 /// Whether a stored CRD needs no sync: it is established, not terminating, and its status is current.

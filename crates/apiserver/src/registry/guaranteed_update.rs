@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::registry::managed_fields::FieldTracking;
 use crate::registry::strategy::Reservation;
-use crate::registry::{Registry, strategy};
+use crate::registry::{Registry, quotas, strategy};
 use crate::request::{Call, Verb};
 use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
 use crate::storage::{self, Codec as _, ObjectKey, Transaction, TxnOutcome};
@@ -226,7 +226,8 @@ impl Registry {
                     reservation.add_to(&mut transaction, &key);
                 }
                 let _quota_lock =
-                    match self.charge_quotas(row, Some(old), Some(&value.0), &mut transaction).await {
+                    match quotas::charge_quotas(self, row, Some(old), Some(&value.0), &mut transaction).await
+                    {
                         // The cached object may be stale.
                         Err(_) if !current.confirmed => {
                             return Ok(Err(storage::get(&*self.0.storage.kv, key).await?));
@@ -283,7 +284,7 @@ impl Registry {
             reservation.add_to(&mut transaction, &key.bytes());
         }
         strategy.extend_transaction(self, Some(last), None, &mut transaction)?;
-        let _quota_lock = self.charge_quotas(row, Some(last), None, &mut transaction).await?;
+        let _quota_lock = quotas::charge_quotas(self, row, Some(last), None, &mut transaction).await?;
         let outcome = transaction.commit_delete(&*self.0.storage.kv, key.bytes(), expected).await?;
         self.wait_until_cached(row, &outcome).await;
         if matches!(outcome, TxnOutcome::Committed(_)) {

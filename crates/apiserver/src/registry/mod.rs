@@ -70,6 +70,7 @@ use crate::resources::{Lister, ResourceIndex, ResourceRow, failure};
 use crate::storage::{Encryption, Storage, StorageError};
 use guaranteed_update::ObjectPart;
 
+pub(crate) use custom::catch_up_definitions;
 #[cfg(test)]
 pub(crate) use reply::ChunkedDocument;
 pub use reply::{Frames, Reply};
@@ -241,16 +242,16 @@ impl Registry {
         let started = self.0.storage.caches.start(shutdown.clone()).await;
         started
             .map_err(|source| StartError::Store { what: "the start of the watch", source: source.into() })?;
-        self.load_custom_resources(shutdown.clone()).await?;
-        self.start_service_allocators(shutdown).await?;
-        self.repair_ip_addresses().await?;
+        custom::load_custom_resources(self, shutdown.clone()).await?;
+        services::start_service_allocators(self, shutdown).await?;
+        addresses::repair_ip_addresses(self).await?;
         // The Node authorizer needs the pod cache, and new quotas may need their initial usage.
         let registry = self.clone();
         crate::task::spawn(async move {
             if let Err(status) = registry.0.lister.list("", "pods").await {
                 tracing::warn!(%status, "the pods could not be read; whoever asks next tries again");
             }
-            registry.sync_new_quotas().await;
+            quotas::sync_new_quotas(&registry).await;
             registry.reencrypt_all().await;
         });
         Ok(())

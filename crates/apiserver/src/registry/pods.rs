@@ -22,7 +22,7 @@ use crate::registry::options::DeleteOptions;
 use crate::registry::read::object_key;
 use crate::registry::strategy::Strategy;
 use crate::registry::unstored::posted_attributes;
-use crate::registry::{Registry, Reply, bodies, render};
+use crate::registry::{Registry, Reply, binding, bodies, render};
 use crate::request::Call;
 use crate::resources::{ResourceRow, failure};
 use crate::storage::{KeyScope, ObjectKey, VersionMatch};
@@ -56,8 +56,8 @@ impl Strategy for PodStrategy {
     ) -> Option<BoxFuture<'a, Result<Reply, Status>>> {
         let sub = subresource?;
         match &*sub.name {
-            "binding" => Some(Box::pin(registry.bind(row, sub, call))),
-            "eviction" => Some(Box::pin(registry.evict(row, sub, call))),
+            "binding" => Some(Box::pin(binding::bind(registry, row, sub, call))),
+            "eviction" => Some(Box::pin(evict(registry, row, sub, call))),
             _ => None,
         }
     }
@@ -139,100 +139,99 @@ impl ObjectUpdate for MarkEvicted<'_> {
     }
 }
 
-impl Registry {
-    /// Sets `DisruptionTarget` and returns the delete options, with any resourceVersion precondition advanced
-    /// to that write.
-    async fn mark_evicted(
-        &self,
-        row: &Arc<ResourceRow>,
-        key: &ObjectKey,
-        user: &UserInfo,
-        mut options: DeleteOptions,
-    ) -> Result<DeleteOptions, Status> {
-        if options.dry_run {
-            return Ok(options);
-        }
-        let target = UpdateTarget::for_server(row, key, user, false);
-        let mark_evicted = MarkEvicted { row, options: &options, now: crate::clock::now() };
-        let updated = self.guaranteed_update(&target, &mark_evicted).await?;
-        if options.resource_version.is_some() {
-            let pod: Value = serde_json::from_slice(&updated.body).map_err(Status::internal)?;
-            options.resource_version = Some(meta::resource_version(&pod).to_owned());
-        }
-        Ok(options)
+/// Sets `DisruptionTarget` and returns the delete options, with any resourceVersion precondition advanced
+/// to that write.
+async fn mark_evicted(
+    registry: &Registry,
+    row: &Arc<ResourceRow>,
+    key: &ObjectKey,
+    user: &UserInfo,
+    mut options: DeleteOptions,
+) -> Result<DeleteOptions, Status> {
+    if options.dry_run {
+        return Ok(options);
     }
+    let target = UpdateTarget::for_server(row, key, user, false);
+    let mark_evicted = MarkEvicted { row, options: &options, now: crate::clock::now() };
+    let updated = registry.guaranteed_update(&target, &mark_evicted).await?;
+    if options.resource_version.is_some() {
+        let pod: Value = serde_json::from_slice(&updated.body).map_err(Status::internal)?;
+        options.resource_version = Some(meta::resource_version(&pod).to_owned());
+    }
+    Ok(options)
+}
 
-    /// POST of an Eviction to a pod.
-    pub(super) async fn evict(
-        &self,
-        row: &Arc<ResourceRow>,
-        sub: &Subresource,
-        call: &Call,
-    ) -> Result<Reply, Status> {
-        let Decoded { value: mut eviction, warnings } = bodies::decode_subresource(row, sub, call)?;
-        let key = object_key(row, call)?;
-        if meta::name(&eviction) != key.name() {
-            return Err(Status::bad_request("name in URL does not match name in Eviction object"));
-        }
-        let write_options = call.write_options();
-        let attributes = posted_attributes(row, "eviction", key.name(), call, &write_options);
-        self.0.admission.admit(&attributes, &mut eviction).await?;
-        self.0.admission.validate(&attributes, &eviction).await?;
-        let mut options = match eviction.get("deleteOptions") {
-            Some(options) => DeleteOptions::from_body(options)?,
-            None => DeleteOptions::default(),
-        };
-        options.dry_run |= call.dry_run;
-        options.is_admitted = true;
-        let pod = self
-            .0
-            .storage
-            .get(&row.stored, &key, VersionMatch::MostRecent)
-            .await?
-            .and_then(|pod| pod.value());
-        let pod = pod.ok_or_else(|| failure::object_not_found(row, key.name()))?;
-        if counts_for_budgets(&pod)
-            && let Some(refusal) = self.count_disruption(&key, &pod, &call.user, options.dry_run).await?
-        {
-            return render::value(201, &json!(refusal));
-        }
-        let options = self.mark_evicted(row, &key, &call.user, options).await?;
-        self.delete_object(row, &key, &call.user, &options).await?;
-        Ok(created_status()?.with_warnings(warnings).with_warnings(attributes.output.into_warnings()))
+/// POST of an Eviction to a pod.
+async fn evict(
+    registry: &Registry,
+    row: &Arc<ResourceRow>,
+    sub: &Subresource,
+    call: &Call,
+) -> Result<Reply, Status> {
+    let Decoded { value: mut eviction, warnings } = bodies::decode_subresource(row, sub, call)?;
+    let key = object_key(row, call)?;
+    if meta::name(&eviction) != key.name() {
+        return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
+    let write_options = call.write_options();
+    let attributes = posted_attributes(row, "eviction", key.name(), call, &write_options);
+    registry.0.admission.admit(&attributes, &mut eviction).await?;
+    registry.0.admission.validate(&attributes, &eviction).await?;
+    let mut options = match eviction.get("deleteOptions") {
+        Some(options) => DeleteOptions::from_body(options)?,
+        None => DeleteOptions::default(),
+    };
+    options.dry_run |= call.dry_run;
+    options.is_admitted = true;
+    let pod = registry
+        .0
+        .storage
+        .get(&row.stored, &key, VersionMatch::MostRecent)
+        .await?
+        .and_then(|pod| pod.value());
+    let pod = pod.ok_or_else(|| failure::object_not_found(row, key.name()))?;
+    if counts_for_budgets(&pod)
+        && let Some(refusal) = count_disruption(registry, &key, &pod, &call.user, options.dry_run).await?
+    {
+        return render::value(201, &json!(refusal));
+    }
+    let options = mark_evicted(registry, row, &key, &call.user, options).await?;
+    registry.delete_object(row, &key, &call.user, &options).await?;
+    Ok(created_status()?.with_warnings(warnings).with_warnings(attributes.output.into_warnings()))
+}
 
-    /// Charges an eviction to the pod's budget. `Some` is a failure that, as in kube-apiserver, is sent as
-    /// the response body rather than as an error.
-    async fn count_disruption(
-        &self,
-        pod_key: &ObjectKey,
-        pod: &Value,
-        user: &UserInfo,
-        dry_run: bool,
-    ) -> Result<Option<Status>, Status> {
-        let namespace = meta::namespace(pod);
-        let index = self.resources();
-        let Some(row) = index.find("policy", "v1", "poddisruptionbudgets") else { return Ok(None) };
-        let budgets = self.0.lister.list_latest(row, KeyScope::Namespace(namespace.to_owned())).await?;
-        let mut matching = budgets.iter().filter(|budget| {
-            let selector = budget.value().and_then(|value| value.pointer("/spec/selector").cloned());
-            selector.and_then(|s| LabelSelector::from_json(&s).ok()).is_some_and(|s| s.matches_object(pod))
-        });
-        let Some(budget) = matching.next() else { return Ok(None) };
-        if matching.next().is_some() {
-            return Ok(Some(failure::internal_without_reason(
-                "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
-            )));
-        }
-        if !is_ready(pod) && budget.value().is_some_and(|value| allows_unhealthy_eviction(&value)) {
-            return Ok(None);
-        }
-        let key = row.key(namespace, budget.name())?;
-        let target = UpdateTarget::for_server(row, &key, user, dry_run);
-        self.guaranteed_update(&target, &CountDisruption { pod: pod_key.name(), now: crate::clock::now() })
-            .await
-            .map(|_| None)
+/// Charges an eviction to the pod's budget. `Some` is a failure that, as in kube-apiserver, is sent as
+/// the response body rather than as an error.
+async fn count_disruption(
+    registry: &Registry,
+    pod_key: &ObjectKey,
+    pod: &Value,
+    user: &UserInfo,
+    dry_run: bool,
+) -> Result<Option<Status>, Status> {
+    let namespace = meta::namespace(pod);
+    let index = registry.resources();
+    let Some(row) = index.find("policy", "v1", "poddisruptionbudgets") else { return Ok(None) };
+    let budgets = registry.0.lister.list_latest(row, KeyScope::Namespace(namespace.to_owned())).await?;
+    let mut matching = budgets.iter().filter(|budget| {
+        let selector = budget.value().and_then(|value| value.pointer("/spec/selector").cloned());
+        selector.and_then(|s| LabelSelector::from_json(&s).ok()).is_some_and(|s| s.matches_object(pod))
+    });
+    let Some(budget) = matching.next() else { return Ok(None) };
+    if matching.next().is_some() {
+        return Ok(Some(failure::internal_without_reason(
+            "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
+        )));
     }
+    if !is_ready(pod) && budget.value().is_some_and(|value| allows_unhealthy_eviction(&value)) {
+        return Ok(None);
+    }
+    let key = row.key(namespace, budget.name())?;
+    let target = UpdateTarget::for_server(row, &key, user, dry_run);
+    registry
+        .guaranteed_update(&target, &CountDisruption { pod: pod_key.name(), now: crate::clock::now() })
+        .await
+        .map(|_| None)
 }
 
 fn is_ready(pod: &Value) -> bool {

@@ -52,7 +52,7 @@ pub(super) struct QuotaStrategy;
 impl Strategy for QuotaStrategy {
     async fn after_write(&self, registry: &Registry, _: &ObjectKey, new: Option<&Value>) {
         if let Some(quota) = new {
-            registry.quota_changed(quota);
+            quota_changed(registry, quota);
         }
     }
 }
@@ -60,166 +60,172 @@ impl Strategy for QuotaStrategy {
 /// The lock to hold until the write completes; `None` if no quota is affected.
 pub(super) type NamespaceLock<'a> = Option<MutexGuard<'a, ()>>;
 
-impl Registry {
-    /// A namespace's quotas, from the watch cache.
-    async fn quotas(&self, namespace: &str) -> Result<Vec<Arc<Object>>, Status> {
-        if namespace.is_empty() || !self.0.charges_quotas {
-            return Ok(Vec::new());
+/// A namespace's quotas, from the watch cache.
+async fn quotas(registry: &Registry, namespace: &str) -> Result<Vec<Arc<Object>>, Status> {
+    if namespace.is_empty() || !registry.0.charges_quotas {
+        return Ok(Vec::new());
+    }
+    registry.0.lister.list_in("", "resourcequotas", namespace).await
+}
+
+/// Whether objects of a namespace are counted by a quota.
+pub(super) async fn has_quotas(registry: &Registry, namespace: &str) -> Result<bool, Status> {
+    Ok(!quotas(registry, namespace).await?.is_empty())
+}
+
+/// Adds to `transaction` the quota status updates for changing an object from `old` to `new`.
+///
+/// # Errors
+/// 403 if a quota would be exceeded, or a pod omits a resource that a quota requires.
+pub(super) async fn charge_quotas<'a>(
+    registry: &'a Registry,
+    row: &ResourceRow,
+    old: Option<&Value>,
+    new: Option<&Value>,
+    transaction: &mut Transaction,
+) -> Result<NamespaceLock<'a>, Status> {
+    let Some(object) = new.or(old) else { return Ok(None) };
+    let (namespace, kind) = (meta::namespace(object), (&*row.stored.group, &*row.stored.plural));
+    let now = crate::clock::now();
+    let is_too_high = old.is_some_and(|old| quota::is_usage_stale(kind.1, old, now));
+    let mut affected = Vec::new();
+    for quota in quotas(registry, namespace).await? {
+        let is_itself = row.is("", "resourcequotas") && quota.name() == meta::name(object);
+        let Some(value) = quota.value().filter(|_| !is_itself) else { continue };
+        let is_new = old.is_none() && row.is("", "pods");
+        if let Some(message) = new.filter(|_| is_new).and_then(|pod| quota::missing_requirements(&value, pod))
+        {
+            return Err(forbidden(row, object, &message));
         }
-        self.0.lister.list_in("", "resourcequotas", namespace).await
-    }
-
-    /// Whether objects of a namespace are counted by a quota.
-    pub(super) async fn has_quotas(&self, namespace: &str) -> Result<bool, Status> {
-        Ok(!self.quotas(namespace).await?.is_empty())
-    }
-
-    /// Adds to `transaction` the quota status updates for changing an object from `old` to `new`.
-    ///
-    /// # Errors
-    /// 403 if a quota would be exceeded, or a pod omits a resource that a quota requires.
-    pub(super) async fn charge_quotas(
-        &self,
-        row: &ResourceRow,
-        old: Option<&Value>,
-        new: Option<&Value>,
-        transaction: &mut Transaction,
-    ) -> Result<NamespaceLock<'_>, Status> {
-        let Some(object) = new.or(old) else { return Ok(None) };
-        let (namespace, kind) = (meta::namespace(object), (&*row.stored.group, &*row.stored.plural));
-        let now = crate::clock::now();
-        let is_too_high = old.is_some_and(|old| quota::is_usage_stale(kind.1, old, now));
-        let mut affected = Vec::new();
-        for quota in self.quotas(namespace).await? {
-            let is_itself = row.is("", "resourcequotas") && quota.name() == meta::name(object);
-            let Some(value) = quota.value().filter(|_| !is_itself) else { continue };
-            let is_new = old.is_none() && row.is("", "pods");
-            if let Some(message) =
-                new.filter(|_| is_new).and_then(|pod| quota::missing_requirements(&value, pod))
-            {
-                return Err(forbidden(row, object, &message));
-            }
-            if is_too_high || !matches!(quota::status_after_change(&value, kind, old, new, now), Ok(None)) {
-                affected.push(quota.name().to_owned());
-            }
-        }
-        if affected.is_empty() {
-            return Ok(None);
-        }
-        let guard = self.0.quota_locks.lock(namespace).await;
-        for name in affected {
-            let Some((revision, mut quota)) = self.stored_quota(namespace, &name).await? else { continue };
-            let status = match quota::status_after_change(&quota, kind, old, new, now) {
-                Ok(status) if !is_too_high => status,
-                _ => {
-                    // Boxed, since hardly any write comes here.
-                    quota["status"] = Box::pin(self.calculate_usage(&quota)).await?;
-                    let charged = quota::status_after_change(&quota, kind, old, new, now);
-                    let charged = charged.map_err(|message| forbidden(row, object, &message))?;
-                    charged.or_else(|| quota.get("status").cloned())
-                }
-            };
-            if let Some(status) = status {
-                let (key, value) = self.encode_quota_status(quota, status)?;
-                transaction.add_put_if_unchanged(key, revision, value);
-            }
-        }
-        Ok(Some(guard))
-    }
-
-    /// Reads a quota and its mod revision from the store.
-    async fn stored_quota(&self, namespace: &str, name: &str) -> Result<Option<(i64, Value)>, Status> {
-        let index = self.resources();
-        let row = index.find_storage_version("", "resourcequotas").ok_or_else(failure::resource_not_found)?;
-        let key = row.key(namespace, name)?;
-        let found = storage::get(&*self.0.storage.kv, key.bytes()).await?;
-        let Some(kv) = found else { return Ok(None) };
-        let (stored, _) = row.stored.decode(&kv)?;
-        Ok(Some((kv.mod_revision, stored.value()?)))
-    }
-
-    /// Returns the key and encoded value of a quota with a new status.
-    fn encode_quota_status(
-        &self,
-        quota: Value,
-        status: Value,
-    ) -> Result<(bytes::Bytes, bytes::Bytes), Status> {
-        let index = self.resources();
-        let row = index.find_storage_version("", "resourcequotas").ok_or_else(failure::resource_not_found)?;
-        let quota = InternalObject(quota);
-        let mut next = quota.clone();
-        next["status"] = status;
-        managed_fields::track(row, &managed_fields::writer(row, MANAGER, "status"), Some(&quota), &mut next)?;
-        let key = row.key(meta::namespace(&next), meta::name(&next))?.bytes();
-        let value = row.stored.seal(&key, &row.encode(&next)?)?;
-        Ok((key, value))
-    }
-
-    /// Recalculates a quota's status from all objects it tracks.
-    async fn calculate_usage(&self, quota: &Value) -> Result<Value, Status> {
-        let mut objects = Vec::new();
-        for (group, plural) in quota::counted_resources(quota) {
-            let found = self.0.lister.list_latest_in(&group, &plural, meta::namespace(quota)).await?;
-            let values = found.iter().filter_map(|object| object.value());
-            objects.extend(values.map(|value| (group.clone(), plural.clone(), value)));
-        }
-        let objects = objects.iter().map(|(group, plural, object)| (&**group, &**plural, object));
-        Ok(quota::compute_status(quota, objects, crate::clock::now()))
-    }
-
-    /// Calculates a new or changed quota's usage in the background, and again once all writers see it.
-    fn quota_changed(&self, quota: &Value) {
-        if quota::is_status_current(quota) {
-            return;
-        }
-        let (registry, quota) = (self.clone(), quota.clone());
-        crate::task::spawn(async move {
-            let (namespace, name) = (meta::namespace(&quota), meta::name(&quota));
-            let log_error = |status: Status| {
-                tracing::warn!(namespace, name, %status, "a quota could not be counted; its next use tries again");
-            };
-            registry.sync_quota(namespace, name, false).await.unwrap_or_else(log_error);
-            // Sleep with a weak reference, so that the registry and the store can shut down.
-            let weak = Arc::downgrade(&registry.0);
-            drop(registry);
-            tokio::time::sleep(RESYNC_DELAY).await;
-            if let Some(inner) = weak.upgrade() {
-                Self(inner).sync_quota(namespace, name, true).await.unwrap_or_else(log_error);
-            }
-        });
-    }
-
-    /// Calculates the usage of quotas that a stopped master left uninitialised.
-    pub(super) async fn sync_new_quotas(&self) {
-        match self.0.lister.list("", "resourcequotas").await {
-            Ok(quotas) => {
-                quotas.iter().filter_map(|one| one.value()).for_each(|one| self.quota_changed(&one))
-            }
-            Err(status) => {
-                tracing::warn!(%status, "the quotas could not be read; their next use counts them")
-            }
+        if is_too_high || !matches!(quota::status_after_change(&value, kind, old, new, now), Ok(None)) {
+            affected.push(quota.name().to_owned());
         }
     }
-
-    /// Recalculates and stores a quota's usage if it is outdated, or always with `force`.
-    pub(super) async fn sync_quota(&self, namespace: &str, name: &str, force: bool) -> Result<(), Status> {
-        let _guard = self.0.quota_locks.lock(namespace).await;
-        for _ in 0..ATTEMPTS_MAX {
-            let Some((revision, quota)) = self.stored_quota(namespace, name).await? else { return Ok(()) };
-            if quota::is_status_current(&quota) && !force {
-                return Ok(());
-            }
-            let status = self.calculate_usage(&quota).await?;
-            if quota.get("status") == Some(&status) {
-                return Ok(());
-            }
-            let (key, value) = self.encode_quota_status(quota, status)?;
-            if let TxnOutcome::Committed(_) = storage::put(&*self.0.storage.kv, key, revision, value).await? {
-                return Ok(());
-            }
-        }
-        Err(failure::allocation_conflict())
+    if affected.is_empty() {
+        return Ok(None);
     }
+    let guard = registry.0.quota_locks.lock(namespace).await;
+    for name in affected {
+        let Some((revision, mut quota)) = stored_quota(registry, namespace, &name).await? else { continue };
+        let status = match quota::status_after_change(&quota, kind, old, new, now) {
+            Ok(status) if !is_too_high => status,
+            _ => {
+                // Boxed, since hardly any write comes here.
+                quota["status"] = Box::pin(calculate_usage(registry, &quota)).await?;
+                let charged = quota::status_after_change(&quota, kind, old, new, now);
+                let charged = charged.map_err(|message| forbidden(row, object, &message))?;
+                charged.or_else(|| quota.get("status").cloned())
+            }
+        };
+        if let Some(status) = status {
+            let (key, value) = encode_quota_status(registry, quota, status)?;
+            transaction.add_put_if_unchanged(key, revision, value);
+        }
+    }
+    Ok(Some(guard))
+}
+
+/// Reads a quota and its mod revision from the store.
+async fn stored_quota(
+    registry: &Registry,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<(i64, Value)>, Status> {
+    let index = registry.resources();
+    let row = index.find_storage_version("", "resourcequotas").ok_or_else(failure::resource_not_found)?;
+    let key = row.key(namespace, name)?;
+    let found = storage::get(&*registry.0.storage.kv, key.bytes()).await?;
+    let Some(kv) = found else { return Ok(None) };
+    let (stored, _) = row.stored.decode(&kv)?;
+    Ok(Some((kv.mod_revision, stored.value()?)))
+}
+
+/// Returns the key and encoded value of a quota with a new status.
+fn encode_quota_status(
+    registry: &Registry,
+    quota: Value,
+    status: Value,
+) -> Result<(bytes::Bytes, bytes::Bytes), Status> {
+    let index = registry.resources();
+    let row = index.find_storage_version("", "resourcequotas").ok_or_else(failure::resource_not_found)?;
+    let quota = InternalObject(quota);
+    let mut next = quota.clone();
+    next["status"] = status;
+    managed_fields::track(row, &managed_fields::writer(row, MANAGER, "status"), Some(&quota), &mut next)?;
+    let key = row.key(meta::namespace(&next), meta::name(&next))?.bytes();
+    let value = row.stored.seal(&key, &row.encode(&next)?)?;
+    Ok((key, value))
+}
+
+/// Recalculates a quota's status from all objects it tracks.
+async fn calculate_usage(registry: &Registry, quota: &Value) -> Result<Value, Status> {
+    let mut objects = Vec::new();
+    for (group, plural) in quota::counted_resources(quota) {
+        let found = registry.0.lister.list_latest_in(&group, &plural, meta::namespace(quota)).await?;
+        let values = found.iter().filter_map(|object| object.value());
+        objects.extend(values.map(|value| (group.clone(), plural.clone(), value)));
+    }
+    let objects = objects.iter().map(|(group, plural, object)| (&**group, &**plural, object));
+    Ok(quota::compute_status(quota, objects, crate::clock::now()))
+}
+
+/// Calculates a new or changed quota's usage in the background, and again once all writers see it.
+fn quota_changed(registry: &Registry, quota: &Value) {
+    if quota::is_status_current(quota) {
+        return;
+    }
+    let (registry, quota) = (registry.clone(), quota.clone());
+    crate::task::spawn(async move {
+        let (namespace, name) = (meta::namespace(&quota), meta::name(&quota));
+        let log_error = |status: Status| {
+            tracing::warn!(namespace, name, %status, "a quota could not be counted; its next use tries again");
+        };
+        sync_quota(&registry, namespace, name, false).await.unwrap_or_else(log_error);
+        // Sleep with a weak reference, so that the registry and the store can shut down.
+        let weak = Arc::downgrade(&registry.0);
+        drop(registry);
+        tokio::time::sleep(RESYNC_DELAY).await;
+        if let Some(inner) = weak.upgrade() {
+            sync_quota(&Registry(inner), namespace, name, true).await.unwrap_or_else(log_error);
+        }
+    });
+}
+
+/// Calculates the usage of quotas that a stopped master left uninitialised.
+pub(super) async fn sync_new_quotas(registry: &Registry) {
+    match registry.0.lister.list("", "resourcequotas").await {
+        Ok(quotas) => {
+            quotas.iter().filter_map(|one| one.value()).for_each(|one| quota_changed(registry, &one))
+        }
+        Err(status) => {
+            tracing::warn!(%status, "the quotas could not be read; their next use counts them")
+        }
+    }
+}
+
+/// Recalculates and stores a quota's usage if it is outdated, or always with `force`.
+pub(super) async fn sync_quota(
+    registry: &Registry,
+    namespace: &str,
+    name: &str,
+    force: bool,
+) -> Result<(), Status> {
+    let _guard = registry.0.quota_locks.lock(namespace).await;
+    for _ in 0..ATTEMPTS_MAX {
+        let Some((revision, quota)) = stored_quota(registry, namespace, name).await? else { return Ok(()) };
+        if quota::is_status_current(&quota) && !force {
+            return Ok(());
+        }
+        let status = calculate_usage(registry, &quota).await?;
+        if quota.get("status") == Some(&status) {
+            return Ok(());
+        }
+        let (key, value) = encode_quota_status(registry, quota, status)?;
+        if let TxnOutcome::Committed(_) = storage::put(&*registry.0.storage.kv, key, revision, value).await? {
+            return Ok(());
+        }
+    }
+    Err(failure::allocation_conflict())
 }
 
 fn forbidden(row: &ResourceRow, object: &Value, message: &str) -> Status {

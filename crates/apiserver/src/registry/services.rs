@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::registry::allocate::Bitmap;
 use crate::registry::strategy::{Reservation, Strategy};
-use crate::registry::{Registry, StartError};
+use crate::registry::{Registry, StartError, addresses};
 use crate::storage::{Codec as _, StorageError, Transaction};
 
 mod reserve;
@@ -89,7 +89,7 @@ impl Strategy for ServiceStrategy {
         new: Option<&Value>,
         transaction: &mut Transaction,
     ) -> Result<(), Status> {
-        registry.add_ip_address_writes(old, new, transaction)
+        addresses::add_ip_address_writes(registry, old, new, transaction)
     }
 }
 
@@ -306,37 +306,35 @@ fn number(object: &Value, name: &str) -> Option<u16> {
     u16::try_from(number).ok().filter(|number| *number != 0)
 }
 
-impl Registry {
-    /// Loads the claims, backfills those of Services stored before claims existed, and starts watching them.
-    pub(super) async fn start_service_allocators(
-        &self,
-        shutdown: CancellationToken,
-    ) -> Result<(), StartError> {
-        let store_error = |source| StartError::Store { what: "claims of addresses and ports", source };
-        let claimed = self.0.services.refresh(&*self.0.storage.kv).await.map_err(store_error)?;
-        let index = self.resources();
-        let Some(row) = index.find("", "v1", "services") else { return Ok(()) };
-        let cache = self.0.storage.caches.get_or_load(&row.stored).await;
-        let cache = cache.map_err(|source| StartError::Store { what: "Services", source })?;
-        let mut missing: Vec<Op> = Vec::new();
-        for object in cache.snapshot(&crate::storage::KeyScope::All, None).objects {
-            let service = object.value().ok_or_else(|| StartError::Object {
-                what: "Service",
-                message: object.key_suffix().to_string(),
-            })?;
-            let allocation = self.0.services.allocation_of(&service);
-            let owner = format!("{}{}", row.stored.prefix(), object.key_suffix());
-            let unclaimed = allocation.claims().filter(|claim| !claimed.contains(claim));
-            missing.extend(unclaimed.map(|claim| Op::Put(PutRequest::new(claim, owner.clone()))));
-            self.0.services.mark_allocated(&allocation);
-        }
-        for writes in missing.chunks(CLAIMS_PER_TXN) {
-            let request = coracle_store::TxnRequest { success: writes.to_vec(), ..Default::default() };
-            self.0.storage.kv.txn(request).await.map_err(|error| store_error(error.into()))?;
-        }
-        crate::task::spawn(self.0.services.clone().watch_claims(self.0.storage.kv.clone(), shutdown));
-        Ok(())
+/// Loads the claims, backfills those of Services stored before claims existed, and starts watching them.
+pub(super) async fn start_service_allocators(
+    registry: &Registry,
+    shutdown: CancellationToken,
+) -> Result<(), StartError> {
+    let store_error = |source| StartError::Store { what: "claims of addresses and ports", source };
+    let claimed = registry.0.services.refresh(&*registry.0.storage.kv).await.map_err(store_error)?;
+    let index = registry.resources();
+    let Some(row) = index.find("", "v1", "services") else { return Ok(()) };
+    let cache = registry.0.storage.caches.get_or_load(&row.stored).await;
+    let cache = cache.map_err(|source| StartError::Store { what: "Services", source })?;
+    let mut missing: Vec<Op> = Vec::new();
+    for object in cache.snapshot(&crate::storage::KeyScope::All, None).objects {
+        let service = object.value().ok_or_else(|| StartError::Object {
+            what: "Service",
+            message: object.key_suffix().to_string(),
+        })?;
+        let allocation = registry.0.services.allocation_of(&service);
+        let owner = format!("{}{}", row.stored.prefix(), object.key_suffix());
+        let unclaimed = allocation.claims().filter(|claim| !claimed.contains(claim));
+        missing.extend(unclaimed.map(|claim| Op::Put(PutRequest::new(claim, owner.clone()))));
+        registry.0.services.mark_allocated(&allocation);
     }
+    for writes in missing.chunks(CLAIMS_PER_TXN) {
+        let request = coracle_store::TxnRequest { success: writes.to_vec(), ..Default::default() };
+        registry.0.storage.kv.txn(request).await.map_err(|error| store_error(error.into()))?;
+    }
+    crate::task::spawn(registry.0.services.clone().watch_claims(registry.0.storage.kv.clone(), shutdown));
+    Ok(())
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use futures::future::join_all;
 
 use super::*;
+use crate::registry::quotas::sync_quota;
 use crate::storage::Transaction;
 
 const QUOTA: &str = "/api/v1/namespaces/ns/resourcequotas/q";
@@ -73,7 +74,7 @@ async fn a_quota_finds_what_was_written_by_who_did_not_know_it() {
     let (registry, _shutdown) = registry().await;
     let uri = "/api/v1/namespaces/ns/resourcequotas";
     send(&registry, Method::POST, uri, quota(json!({"configmaps": "5"}))).await.unwrap();
-    registry.sync_quota("ns", "q", false).await.unwrap();
+    sync_quota(&registry, "ns", "q", false).await.unwrap();
     let index = registry.resources();
     let row = index.find("", "v1", "configmaps").unwrap();
     let mut late = map("late", "1");
@@ -83,7 +84,7 @@ async fn a_quota_finds_what_was_written_by_who_did_not_know_it() {
         (row.key("ns", "late").unwrap(), row.encode(&crate::resources::InternalObject(late)).unwrap());
     registry.put_if_unchanged(row, key.bytes(), 0, &stored, Transaction::default()).await.unwrap();
     for (again, used) in [(false, "0"), (true, "1")] {
-        registry.sync_quota("ns", "q", again).await.unwrap();
+        sync_quota(&registry, "ns", "q", again).await.unwrap();
         let quota = get(&registry, QUOTA).await.unwrap();
         assert_eq!(quota["status"]["used"], json!({"configmaps": used}));
     }

@@ -190,7 +190,7 @@ async fn a_definition_of_another_master_is_in_effect_before_its_watch_tells() {
         .unwrap();
     let is_served = || other.resources().serves("example.com", "v1");
     assert!(!is_served());
-    other.catch_up_definitions().await;
+    catch_up_definitions(&other).await;
     assert!(is_served());
     shutdown.cancel();
 }

@@ -17,7 +17,7 @@ use crate::audit::{AuditContext, Level};
 use crate::endpoints::discovery::{self, Catalog};
 use crate::endpoints::negotiate::{self, Representations};
 use crate::endpoints::respond;
-use crate::registry::Reply;
+use crate::registry::{Reply, catch_up_definitions};
 use crate::request::{Call, Encoding, RequestInfo, Verb};
 use crate::resources::{ResourceIndex, ResourceRow};
 use crate::server::config::Extension;
@@ -55,7 +55,7 @@ impl HandlerChain {
         let mut index = self.registry.resources();
         if index.find(&info.group, &info.version, &info.plural).is_none() {
             // Another master may have written the definition just now.
-            self.registry.catch_up_definitions().await;
+            catch_up_definitions(&self.registry).await;
             index = self.registry.resources();
         }
         if !index.serves(&info.group, &info.version) {

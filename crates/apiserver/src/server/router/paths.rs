@@ -14,6 +14,7 @@ use super::HandlerChain;
 use super::dispatch::is_custom_group;
 use crate::endpoints::discovery::{self, Catalog};
 use crate::endpoints::{negotiate, respond};
+use crate::registry::catch_up_definitions;
 use crate::request::RequestInfo;
 use crate::server::health;
 use crate::server::zpages::Page;
@@ -39,13 +40,13 @@ impl HandlerChain {
             if !read {
                 return Ok(method_not_allowed());
             }
-            self.registry.catch_up_definitions().await;
+            catch_up_definitions(&self.registry).await;
             let extensions = self.aggregation.current();
             // Boxed, since it may ask other servers.
             return Box::pin(self.openapi.handle(path, parts, info, &self.registry, &extensions)).await;
         }
         if path == "/api" || path == "/apis" || path.starts_with("/api/") || path.starts_with("/apis/") {
-            self.registry.catch_up_definitions().await;
+            catch_up_definitions(&self.registry).await;
             return self.serve_discovery(path, parts, info);
         }
         match path {
