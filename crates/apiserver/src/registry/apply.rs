@@ -10,9 +10,10 @@ use coracle_machinery::decode::{self, FieldValidation};
 use coracle_machinery::managed;
 use serde_json::{Map, Value};
 
-use crate::registry::guaranteed_update::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
+use crate::registry::guaranteed_update::{ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::read::{namespace_of, object_key};
+use crate::registry::strategy::ObjectPart;
 use crate::registry::{Registry, Reply, bodies, render};
 use crate::request::Call;
 use crate::resources::{ResourceRow, ServedObject};

@@ -6,8 +6,7 @@ use coracle_api::time;
 use coracle_api::user::UserInfo;
 use serde_json::{Map, Value, json};
 
-use crate::registry::guaranteed_update::ObjectPart;
-use crate::registry::strategy::Strategy;
+use crate::registry::strategy::{ObjectPart, Strategy};
 
 pub(super) struct CertificateSigningRequestStrategy;
 

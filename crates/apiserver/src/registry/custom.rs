@@ -20,9 +20,8 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::registry::conditions::set_condition;
-use crate::registry::delete::DeleteAction;
 use crate::registry::options::DeleteOptions;
-use crate::registry::strategy::Strategy;
+use crate::registry::strategy::{DeleteAction, Strategy};
 use crate::registry::{Registry, StartError, managed_fields};
 use crate::request::{MANAGER, loopback_user};
 use crate::resources::{ResourceIndex, ResourceRow};

@@ -14,14 +14,14 @@ use serde_json::{Value, json};
 use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::guaranteed_update::ATTEMPTS_MAX;
 use crate::registry::options::DeleteOptions;
+use crate::registry::preconditions::check_preconditions;
 use crate::registry::read::object_key;
-use crate::registry::{Registry, Reply, render, strategy};
+use crate::registry::strategy::DeleteAction;
+use crate::registry::{Registry, Reply, kind_settings, render};
 use crate::request::Call;
 use crate::resources::{ResourceRow, failure};
 use crate::storage::{self, Codec as _, ObjectKey, Stored, Transaction, TxnOutcome};
 use step::plan_delete;
-
-pub(crate) use step::DeleteAction;
 
 /// The result of a deletion.
 pub(super) struct Deleted {
@@ -38,7 +38,7 @@ impl Registry {
     pub(super) async fn delete(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
         let key = object_key(row, call)?;
         let options = DeleteOptions::from_call(call)?;
-        let settings = strategy::settings_of(&row.stored);
+        let settings = kind_settings::settings_of(&row.stored);
         settings.strategy.check_delete(key.name())?;
         let deleted = self.delete_object(row, &key, &call.user, &options).await?;
         let mut warnings = settings.strategy.warnings_on_delete(&options);
@@ -120,7 +120,7 @@ impl Registry {
             match outcome {
                 Ok(deleted) => {
                     if !deleted.is_removed {
-                        strategy::settings_of(&row.stored).strategy.after_write(self, key, None).await;
+                        kind_settings::settings_of(&row.stored).strategy.after_write(self, key, None).await;
                     }
                     return Ok(Deleted { warnings, ..deleted });
                 }
@@ -142,7 +142,7 @@ impl Registry {
     ) -> Result<Result<Deleted, Option<coracle_store::KeyValue>>, Status> {
         let encoded = row.stored.encode(last);
         // Watchers must see the grace period drop to zero before the object is deleted.
-        let strategy = strategy::settings_of(&row.stored).strategy;
+        let strategy = kind_settings::settings_of(&row.stored).strategy;
         let is_graceful = strategy.grace_period_s(before, &DeleteOptions::default()).is_some();
         let writes_last_state = is_graceful && last != before;
         if writes_last_state {
@@ -170,7 +170,9 @@ impl Registry {
         options: &DeleteOptions,
     ) -> Result<Vec<String>, Status> {
         let mut options_value = options.to_value();
-        if let Some(seconds) = strategy::settings_of(&row.stored).strategy.grace_period_s(stored, options) {
+        if let Some(seconds) =
+            kind_settings::settings_of(&row.stored).strategy.grace_period_s(stored, options)
+        {
             options_value["gracePeriodSeconds"] = seconds.into();
         }
         meta::set(stored, "resourceVersion", revision.to_string());
@@ -211,31 +213,4 @@ impl TxnOutcome {
             Self::Conflict(found) => Err(found),
         }
     }
-}
-
-/// Checks the UID and resourceVersion preconditions.
-pub(super) fn check_preconditions(
-    row: &ResourceRow,
-    name: &str,
-    object: &Value,
-    revision: i64,
-    options: &DeleteOptions,
-) -> Result<(), Status> {
-    let conflict = |message: String| Status::conflict(&row.resource.group, &row.resource.kind, name, message);
-    let uid = meta::uid(object);
-    if let Some(expected) = options.uid.as_deref().filter(|expected| *expected != uid) {
-        return Err(conflict(format!(
-            "the UID in the precondition ({expected}) does not match the UID in record ({uid}). The object might have \
-             been deleted and then recreated"
-        )));
-    }
-    if let Some(expected) =
-        options.resource_version.as_deref().filter(|expected| **expected != revision.to_string())
-    {
-        return Err(conflict(format!(
-            "the ResourceVersion in the precondition ({expected}) does not match the ResourceVersion in record \
-             ({revision}). The object might have been modified"
-        )));
-    }
-    Ok(())
 }

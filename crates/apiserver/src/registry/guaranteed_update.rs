@@ -15,8 +15,8 @@ use coracle_store::KeyValue;
 use serde_json::Value;
 
 use crate::registry::managed_fields::FieldTracking;
-use crate::registry::strategy::Reservation;
-use crate::registry::{Registry, quotas, strategy};
+use crate::registry::strategy::{ObjectPart, Reservation};
+use crate::registry::{Registry, kind_settings, quotas};
 use crate::request::{Call, Verb};
 use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
 use crate::storage::{self, Codec as _, ObjectKey, Transaction, TxnOutcome};
@@ -24,42 +24,6 @@ use crate::storage::{self, Codec as _, ObjectKey, Transaction, TxnOutcome};
 /// Maximum attempts of a conflicting write. Only one concurrent writer succeeds per round and kube-apiserver
 /// has no limit, so this only guards against livelock.
 pub(super) const ATTEMPTS_MAX: usize = 1_000;
-
-/// The subresource, or main resource, that an update targets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ObjectPart {
-    /// Everything but the status.
-    Object,
-    /// The replica count, through a Scale.
-    Scale,
-    /// The status.
-    Status,
-    /// The approval of a CSR.
-    Approval,
-    /// The finalizers in a namespace's spec.
-    Finalize,
-    /// The ephemeral containers of a pod.
-    EphemeralContainers,
-    /// The resources of a pod's containers.
-    Resize,
-    /// A server-side update (binding, deletion timestamp), which skips admission and validation.
-    Server,
-}
-
-impl ObjectPart {
-    /// The name of the subresource.
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Self::Object | Self::Server => "",
-            Self::Scale => "scale",
-            Self::Status => "status",
-            Self::Approval => "approval",
-            Self::Finalize => "finalize",
-            Self::EphemeralContainers => "ephemeralcontainers",
-            Self::Resize => "resize",
-        }
-    }
-}
 
 /// Computes the new object from the stored one. Called again after a conflict.
 pub(super) trait ObjectUpdate: Send + Sync {
@@ -219,7 +183,7 @@ impl Registry {
             UpdateAction::Unchanged => Ok(Ok(current.body.clone())),
             UpdateAction::Write(value, reservation) => {
                 let stored = row.encode(&value)?;
-                let strategy = strategy::settings_of(&row.stored).strategy;
+                let strategy = kind_settings::settings_of(&row.stored).strategy;
                 let (old, key) = (&current.value.0, target.key.bytes());
                 let mut transaction = Transaction::default();
                 if let Some(reservation) = &reservation {
@@ -277,7 +241,7 @@ impl Registry {
         expected: i64,
         last: &Value,
     ) -> Result<TxnOutcome, Status> {
-        let strategy = strategy::settings_of(&row.stored).strategy;
+        let strategy = kind_settings::settings_of(&row.stored).strategy;
         let mut transaction = Transaction::default();
         let reservation = strategy.reserve(self, Some(last), None, false).await?;
         if let Some(reservation) = &reservation {

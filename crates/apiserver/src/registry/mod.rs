@@ -20,12 +20,14 @@ mod event_ttl;
 mod guaranteed_update;
 mod jobs;
 mod key_rotation;
+mod kind_settings;
 mod managed_fields;
 mod metadata;
 mod namespaces;
 mod options;
 mod patch;
 mod pods;
+mod preconditions;
 mod priority_classes;
 mod quotas;
 mod read;
@@ -68,7 +70,7 @@ use crate::outbound::{Outbound, ReviewWebhook, ServiceResolver};
 use crate::request::{Call, Verb};
 use crate::resources::{Lister, ResourceIndex, ResourceRow, failure};
 use crate::storage::{Encryption, Storage, StorageError};
-use guaranteed_update::ObjectPart;
+use strategy::ObjectPart;
 
 pub(crate) use custom::catch_up_definitions;
 #[cfg(test)]
@@ -382,11 +384,11 @@ impl Registry {
         subresource: Option<&'a Subresource>,
         call: &'a Call,
     ) -> Option<BoxFuture<'a, Result<Reply, Status>>> {
-        strategy::settings_of(&row.stored).strategy.handle_virtual(self, row, subresource, call)
+        kind_settings::settings_of(&row.stored).strategy.handle_virtual(self, row, subresource, call)
     }
 }
 
 /// Whether an immediate deletion returns the object instead of a Status.
 pub(crate) fn returns_deleted_object(resource: &Resource) -> bool {
-    strategy::find_settings(&resource.group, &resource.plural).return_deleted_object
+    kind_settings::find_settings(&resource.group, &resource.plural).return_deleted_object
 }

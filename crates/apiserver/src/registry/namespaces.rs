@@ -5,9 +5,7 @@ use coracle_api::time;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::registry::delete::DeleteAction;
-use crate::registry::guaranteed_update::ObjectPart;
-use crate::registry::strategy::Strategy;
+use crate::registry::strategy::{DeleteAction, ObjectPart, Strategy};
 
 pub(super) struct NamespaceStrategy;
 

@@ -12,8 +12,9 @@ use coracle_machinery::decode::{self, FieldValidation};
 use coracle_machinery::{managed, patch};
 use serde_json::Value;
 
-use crate::registry::guaranteed_update::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
+use crate::registry::guaranteed_update::{ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::read::{namespace_of, object_key};
+use crate::registry::strategy::ObjectPart;
 use crate::registry::{Registry, Reply, bodies, render};
 use crate::request::Call;
 use crate::resources::{ResourceRow, ServedObject};

@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 
 use crate::registry::conditions::set_condition;
 use crate::registry::create::created_status;
-use crate::registry::delete::check_preconditions;
 use crate::registry::guaranteed_update::{ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::options::DeleteOptions;
+use crate::registry::preconditions::check_preconditions;
 use crate::registry::read::object_key;
 use crate::registry::strategy::Strategy;
 use crate::registry::unstored::posted_attributes;

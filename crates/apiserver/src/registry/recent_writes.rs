@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use coracle_api::meta;
 use parking_lot::Mutex;
 
-use crate::registry::strategy;
+use crate::registry::kind_settings;
 use crate::resources::{InternalObject, ResourceRow};
 use crate::storage::{ObjectKey, Stored};
 
@@ -35,7 +35,7 @@ impl RecentWrites {
     ) {
         if stored.json.len() > OBJECT_BYTES_MAX
             || row.is_custom()
-            || strategy::settings_of(&row.stored).is_seldom_rewritten
+            || kind_settings::settings_of(&row.stored).is_seldom_rewritten
         {
             return;
         }

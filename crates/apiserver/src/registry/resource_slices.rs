@@ -5,8 +5,7 @@ use coracle_api::user::UserInfo;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::registry::guaranteed_update::ObjectPart;
-use crate::registry::strategy::Strategy;
+use crate::registry::strategy::{ObjectPart, Strategy};
 
 pub(super) struct ResourceSliceStrategy;
 

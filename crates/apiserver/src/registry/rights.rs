@@ -12,7 +12,7 @@ use coracle_plan::rbac::Target;
 use serde_json::Value;
 
 use crate::registry::Registry;
-use crate::registry::guaranteed_update::ObjectPart;
+use crate::registry::strategy::ObjectPart;
 use crate::request::Verb;
 use crate::resources::ResourceRow;
 

@@ -13,10 +13,11 @@ use coracle_machinery::{kinds, managed, patch};
 use serde_json::{Value, json};
 
 use crate::registry::apply::{self, ApplyConfiguration};
-use crate::registry::guaranteed_update::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
+use crate::registry::guaranteed_update::{ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::patch::{PatchType, is_apply};
 use crate::registry::read::{namespace_of, object_key};
+use crate::registry::strategy::ObjectPart;
 use crate::registry::{Registry, Reply, bodies, render};
 use crate::request::{Call, Verb};
 use crate::resources::custom::{json_path, value_at};

@@ -6,9 +6,10 @@ use coracle_api::meta;
 use coracle_api::status::Status;
 use serde_json::Value;
 
-use crate::registry::guaranteed_update::{ObjectPart, ObjectUpdate, UpdateTarget, UpdatedObject};
+use crate::registry::guaranteed_update::{ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::read::{namespace_of, object_key};
-use crate::registry::{Registry, Reply, bodies, render, strategy};
+use crate::registry::strategy::ObjectPart;
+use crate::registry::{Registry, Reply, bodies, kind_settings, render};
 use crate::request::Call;
 use crate::resources::{ResourceRow, ServedObject, failure};
 
@@ -52,7 +53,7 @@ impl Registry {
             Err(status)
                 if status.code == 404
                     && part == ObjectPart::Object
-                    && strategy::settings_of(&row.stored).allow_create_on_update =>
+                    && kind_settings::settings_of(&row.stored).allow_create_on_update =>
             {
                 call.authorize_create()?;
                 let mut object = replace.0;

@@ -5,25 +5,16 @@ use coracle_api::time;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use crate::registry::kind_settings::{self, GarbageCollection};
 use crate::registry::metadata;
 use crate::registry::options::{DeleteOptions, Propagation};
-use crate::registry::strategy::{self, GarbageCollection, Strategy};
+use crate::registry::strategy::{DeleteAction, Strategy};
 use crate::resources::ResourceRow;
 
 /// Finalizer that leaves dependents without owner.
 const ORPHAN: &str = "orphan";
 /// Finalizer that deletes dependents first.
 const FOREGROUND: &str = "foregroundDeletion";
-
-/// The storage operation that a delete requires.
-pub(crate) enum DeleteAction {
-    /// None: the object is already terminating.
-    Unchanged,
-    /// Store the object, marked as terminating.
-    Mark(Value),
-    /// Remove it; this is its last state.
-    Remove(Value),
-}
 
 /// Decides how to delete `object` at `now`.
 pub(super) fn plan_delete(
@@ -32,7 +23,7 @@ pub(super) fn plan_delete(
     options: &DeleteOptions,
     now: Timestamp,
 ) -> DeleteAction {
-    let settings = strategy::settings_of(&row.stored);
+    let settings = kind_settings::settings_of(&row.stored);
     if let Some(action) = settings.strategy.begin_delete(&mut object, now) {
         return action;
     }

@@ -6,13 +6,13 @@ use coracle_api::status::Status;
 use coracle_machinery::{defaults, kinds, managed};
 use serde_json::Value;
 
-use super::{ExistingObject, ObjectPart, ObjectUpdate, UpdateAction, UpdateTarget};
+use super::{ExistingObject, ObjectUpdate, UpdateAction, UpdateTarget};
 use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::rights::WriteRequest;
 use crate::registry::scale::{scale_of, set_scale};
-use crate::registry::strategy::Reservation;
-use crate::registry::{Registry, create, custom, metadata, strategy};
+use crate::registry::strategy::{ObjectPart, Reservation};
+use crate::registry::{Registry, create, custom, kind_settings, metadata};
 use crate::resources::{InternalObject, ResourceRow, failure};
 
 impl Registry {
@@ -60,7 +60,7 @@ impl Registry {
         prepare(target, &mut new, old)?;
         let scale = scale.map(|_| scale_of(row, &new));
         warnings.extend(create::dedup_owner_references(&mut new));
-        let strategy = strategy::settings_of(&row.stored).strategy;
+        let strategy = kind_settings::settings_of(&row.stored).strategy;
         let reservation = if target.part == ObjectPart::Object {
             strategy.reserve(self, Some(&old.0), Some(&mut new.0), target.dry_run).await?
         } else {
@@ -102,7 +102,7 @@ fn check_preconditions(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> R
     let (group, plural) = (&*row.resource.group, &*row.resource.plural);
     if requested == 0
         && target.is_replace
-        && (row.is_custom() || !strategy::settings_of(&row.stored).allow_unconditional_update)
+        && (row.is_custom() || !kind_settings::settings_of(&row.stored).allow_unconditional_update)
     {
         let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
         return Err(Status::invalid(group, plural, name, vec![error]));
@@ -173,7 +173,7 @@ fn prepare(target: &UpdateTarget<'_>, new: &mut Value, old: &Value) -> Result<()
         ObjectPart::Approval | ObjectPart::Finalize => {}
         ObjectPart::Server => return Ok(()),
     }
-    strategy::settings_of(&row.stored).strategy.prepare_for_update(target.part, new, old);
+    kind_settings::settings_of(&row.stored).strategy.prepare_for_update(target.part, new, old);
     Ok(())
 }
 
@@ -200,7 +200,7 @@ fn update_action(
     row: &ResourceRow,
     reservation: Option<Box<dyn Reservation>>,
 ) -> UpdateAction {
-    if metadata::is_finalized(&new) && strategy::settings_of(&row.stored).strategy.is_finalized(&new) {
+    if metadata::is_finalized(&new) && kind_settings::settings_of(&row.stored).strategy.is_finalized(&new) {
         UpdateAction::Remove(new)
     } else if row.stored.is_in_storage_version(&current.body)
         && managed::equal_ignoring_times(&new, &current.value)

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::WriteRequest;
 use crate::registry::Registry;
-use crate::registry::guaranteed_update::ObjectPart;
+use crate::registry::strategy::ObjectPart;
 
 const GROUP: &str = "resource.k8s.io";
 /// The label that allows admin access in a namespace.
