@@ -12,6 +12,7 @@ use coracle_api::meta;
 use coracle_api::status::Status;
 use coracle_machinery::kinds;
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
 
 use crate::registry::strategy::{Reservation, Strategy};
 use crate::registry::{Registry, StartError, managed_fields, metadata};
@@ -46,6 +47,10 @@ pub(super) struct IpAddressStrategy;
 
 #[async_trait]
 impl Strategy for IpAddressStrategy {
+    async fn start(&self, registry: &Registry, _: CancellationToken) -> Result<(), StartError> {
+        repair_ip_addresses(registry).await
+    }
+
     /// Deleting an IPAddress frees its address, unless a Service still uses it.
     async fn reserve(
         &self,
@@ -138,7 +143,7 @@ fn address_object(registry: &Registry, address: Ipv4Addr, service: &Value) -> Re
 ///
 /// # Errors
 /// [`StartError`] if the store fails.
-pub(super) async fn repair_ip_addresses(registry: &Registry) -> Result<(), StartError> {
+async fn repair_ip_addresses(registry: &Registry) -> Result<(), StartError> {
     let mut owners: BTreeMap<Ipv4Addr, Value> = BTreeMap::new();
     for service in load_cached(registry, "", "services").await?.iter().filter_map(|object| object.value()) {
         for address in registry.0.services.addresses_of(&service) {

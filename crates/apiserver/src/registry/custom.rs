@@ -48,6 +48,10 @@ pub(super) struct DefinitionStrategy;
 
 #[async_trait]
 impl Strategy for DefinitionStrategy {
+    async fn start(&self, registry: &Registry, shutdown: CancellationToken) -> Result<(), StartError> {
+        load_custom_resources(registry, shutdown).await
+    }
+
     async fn after_write(&self, registry: &Registry, key: &ObjectKey, _: Option<&Value>) {
         definition_changed(registry, key.name()).await;
     }
@@ -140,10 +144,7 @@ fn condition<'a>(definition: &'a Value, kind: &str) -> Option<&'a str> {
 }
 
 /// Puts the stored definitions into the index.
-pub(super) async fn load_custom_resources(
-    registry: &Registry,
-    shutdown: CancellationToken,
-) -> Result<(), StartError> {
+async fn load_custom_resources(registry: &Registry, shutdown: CancellationToken) -> Result<(), StartError> {
     let index = registry.resources();
     let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(()) };
     let cache = registry.0.storage.caches.get_or_load(&row.stored).await;

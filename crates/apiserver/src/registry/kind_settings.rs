@@ -114,7 +114,14 @@ const DEVICES: &str = "resource.k8s.io";
 const STORAGE: &str = "storage.k8s.io";
 
 /// Every kind with non-default settings.
-static KINDS: &[KindSettings] = &[
+///
+/// Strategies start in this order. CRDs come first, since they complete the resource index, and Services must
+/// precede IPAddresses, which are repaired from them.
+pub(super) static KINDS: &[KindSettings] = &[
+    kind("apiextensions.k8s.io", "customresourcedefinitions")
+        .updated_conditionally()
+        .seldom_rewritten()
+        .with(&custom::DefinitionStrategy),
     kind("", "bindings").with(&binding::BindingStrategy),
     kind("", "componentstatuses").with(&components::ComponentStatusStrategy),
     kind("", "endpoints").created_on_update(),
@@ -137,10 +144,6 @@ static KINDS: &[KindSettings] = &[
     kind(ADMISSION, "validatingadmissionpolicies").updated_conditionally().read_by_admission(),
     kind(ADMISSION, "validatingadmissionpolicybindings").updated_conditionally().read_by_admission(),
     kind(ADMISSION, "validatingwebhookconfigurations").updated_conditionally().read_by_admission(),
-    kind("apiextensions.k8s.io", "customresourcedefinitions")
-        .updated_conditionally()
-        .seldom_rewritten()
-        .with(&custom::DefinitionStrategy),
     kind("apiregistration.k8s.io", "apiservices").updated_conditionally(),
     kind("batch", "jobs").gc_policy(GarbageCollection::OrphanDependents).with(&jobs::JobStrategy),
     kind("certificates.k8s.io", "certificatesigningrequests").with(&csr::CertificateSigningRequestStrategy),

@@ -233,9 +233,8 @@ impl Registry {
         }))
     }
 
-    /// Starts the feed of the watch caches, loads the custom resource definitions and
-    /// rebuilds the allocators. When it returns the registry serves; its tasks end with
-    /// `shutdown`.
+    /// Starts the feed of the watch caches, then the strategy of each kind. When it returns the registry
+    /// serves; its tasks end with `shutdown`.
     ///
     /// # Errors
     /// [`StartError`] if the store fails or holds undecodable objects.
@@ -244,16 +243,14 @@ impl Registry {
         let started = self.0.storage.caches.start(shutdown.clone()).await;
         started
             .map_err(|source| StartError::Store { what: "the start of the watch", source: source.into() })?;
-        custom::load_custom_resources(self, shutdown.clone()).await?;
-        services::start_service_allocators(self, shutdown).await?;
-        addresses::repair_ip_addresses(self).await?;
-        // The Node authorizer needs the pod cache, and new quotas may need their initial usage.
+        for settings in kind_settings::KINDS {
+            settings.strategy.start(self, shutdown.clone()).await?;
+        }
         let registry = self.clone();
         crate::task::spawn(async move {
-            if let Err(status) = registry.0.lister.list("", "pods").await {
-                tracing::warn!(%status, "the pods could not be read; whoever asks next tries again");
+            for settings in kind_settings::KINDS {
+                settings.strategy.post_start(&registry).await;
             }
-            quotas::sync_new_quotas(&registry).await;
             registry.reencrypt_all().await;
         });
         Ok(())

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use coracle_api::meta;
 use coracle_api::meta::text;
 use coracle_api::resource::Subresource;
@@ -32,7 +33,15 @@ const EVICTION_RETRY_S: u32 = 10;
 
 pub(super) struct PodStrategy;
 
+#[async_trait]
 impl Strategy for PodStrategy {
+    /// Loads the pod cache, which the Node authorizer needs.
+    async fn post_start(&self, registry: &Registry) {
+        if let Err(status) = registry.0.lister.list("", "pods").await {
+            tracing::warn!(%status, "the pods could not be read; whoever asks next tries again");
+        }
+    }
+
     /// Unscheduled and finished pods get no grace; the kubelet completes the deletion of the others.
     fn grace_period_s(&self, pod: &Value, options: &DeleteOptions) -> Option<i64> {
         let own =

@@ -50,6 +50,10 @@ pub(super) struct QuotaStrategy;
 
 #[async_trait]
 impl Strategy for QuotaStrategy {
+    async fn post_start(&self, registry: &Registry) {
+        sync_new_quotas(registry).await;
+    }
+
     async fn after_write(&self, registry: &Registry, _: &ObjectKey, new: Option<&Value>) {
         if let Some(quota) = new {
             quota_changed(registry, quota);
@@ -192,7 +196,7 @@ fn quota_changed(registry: &Registry, quota: &Value) {
 }
 
 /// Calculates the usage of quotas that a stopped master left uninitialised.
-pub(super) async fn sync_new_quotas(registry: &Registry) {
+async fn sync_new_quotas(registry: &Registry) {
     match registry.0.lister.list("", "resourcequotas").await {
         Ok(quotas) => {
             quotas.iter().filter_map(|one| one.value()).for_each(|one| quota_changed(registry, &one))

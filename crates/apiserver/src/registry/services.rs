@@ -62,6 +62,10 @@ pub(super) struct ServiceStrategy;
 
 #[async_trait]
 impl Strategy for ServiceStrategy {
+    async fn start(&self, registry: &Registry, shutdown: CancellationToken) -> Result<(), StartError> {
+        start_service_allocators(registry, shutdown).await
+    }
+
     fn may_conflict(&self) -> bool {
         true
     }
@@ -307,7 +311,7 @@ fn number(object: &Value, name: &str) -> Option<u16> {
 }
 
 /// Loads the claims, backfills those of Services stored before claims existed, and starts watching them.
-pub(super) async fn start_service_allocators(
+async fn start_service_allocators(
     registry: &Registry,
     shutdown: CancellationToken,
 ) -> Result<(), StartError> {

@@ -14,9 +14,10 @@ use coracle_store::Kv;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::Value;
+use tokio_util::sync::CancellationToken;
 
 use crate::registry::options::DeleteOptions;
-use crate::registry::{Registry, Reply};
+use crate::registry::{Registry, Reply, StartError};
 use crate::request::Call;
 use crate::resources::ResourceRow;
 use crate::storage::{ObjectKey, StorageError, Transaction};
@@ -24,6 +25,17 @@ use crate::storage::{ObjectKey, StorageError, Transaction};
 /// Per-kind hooks into writes. The defaults suit ordinary kinds.
 #[async_trait]
 pub(crate) trait Strategy: Send + Sync {
+    /// Loads the kind's state before the registry serves. Tasks that it spawns end with `shutdown`.
+    ///
+    /// # Errors
+    /// [`StartError`] if the store fails or holds undecodable objects.
+    async fn start(&self, _registry: &Registry, _shutdown: CancellationToken) -> Result<(), StartError> {
+        Ok(())
+    }
+
+    /// Runs once in the background after every kind has started. Requests do not wait for it.
+    async fn post_start(&self, _registry: &Registry) {}
+
     /// Completes a new object after admission.
     fn prepare_for_create(&self, _object: &mut Value, _user: &UserInfo) {}
 
