@@ -97,7 +97,7 @@ pub(super) async fn bind(
     subresource: &Subresource,
     call: &Call,
 ) -> Result<Reply, Status> {
-    let Decoded { value: mut binding, warnings } = bodies::decode_subresource(row, subresource, call)?;
+    let Decoded { value: mut binding, warnings } = bodies::decode_subresource(row, subresource, call, None)?;
     let namespace = call.info.namespace.as_deref().unwrap_or_default();
     let body_name = meta::name(&binding).to_owned();
     let name = call.info.name.as_deref().unwrap_or(&body_name);

@@ -10,9 +10,6 @@ use serde_json::Value;
 use crate::request::{Call, body_format};
 use crate::resources::ResourceRow;
 
-/// The version before `policy/v1`, which old clients still evict pods by.
-const OLD_POLICY: &str = "policy/v1beta1";
-
 /// The body's format, from its content type.
 ///
 /// # Errors
@@ -51,7 +48,8 @@ fn check_custom_type(row: &ResourceRow, object: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// Decodes the body of a subresource that has its own kind.
+/// Decodes the body of a subresource that has its own kind. `legacy_api_version` is accepted in place of the
+/// current one.
 ///
 /// # Errors
 /// Same as [`decode_object`].
@@ -59,12 +57,13 @@ pub(super) fn decode_subresource(
     row: &ResourceRow,
     subresource: &Subresource,
     call: &Call,
+    legacy_api_version: Option<&str>,
 ) -> Result<Decoded, Status> {
     let (schema, gvk) = row
         .subresource_type(subresource)
         .ok_or_else(|| Status::internal(format_args!("there is no schema of {}", subresource.kind)))?;
     let mut decoded = decode::object(&call.body, format(call)?, schema, call.field_validation)?;
-    if &*subresource.name == "eviction" && meta::api_version(&decoded.value) == OLD_POLICY {
+    if legacy_api_version.is_some_and(|legacy| meta::api_version(&decoded.value) == legacy) {
         decoded.value["apiVersion"] = gvk.api_version().into();
     }
     decode::check_type(&mut decoded.value, &gvk)?;

@@ -23,10 +23,30 @@ pub(crate) enum GarbageCollection {
     Unsupported,
 }
 
+/// When and how a namespace reset deletes the objects of a kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ResetPhase {
+    /// First and one by one, so that the strategy releases their allocations.
+    OneByOne,
+    /// By key range.
+    Bulk,
+    /// By key range after all others, so that controllers see the owners' deletion first.
+    Last,
+}
+
+/// The name of the object of a kind that the cluster creates itself, and that a namespace reset preserves.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum DefaultObject {
+    /// Each namespace has one.
+    InEveryNamespace(&'static str),
+    /// Only the namespace `default` has one.
+    InDefaultNamespace(&'static str),
+}
+
 /// How the generic registry treats the objects of a kind.
 pub(crate) struct KindSettings {
-    group: &'static str,
-    plural: &'static str,
+    pub(crate) group: &'static str,
+    pub(crate) plural: &'static str,
     /// Whether a PUT creates an object that is not there.
     pub(crate) allow_create_on_update: bool,
     /// Whether an update may omit the resourceVersion.
@@ -41,6 +61,8 @@ pub(crate) struct KindSettings {
     /// Whether admission reads this kind. It reads from the cache without waiting, so writers wait for the
     /// cache instead.
     pub(crate) is_read_by_admission: bool,
+    pub(crate) reset_phase: ResetPhase,
+    pub(crate) default_object: Option<DefaultObject>,
     pub(crate) strategy: &'static dyn Strategy,
 }
 
@@ -62,6 +84,8 @@ const fn kind(group: &'static str, plural: &'static str) -> KindSettings {
         has_ttl: false,
         is_seldom_rewritten: false,
         is_read_by_admission: false,
+        reset_phase: ResetPhase::Bulk,
+        default_object: None,
         strategy: &DefaultStrategy,
     }
 }
@@ -102,6 +126,16 @@ impl KindSettings {
         self
     }
 
+    const fn reset(mut self, phase: ResetPhase) -> Self {
+        self.reset_phase = phase;
+        self
+    }
+
+    const fn preserving(mut self, object: DefaultObject) -> Self {
+        self.default_object = Some(object);
+        self
+    }
+
     const fn with(mut self, strategy: &'static dyn Strategy) -> Self {
         self.strategy = strategy;
         self
@@ -112,6 +146,8 @@ const ADMISSION: &str = "admissionregistration.k8s.io";
 const RBAC: &str = "rbac.authorization.k8s.io";
 const DEVICES: &str = "resource.k8s.io";
 const STORAGE: &str = "storage.k8s.io";
+/// The API server's own Service and its endpoints.
+const KUBERNETES_SERVICE: DefaultObject = DefaultObject::InDefaultNamespace("kubernetes");
 
 /// Every kind with non-default settings.
 ///
@@ -124,19 +160,28 @@ pub(super) static KINDS: &[KindSettings] = &[
         .with(&custom::DefinitionStrategy),
     kind("", "bindings").with(&binding::BindingStrategy),
     kind("", "componentstatuses").with(&components::ComponentStatusStrategy),
-    kind("", "endpoints").created_on_update(),
+    kind("", "configmaps").preserving(DefaultObject::InEveryNamespace("kube-root-ca.crt")),
+    kind("", "endpoints").preserving(KUBERNETES_SERVICE).created_on_update(),
     kind("", "events").created_on_update().gc_policy(GarbageCollection::Unsupported).with_ttl(),
     kind("", "limitranges").created_on_update().read_by_admission(),
     kind("", "namespaces").read_by_admission().with(&namespaces::NamespaceStrategy),
     kind("", "persistentvolumeclaims").returned_when_deleted(),
     kind("", "persistentvolumes").returned_when_deleted(),
-    kind("", "pods").returned_when_deleted().with(&pods::PodStrategy),
+    kind("", "pods").reset(ResetPhase::Last).returned_when_deleted().with(&pods::PodStrategy),
     kind("", "podtemplates").returned_when_deleted(),
     kind("", "replicationcontrollers").gc_policy(GarbageCollection::OrphanDependents),
     kind("", "resourcequotas").returned_when_deleted().read_by_admission().with(&quotas::QuotaStrategy),
     kind("", "secrets").with(&secrets::SecretStrategy),
-    kind("", "serviceaccounts").returned_when_deleted().read_by_admission(),
-    kind("", "services").created_on_update().returned_when_deleted().with(&services::ServiceStrategy),
+    kind("", "serviceaccounts")
+        .preserving(DefaultObject::InEveryNamespace("default"))
+        .returned_when_deleted()
+        .read_by_admission(),
+    kind("", "services")
+        .reset(ResetPhase::OneByOne)
+        .preserving(KUBERNETES_SERVICE)
+        .created_on_update()
+        .returned_when_deleted()
+        .with(&services::ServiceStrategy),
     kind("admission.coracle.dev", "wasmadmissionpolicies").read_by_admission(),
     kind(ADMISSION, "mutatingadmissionpolicies").updated_conditionally().read_by_admission(),
     kind(ADMISSION, "mutatingadmissionpolicybindings").updated_conditionally().read_by_admission(),
@@ -148,6 +193,7 @@ pub(super) static KINDS: &[KindSettings] = &[
     kind("batch", "jobs").gc_policy(GarbageCollection::OrphanDependents).with(&jobs::JobStrategy),
     kind("certificates.k8s.io", "certificatesigningrequests").with(&csr::CertificateSigningRequestStrategy),
     kind("coordination.k8s.io", "leases").created_on_update().updated_conditionally().seldom_rewritten(),
+    kind("discovery.k8s.io", "endpointslices").preserving(KUBERNETES_SERVICE),
     kind("networking.k8s.io", "ingressclasses").read_by_admission(),
     kind("networking.k8s.io", "ipaddresses").with(&addresses::IpAddressStrategy),
     kind("node.k8s.io", "runtimeclasses").updated_conditionally().read_by_admission(),

@@ -31,6 +31,9 @@ use crate::storage::{KeyScope, ObjectKey, VersionMatch};
 /// The `Retry-After` of an eviction whose budget has an outdated status.
 const EVICTION_RETRY_S: u32 = 10;
 
+/// The version before `policy/v1`, which old clients still evict pods by.
+const OLD_POLICY: &str = "policy/v1beta1";
+
 pub(super) struct PodStrategy;
 
 #[async_trait]
@@ -177,7 +180,8 @@ async fn evict(
     sub: &Subresource,
     call: &Call,
 ) -> Result<Reply, Status> {
-    let Decoded { value: mut eviction, warnings } = bodies::decode_subresource(row, sub, call)?;
+    let Decoded { value: mut eviction, warnings } =
+        bodies::decode_subresource(row, sub, call, Some(OLD_POLICY))?;
     let key = object_key(row, call)?;
     if meta::name(&eviction) != key.name() {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));

@@ -9,6 +9,8 @@ use coracle_store::{DeleteRequest, KeyRange, Op, TXN_OPS_MAX, TxnRequest};
 
 use crate::registry::Registry;
 use crate::registry::guaranteed_update::ATTEMPTS_MAX;
+use crate::registry::kind_settings::{self, DefaultObject, KindSettings, ResetPhase};
+use crate::resources::ResourceIndex;
 use crate::storage::key::prefix;
 use crate::storage::{self, Codec as _, StorageError, TxnOutcome};
 
@@ -19,23 +21,15 @@ impl Registry {
             return Err(Status::bad_request(format!("namespace {namespace} is the cluster's own")));
         }
         self.0.lister.get_latest("", "namespaces", "", namespace).await?;
-        self.remove_services(namespace).await?;
+        for settings in kind_settings::KINDS {
+            if settings.reset_phase == ResetPhase::OneByOne {
+                self.delete_one_by_one(settings, namespace).await?;
+            }
+        }
         let index = self.resources();
-        let rows = index.rows().filter(|row| row.resource.is_namespaced() && row.resource.is_stored());
-        let kinds = rows.map(|row| (prefix(&row.stored.group, &row.stored.plural), &row.stored));
-        let mut kinds: BTreeMap<_, _> = kinds.collect();
-        kinds.remove(&prefix("", "services"));
-        // Delete pods last, so that controllers see the owners' deletion first.
-        let pods = kinds.remove_entry(&prefix("", "pods"));
-        let deletions = |(prefix, kind): (String, &std::sync::Arc<crate::resources::StoredKind>)| {
-            delete_all_except(
-                &format!("{prefix}{namespace}/"),
-                preserved_name(&kind.group, &kind.plural, namespace),
-            )
-        };
-        let others: Vec<Op> = kinds.into_iter().flat_map(deletions).collect();
-        let pods: Vec<Op> = pods.into_iter().flat_map(deletions).collect();
-        for batch in others.chunks(TXN_OPS_MAX).chain([&*pods]) {
+        let bulk = range_deletes(&index, ResetPhase::Bulk, namespace);
+        let last = range_deletes(&index, ResetPhase::Last, namespace);
+        for batch in bulk.chunks(TXN_OPS_MAX).chain([&*last]) {
             let request = TxnRequest { success: batch.to_vec(), ..TxnRequest::default() };
             let done = self.0.storage.kv.txn(request).await.map_err(StorageError::from)?;
             self.0.storage.wait_for_cache(done.revision).await;
@@ -43,15 +37,13 @@ impl Registry {
         Ok(())
     }
 
-    /// Deletes Services one by one, to release their IPs and ports.
-    async fn remove_services(&self, namespace: &str) -> Result<(), Status> {
+    /// Deletes a kind's objects through its strategy, to release their allocations.
+    async fn delete_one_by_one(&self, kind: &KindSettings, namespace: &str) -> Result<(), Status> {
         let index = self.resources();
-        let Some(row) = index.find_storage_version("", "services") else { return Ok(()) };
-        let services = self.0.lister.list_latest_in("", "services", namespace).await?;
-        for service in
-            services.iter().filter(|it| preserved_name("", "services", namespace) != Some(it.name()))
-        {
-            let key = row.key(namespace, service.name())?;
+        let Some(row) = index.find_storage_version(kind.group, kind.plural) else { return Ok(()) };
+        let objects = self.0.lister.list_latest_in(kind.group, kind.plural, namespace).await?;
+        for object in objects.iter().filter(|it| preserved_name(kind, namespace) != Some(it.name())) {
+            let key = row.key(namespace, object.name())?;
             let mut found = storage::get(&*self.0.storage.kv, key.bytes()).await?;
             for _ in 0..ATTEMPTS_MAX {
                 let Some(current) = found.take() else { break };
@@ -63,22 +55,32 @@ impl Registry {
                 }
             }
             if found.is_some() {
-                return Err(Status::modified("", "services", service.name()));
+                return Err(Status::modified(kind.group, kind.plural, object.name()));
             }
         }
         Ok(())
     }
 }
 
+/// Builds the deletes of the kinds of one phase, in key order.
+fn range_deletes(index: &ResourceIndex, phase: ResetPhase, namespace: &str) -> Vec<Op> {
+    let kinds: BTreeMap<_, _> = index
+        .rows()
+        .filter(|row| row.resource.is_namespaced() && row.resource.is_stored())
+        .map(|row| (prefix(&row.stored.group, &row.stored.plural), kind_settings::settings_of(&row.stored)))
+        .filter(|(_, kind)| kind.reset_phase == phase)
+        .collect();
+    let deletes = kinds.into_iter().flat_map(|(prefix, kind)| {
+        delete_all_except(&format!("{prefix}{namespace}/"), preserved_name(kind, namespace))
+    });
+    deletes.collect()
+}
+
 /// The name of a kind's default object, which a reset preserves.
-fn preserved_name(group: &str, plural: &str, namespace: &str) -> Option<&'static str> {
-    match (group, plural) {
-        ("", "serviceaccounts") => Some("default"),
-        ("", "configmaps") => Some("kube-root-ca.crt"),
-        ("", "services" | "endpoints") | ("discovery.k8s.io", "endpointslices") if namespace == "default" => {
-            Some("kubernetes")
-        }
-        _ => None,
+fn preserved_name(kind: &KindSettings, namespace: &str) -> Option<&'static str> {
+    match kind.default_object? {
+        DefaultObject::InEveryNamespace(name) => Some(name),
+        DefaultObject::InDefaultNamespace(name) => (namespace == "default").then_some(name),
     }
 }
 

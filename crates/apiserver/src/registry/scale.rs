@@ -142,7 +142,7 @@ impl Registry {
         } else if call.info.verb == Verb::Patch {
             ScaleWrite::Patch(PatchType::from_call(row, call)?, call.body.clone())
         } else {
-            let mut decoded = bodies::decode_subresource(row, subresource, call)?;
+            let mut decoded = bodies::decode_subresource(row, subresource, call, None)?;
             warnings = decoded.warnings;
             bodies::ensure_namespace(&mut decoded.value, namespace)?;
             bodies::check_name(&decoded.value, key.name())?;
