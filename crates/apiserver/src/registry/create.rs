@@ -13,7 +13,7 @@ use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::rights::WriteRequest;
 use crate::registry::strategy::{ObjectPart, Reservation};
-use crate::registry::{Registry, Reply, bodies, custom, kind_settings, metadata, quotas, render};
+use crate::registry::{Registry, Reply, bodies, custom, metadata, quotas, render};
 use crate::request::Call;
 use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
 use crate::storage::{self, Codec as _, StorageError, Stored, Transaction, TxnOutcome};
@@ -69,7 +69,7 @@ impl Registry {
         let prefix = meta::generate_name(&object).to_owned();
         let generated = meta::name(&object).is_empty() && !prefix.is_empty();
         let mut attempts = if generated { NAME_ATTEMPTS_MAX } else { 1 };
-        let strategy = kind_settings::settings_of(&row.stored).strategy;
+        let strategy = self.settings(row).strategy;
         let may_conflict = strategy.may_conflict() || quotas::has_quotas(self, namespace).await?;
         let mut retries = if may_conflict { CONFLICT_RETRIES_MAX } else { 0 };
         loop {
@@ -132,7 +132,7 @@ impl Registry {
             attributes.name = &name;
         }
         init_server_fields(row, schema, namespace, &mut object);
-        let strategy = kind_settings::settings_of(&row.stored).strategy;
+        let strategy = self.settings(row).strategy;
         strategy.prepare_for_create(&mut object, &call.user);
         let mut warnings = dedup_owner_references(&mut object);
         let reservation = strategy.reserve(self, None, Some(&mut object.0), call.dry_run).await?;
@@ -177,7 +177,7 @@ impl Registry {
     ) -> Result<CreateOutcome, Status> {
         let key = row.key(namespace, meta::name(&object))?;
         let stored = row.encode(&object)?;
-        let strategy = kind_settings::settings_of(&row.stored).strategy;
+        let strategy = self.settings(row).strategy;
         let mut transaction = Transaction::default();
         if let Some(reservation) = &reservation {
             reservation.add_to(&mut transaction, &key.bytes());
@@ -199,7 +199,7 @@ impl Registry {
                     reservation.commit();
                 }
                 strategy.after_write(self, &key, Some(&object.0)).await;
-                self.0.recent_writes.put(row, &key, revision, &stored, object);
+                self.0.recent_writes.put(row, self.settings(row), &key, revision, &stored, object);
                 Ok(CreateOutcome::Stored(stored.with_version(revision)))
             }
             TxnOutcome::Conflict(None) if let Some(reservation) = &reservation => {
@@ -226,7 +226,7 @@ impl Registry {
         transaction: Transaction,
     ) -> Result<TxnOutcome, Status> {
         let (kv, value) = (&*self.0.storage.kv, row.stored.seal(&key, stored)?);
-        if !kind_settings::settings_of(&row.stored).has_ttl {
+        if !self.settings(row).has_ttl {
             let written = transaction.commit_put(kv, key, expected, value, 0).await?;
             self.wait_until_cached(row, &written).await;
             return Ok(written);

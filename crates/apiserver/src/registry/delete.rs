@@ -17,7 +17,7 @@ use crate::registry::options::DeleteOptions;
 use crate::registry::preconditions::check_preconditions;
 use crate::registry::read::object_key;
 use crate::registry::strategy::DeleteAction;
-use crate::registry::{Registry, Reply, kind_settings, render};
+use crate::registry::{Registry, Reply, render};
 use crate::request::Call;
 use crate::resources::{ResourceRow, failure};
 use crate::storage::{self, Codec as _, ObjectKey, Stored, Transaction, TxnOutcome};
@@ -38,7 +38,7 @@ impl Registry {
     pub(super) async fn delete(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
         let key = object_key(row, call)?;
         let options = DeleteOptions::from_call(call)?;
-        let settings = kind_settings::settings_of(&row.stored);
+        let settings = self.settings(row);
         settings.strategy.check_delete(key.name())?;
         let deleted = self.delete_object(row, &key, &call.user, &options).await?;
         let mut warnings = settings.strategy.warnings_on_delete(&options);
@@ -75,7 +75,7 @@ impl Registry {
             let (stored, _) = row.stored.decode(&current)?;
             let mut before = stored.value()?;
             check_preconditions(row, key.name(), &before, current.mod_revision, options)?;
-            let next = plan_delete(row, before.clone(), options, crate::clock::now());
+            let next = plan_delete(self.settings(row), before.clone(), options, crate::clock::now());
             // Skip admission if the object is already terminating and nothing changes.
             let warnings = if options.is_admitted || matches!(next, DeleteAction::Unchanged) {
                 Vec::new()
@@ -120,7 +120,7 @@ impl Registry {
             match outcome {
                 Ok(deleted) => {
                     if !deleted.is_removed {
-                        kind_settings::settings_of(&row.stored).strategy.after_write(self, key, None).await;
+                        self.settings(row).strategy.after_write(self, key, None).await;
                     }
                     return Ok(Deleted { warnings, ..deleted });
                 }
@@ -142,7 +142,7 @@ impl Registry {
     ) -> Result<Result<Deleted, Option<coracle_store::KeyValue>>, Status> {
         let encoded = row.stored.encode(last);
         // Watchers must see the grace period drop to zero before the object is deleted.
-        let strategy = kind_settings::settings_of(&row.stored).strategy;
+        let strategy = self.settings(row).strategy;
         let is_graceful = strategy.grace_period_s(before, &DeleteOptions::default()).is_some();
         let writes_last_state = is_graceful && last != before;
         if writes_last_state {
@@ -170,9 +170,7 @@ impl Registry {
         options: &DeleteOptions,
     ) -> Result<Vec<String>, Status> {
         let mut options_value = options.to_value();
-        if let Some(seconds) =
-            kind_settings::settings_of(&row.stored).strategy.grace_period_s(stored, options)
-        {
+        if let Some(seconds) = self.settings(row).strategy.grace_period_s(stored, options) {
             options_value["gracePeriodSeconds"] = seconds.into();
         }
         meta::set(stored, "resourceVersion", revision.to_string());

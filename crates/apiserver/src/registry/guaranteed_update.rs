@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::registry::managed_fields::FieldTracking;
 use crate::registry::strategy::{ObjectPart, Reservation};
-use crate::registry::{Registry, kind_settings, quotas};
+use crate::registry::{Registry, quotas};
 use crate::request::{Call, Verb};
 use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
 use crate::storage::{self, Codec as _, ObjectKey, Transaction, TxnOutcome};
@@ -183,7 +183,7 @@ impl Registry {
             UpdateAction::Unchanged => Ok(Ok(current.body.clone())),
             UpdateAction::Write(value, reservation) => {
                 let stored = row.encode(&value)?;
-                let strategy = kind_settings::settings_of(&row.stored).strategy;
+                let strategy = self.settings(row).strategy;
                 let (old, key) = (&current.value.0, target.key.bytes());
                 let mut transaction = Transaction::default();
                 if let Some(reservation) = &reservation {
@@ -215,7 +215,14 @@ impl Registry {
                             reservation.commit();
                         }
                         strategy.after_write(self, target.key, Some(&value.0)).await;
-                        self.0.recent_writes.put(row, target.key, revision, &stored, value);
+                        self.0.recent_writes.put(
+                            row,
+                            self.settings(row),
+                            target.key,
+                            revision,
+                            &stored,
+                            value,
+                        );
                         Ok(Ok(stored.with_version(revision)))
                     }
                 }
@@ -241,7 +248,7 @@ impl Registry {
         expected: i64,
         last: &Value,
     ) -> Result<TxnOutcome, Status> {
-        let strategy = kind_settings::settings_of(&row.stored).strategy;
+        let strategy = self.settings(row).strategy;
         let mut transaction = Transaction::default();
         let reservation = strategy.reserve(self, Some(last), None, false).await?;
         if let Some(reservation) = &reservation {

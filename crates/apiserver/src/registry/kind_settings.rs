@@ -1,15 +1,6 @@
-//! Per-kind settings and strategies of the generic registry, in one table.
-//!
-//! Rules that depend only on the object are in `coracle_machinery::kinds`. A kind is listed here if it has
-//! non-default [`KindSettings`], or if its writes need the user, the clock, server state or other store keys.
-//! In that case it has a [`Strategy`] in its own file. Settings are named as in
-//! `k8s.io/apiserver/pkg/registry`.
+//! How a kind configures the generic registry. The registry is given the table, which is in `kinds.rs`.
 
 use crate::registry::strategy::Strategy;
-use crate::registry::{
-    addresses, binding, components, csr, custom, jobs, namespaces, pods, priority_classes, quotas,
-    resource_slices, secrets, services,
-};
 use crate::resources::StoredKind;
 
 /// The default propagation policy of a kind.
@@ -73,7 +64,7 @@ impl Strategy for DefaultStrategy {}
 
 static DEFAULT_SETTINGS: KindSettings = kind("", "");
 
-const fn kind(group: &'static str, plural: &'static str) -> KindSettings {
+pub(super) const fn kind(group: &'static str, plural: &'static str) -> KindSettings {
     KindSettings {
         group,
         plural,
@@ -91,146 +82,82 @@ const fn kind(group: &'static str, plural: &'static str) -> KindSettings {
 }
 
 impl KindSettings {
-    const fn created_on_update(mut self) -> Self {
+    pub(super) const fn created_on_update(mut self) -> Self {
         self.allow_create_on_update = true;
         self
     }
 
-    const fn updated_conditionally(mut self) -> Self {
+    pub(super) const fn updated_conditionally(mut self) -> Self {
         self.allow_unconditional_update = false;
         self
     }
 
-    const fn returned_when_deleted(mut self) -> Self {
+    pub(super) const fn returned_when_deleted(mut self) -> Self {
         self.return_deleted_object = true;
         self
     }
 
-    const fn gc_policy(mut self, policy: GarbageCollection) -> Self {
+    pub(super) const fn gc_policy(mut self, policy: GarbageCollection) -> Self {
         self.garbage_collection = policy;
         self
     }
 
-    const fn with_ttl(mut self) -> Self {
+    pub(super) const fn with_ttl(mut self) -> Self {
         self.has_ttl = true;
         self.seldom_rewritten()
     }
 
-    const fn seldom_rewritten(mut self) -> Self {
+    pub(super) const fn seldom_rewritten(mut self) -> Self {
         self.is_seldom_rewritten = true;
         self
     }
 
-    const fn read_by_admission(mut self) -> Self {
+    pub(super) const fn read_by_admission(mut self) -> Self {
         self.is_read_by_admission = true;
         self
     }
 
-    const fn reset(mut self, phase: ResetPhase) -> Self {
+    pub(super) const fn reset(mut self, phase: ResetPhase) -> Self {
         self.reset_phase = phase;
         self
     }
 
-    const fn preserving(mut self, object: DefaultObject) -> Self {
+    pub(super) const fn preserving(mut self, object: DefaultObject) -> Self {
         self.default_object = Some(object);
         self
     }
 
-    const fn with(mut self, strategy: &'static dyn Strategy) -> Self {
+    pub(super) const fn with(mut self, strategy: &'static dyn Strategy) -> Self {
         self.strategy = strategy;
         self
     }
 }
 
-const ADMISSION: &str = "admissionregistration.k8s.io";
-const RBAC: &str = "rbac.authorization.k8s.io";
-const DEVICES: &str = "resource.k8s.io";
-const STORAGE: &str = "storage.k8s.io";
-/// The API server's own Service and its endpoints.
-const KUBERNETES_SERVICE: DefaultObject = DefaultObject::InDefaultNamespace("kubernetes");
+/// Looks up settings. A kind that is not listed has the defaults.
+#[derive(Clone, Copy)]
+pub(super) struct KindTable(pub(super) &'static [KindSettings]);
 
-/// Every kind with non-default settings.
-///
-/// Strategies start in this order. CRDs come first, since they complete the resource index, and Services must
-/// precede IPAddresses, which are repaired from them.
-pub(super) static KINDS: &[KindSettings] = &[
-    kind("apiextensions.k8s.io", "customresourcedefinitions")
-        .updated_conditionally()
-        .seldom_rewritten()
-        .with(&custom::DefinitionStrategy),
-    kind("", "bindings").with(&binding::BindingStrategy),
-    kind("", "componentstatuses").with(&components::ComponentStatusStrategy),
-    kind("", "configmaps").preserving(DefaultObject::InEveryNamespace("kube-root-ca.crt")),
-    kind("", "endpoints").preserving(KUBERNETES_SERVICE).created_on_update(),
-    kind("", "events").created_on_update().gc_policy(GarbageCollection::Unsupported).with_ttl(),
-    kind("", "limitranges").created_on_update().read_by_admission(),
-    kind("", "namespaces").read_by_admission().with(&namespaces::NamespaceStrategy),
-    kind("", "persistentvolumeclaims").returned_when_deleted(),
-    kind("", "persistentvolumes").returned_when_deleted(),
-    kind("", "pods").reset(ResetPhase::Last).returned_when_deleted().with(&pods::PodStrategy),
-    kind("", "podtemplates").returned_when_deleted(),
-    kind("", "replicationcontrollers").gc_policy(GarbageCollection::OrphanDependents),
-    kind("", "resourcequotas").returned_when_deleted().read_by_admission().with(&quotas::QuotaStrategy),
-    kind("", "secrets").with(&secrets::SecretStrategy),
-    kind("", "serviceaccounts")
-        .preserving(DefaultObject::InEveryNamespace("default"))
-        .returned_when_deleted()
-        .read_by_admission(),
-    kind("", "services")
-        .reset(ResetPhase::OneByOne)
-        .preserving(KUBERNETES_SERVICE)
-        .created_on_update()
-        .returned_when_deleted()
-        .with(&services::ServiceStrategy),
-    kind("admission.coracle.dev", "wasmadmissionpolicies").read_by_admission(),
-    kind(ADMISSION, "mutatingadmissionpolicies").updated_conditionally().read_by_admission(),
-    kind(ADMISSION, "mutatingadmissionpolicybindings").updated_conditionally().read_by_admission(),
-    kind(ADMISSION, "mutatingwebhookconfigurations").updated_conditionally().read_by_admission(),
-    kind(ADMISSION, "validatingadmissionpolicies").updated_conditionally().read_by_admission(),
-    kind(ADMISSION, "validatingadmissionpolicybindings").updated_conditionally().read_by_admission(),
-    kind(ADMISSION, "validatingwebhookconfigurations").updated_conditionally().read_by_admission(),
-    kind("apiregistration.k8s.io", "apiservices").updated_conditionally(),
-    kind("batch", "jobs").gc_policy(GarbageCollection::OrphanDependents).with(&jobs::JobStrategy),
-    kind("certificates.k8s.io", "certificatesigningrequests").with(&csr::CertificateSigningRequestStrategy),
-    kind("coordination.k8s.io", "leases").created_on_update().updated_conditionally().seldom_rewritten(),
-    kind("discovery.k8s.io", "endpointslices").preserving(KUBERNETES_SERVICE),
-    kind("networking.k8s.io", "ingressclasses").read_by_admission(),
-    kind("networking.k8s.io", "ipaddresses").with(&addresses::IpAddressStrategy),
-    kind("node.k8s.io", "runtimeclasses").updated_conditionally().read_by_admission(),
-    kind("policy", "poddisruptionbudgets").updated_conditionally(),
-    kind(RBAC, "clusterrolebindings").created_on_update(),
-    kind(RBAC, "clusterroles").created_on_update(),
-    kind(RBAC, "rolebindings").created_on_update(),
-    kind(RBAC, "roles").created_on_update(),
-    kind(DEVICES, "deviceclasses").returned_when_deleted(),
-    kind(DEVICES, "resourceclaims").returned_when_deleted(),
-    kind(DEVICES, "resourceclaimtemplates").returned_when_deleted(),
-    kind(DEVICES, "resourceslices").returned_when_deleted().with(&resource_slices::ResourceSliceStrategy),
-    kind("scheduling.k8s.io", "priorityclasses")
-        .read_by_admission()
-        .with(&priority_classes::PriorityClassStrategy),
-    kind(STORAGE, "csidrivers").updated_conditionally().returned_when_deleted(),
-    kind(STORAGE, "csinodes").updated_conditionally().returned_when_deleted(),
-    kind(STORAGE, "csistoragecapacities").updated_conditionally(),
-    kind(STORAGE, "storageclasses").returned_when_deleted().read_by_admission(),
-    kind(STORAGE, "volumeattachments").updated_conditionally().returned_when_deleted(),
-    kind(STORAGE, "volumeattributesclasses").returned_when_deleted(),
-];
+impl KindTable {
+    /// A kind's settings. Its position is cached, since each write looks it up several times.
+    pub(super) fn get(self, kind: &StoredKind) -> &'static KindSettings {
+        self.at(*kind.settings_index.get_or_init(|| self.position(&kind.group, &kind.plural)))
+    }
 
-/// A kind's settings. The table index is cached, since each write looks it up several times.
-pub(crate) fn settings_of(kind: &StoredKind) -> &'static KindSettings {
-    settings_at(*kind.settings_index.get_or_init(|| position(&kind.group, &kind.plural)))
-}
+    /// The settings of the kind with this resource.
+    pub(super) fn find(self, group: &str, plural: &str) -> &'static KindSettings {
+        self.at(self.position(group, plural))
+    }
 
-/// The settings of the kind with this resource.
-pub(crate) fn find_settings(group: &str, plural: &str) -> &'static KindSettings {
-    settings_at(position(group, plural))
-}
+    /// The listed kinds, in order.
+    pub(super) fn all(self) -> &'static [KindSettings] {
+        self.0
+    }
 
-fn position(group: &str, plural: &str) -> Option<usize> {
-    KINDS.iter().position(|one| one.plural == plural && one.group == group)
-}
+    fn position(self, group: &str, plural: &str) -> Option<usize> {
+        self.0.iter().position(|one| one.plural == plural && one.group == group)
+    }
 
-fn settings_at(position: Option<usize>) -> &'static KindSettings {
-    position.and_then(|at| KINDS.get(at)).unwrap_or(&DEFAULT_SETTINGS)
+    fn at(self, position: Option<usize>) -> &'static KindSettings {
+        position.and_then(|at| self.0.get(at)).unwrap_or(&DEFAULT_SETTINGS)
+    }
 }

@@ -21,6 +21,7 @@ mod guaranteed_update;
 mod jobs;
 mod key_rotation;
 mod kind_settings;
+mod kinds;
 mod managed_fields;
 mod metadata;
 mod namespaces;
@@ -67,6 +68,7 @@ use crate::authorization::{Authorizer, NodeRelations, WebhookAuthorizer};
 use crate::faults::Faults;
 use crate::metrics::DecisionMetrics;
 use crate::outbound::{Outbound, ReviewWebhook, ServiceResolver};
+use crate::registry::kind_settings::{KindSettings, KindTable};
 use crate::request::{Call, Verb};
 use crate::resources::{Lister, ResourceIndex, ResourceRow, failure};
 use crate::storage::{Encryption, Storage, StorageError};
@@ -168,6 +170,7 @@ pub struct Registry(Arc<Inner>);
 
 /// The state behind every clone of a [`Registry`].
 struct Inner {
+    kinds: KindTable,
     storage: Storage,
     lister: Lister,
     index: Arc<ArcSwap<ResourceIndex>>,
@@ -214,6 +217,7 @@ impl Registry {
         };
         let admission = Admission::standard(handles, &config.disabled_admission_plugins);
         Self(Arc::new(Inner {
+            kinds: KindTable(kinds::KINDS),
             storage,
             lister,
             index,
@@ -243,17 +247,21 @@ impl Registry {
         let started = self.0.storage.caches.start(shutdown.clone()).await;
         started
             .map_err(|source| StartError::Store { what: "the start of the watch", source: source.into() })?;
-        for settings in kind_settings::KINDS {
+        for settings in self.0.kinds.all() {
             settings.strategy.start(self, shutdown.clone()).await?;
         }
         let registry = self.clone();
         crate::task::spawn(async move {
-            for settings in kind_settings::KINDS {
+            for settings in registry.0.kinds.all() {
                 settings.strategy.post_start(&registry).await;
             }
             registry.reencrypt_all().await;
         });
         Ok(())
+    }
+
+    fn settings(&self, row: &ResourceRow) -> &'static KindSettings {
+        self.0.kinds.get(&row.stored)
     }
 
     /// The authorization and admission latency metrics.
@@ -381,11 +389,11 @@ impl Registry {
         subresource: Option<&'a Subresource>,
         call: &'a Call,
     ) -> Option<BoxFuture<'a, Result<Reply, Status>>> {
-        kind_settings::settings_of(&row.stored).strategy.handle_virtual(self, row, subresource, call)
+        self.settings(row).strategy.handle_virtual(self, row, subresource, call)
     }
 }
 
 /// Whether an immediate deletion returns the object instead of a Status.
 pub(crate) fn returns_deleted_object(resource: &Resource) -> bool {
-    kind_settings::find_settings(&resource.group, &resource.plural).return_deleted_object
+    KindTable(kinds::KINDS).find(&resource.group, &resource.plural).return_deleted_object
 }

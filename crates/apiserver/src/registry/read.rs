@@ -7,7 +7,7 @@ use coracle_machinery::paging::Continue;
 
 use crate::registry::render::{self, ListMeta};
 use crate::registry::selection::{self, Selection};
-use crate::registry::{Registry, Reply, kind_settings, options};
+use crate::registry::{Registry, Reply, options};
 use crate::request::{Call, ListOptions};
 use crate::resources::{ResourceRow, failure};
 use crate::storage::{Object, ObjectKey, TxnOutcome, VersionMatch};
@@ -36,7 +36,7 @@ impl Registry {
     /// Waits for the watch cache to reflect a write, if admission reads this kind.
     pub(super) async fn wait_until_cached(&self, row: &ResourceRow, outcome: &TxnOutcome) {
         if let TxnOutcome::Committed(revision) = outcome
-            && kind_settings::settings_of(&row.stored).is_read_by_admission
+            && self.settings(row).is_read_by_admission
         {
             self.0.storage.wait_for_cache(*revision).await;
         }

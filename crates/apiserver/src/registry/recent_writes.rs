@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use coracle_api::meta;
 use parking_lot::Mutex;
 
-use crate::registry::kind_settings;
+use crate::registry::kind_settings::KindSettings;
 use crate::resources::{InternalObject, ResourceRow};
 use crate::storage::{ObjectKey, Stored};
 
@@ -28,15 +28,13 @@ impl RecentWrites {
     pub(super) fn put(
         &self,
         row: &ResourceRow,
+        settings: &KindSettings,
         key: &ObjectKey,
         revision: i64,
         stored: &Stored,
         mut object: InternalObject,
     ) {
-        if stored.json.len() > OBJECT_BYTES_MAX
-            || row.is_custom()
-            || kind_settings::settings_of(&row.stored).is_seldom_rewritten
-        {
+        if stored.json.len() > OBJECT_BYTES_MAX || row.is_custom() || settings.is_seldom_rewritten {
             return;
         }
         meta::set(&mut object, "resourceVersion", revision.to_string());

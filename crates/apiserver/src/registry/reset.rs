@@ -9,7 +9,7 @@ use coracle_store::{DeleteRequest, KeyRange, Op, TXN_OPS_MAX, TxnRequest};
 
 use crate::registry::Registry;
 use crate::registry::guaranteed_update::ATTEMPTS_MAX;
-use crate::registry::kind_settings::{self, DefaultObject, KindSettings, ResetPhase};
+use crate::registry::kind_settings::{DefaultObject, KindSettings, KindTable, ResetPhase};
 use crate::resources::ResourceIndex;
 use crate::storage::key::prefix;
 use crate::storage::{self, Codec as _, StorageError, TxnOutcome};
@@ -21,14 +21,14 @@ impl Registry {
             return Err(Status::bad_request(format!("namespace {namespace} is the cluster's own")));
         }
         self.0.lister.get_latest("", "namespaces", "", namespace).await?;
-        for settings in kind_settings::KINDS {
+        for settings in self.0.kinds.all() {
             if settings.reset_phase == ResetPhase::OneByOne {
                 self.delete_one_by_one(settings, namespace).await?;
             }
         }
         let index = self.resources();
-        let bulk = range_deletes(&index, ResetPhase::Bulk, namespace);
-        let last = range_deletes(&index, ResetPhase::Last, namespace);
+        let bulk = range_deletes(&index, self.0.kinds, ResetPhase::Bulk, namespace);
+        let last = range_deletes(&index, self.0.kinds, ResetPhase::Last, namespace);
         for batch in bulk.chunks(TXN_OPS_MAX).chain([&*last]) {
             let request = TxnRequest { success: batch.to_vec(), ..TxnRequest::default() };
             let done = self.0.storage.kv.txn(request).await.map_err(StorageError::from)?;
@@ -63,11 +63,11 @@ impl Registry {
 }
 
 /// Builds the deletes of the kinds of one phase, in key order.
-fn range_deletes(index: &ResourceIndex, phase: ResetPhase, namespace: &str) -> Vec<Op> {
+fn range_deletes(index: &ResourceIndex, table: KindTable, phase: ResetPhase, namespace: &str) -> Vec<Op> {
     let kinds: BTreeMap<_, _> = index
         .rows()
         .filter(|row| row.resource.is_namespaced() && row.resource.is_stored())
-        .map(|row| (prefix(&row.stored.group, &row.stored.plural), kind_settings::settings_of(&row.stored)))
+        .map(|row| (prefix(&row.stored.group, &row.stored.plural), table.get(&row.stored)))
         .filter(|(_, kind)| kind.reset_phase == phase)
         .collect();
     let deletes = kinds.into_iter().flat_map(|(prefix, kind)| {

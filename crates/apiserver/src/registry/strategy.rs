@@ -1,7 +1,7 @@
 //! The hooks through which a kind takes part in the generic registry, and the types that they exchange.
 //!
 //! This module imports neither a kind nor a verb, so both can depend on it. The table that gives each kind its
-//! strategy is in `kind_settings.rs`.
+//! strategy is in `kinds.rs`.
 
 use std::sync::Arc;
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::registry::guaranteed_update::{ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::read::{namespace_of, object_key};
 use crate::registry::strategy::ObjectPart;
-use crate::registry::{Registry, Reply, bodies, kind_settings, render};
+use crate::registry::{Registry, Reply, bodies, render};
 use crate::request::Call;
 use crate::resources::{ResourceRow, ServedObject, failure};
 
@@ -53,7 +53,7 @@ impl Registry {
             Err(status)
                 if status.code == 404
                     && part == ObjectPart::Object
-                    && kind_settings::settings_of(&row.stored).allow_create_on_update =>
+                    && self.settings(row).allow_create_on_update =>
             {
                 call.authorize_create()?;
                 let mut object = replace.0;

@@ -7,7 +7,7 @@ use coracle_api::user::UserInfo;
 
 use crate::registry::options::{self, DeleteOptions};
 use crate::registry::read::namespace_of;
-use crate::registry::{Registry, Reply, kind_settings, render, selection};
+use crate::registry::{Registry, Reply, render, selection};
 use crate::request::Call;
 use crate::resources::ResourceRow;
 use crate::storage::Object;
@@ -44,7 +44,7 @@ impl Registry {
                 result?;
             }
         }
-        let warnings = kind_settings::settings_of(&row.stored).strategy.warnings_on_delete(&options);
+        let warnings = self.settings(row).strategy.warnings_on_delete(&options);
         Ok(render::list(row, &objects, &meta, call.format)?.with_warnings(warnings))
     }
 

@@ -5,11 +5,10 @@ use coracle_api::time;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::registry::kind_settings::{self, GarbageCollection};
+use crate::registry::kind_settings::{GarbageCollection, KindSettings};
 use crate::registry::metadata;
 use crate::registry::options::{DeleteOptions, Propagation};
 use crate::registry::strategy::{DeleteAction, Strategy};
-use crate::resources::ResourceRow;
 
 /// Finalizer that leaves dependents without owner.
 const ORPHAN: &str = "orphan";
@@ -18,12 +17,11 @@ const FOREGROUND: &str = "foregroundDeletion";
 
 /// Decides how to delete `object` at `now`.
 pub(super) fn plan_delete(
-    row: &ResourceRow,
+    settings: &KindSettings,
     mut object: Value,
     options: &DeleteOptions,
     now: Timestamp,
 ) -> DeleteAction {
-    let settings = kind_settings::settings_of(&row.stored);
     if let Some(action) = settings.strategy.begin_delete(&mut object, now) {
         return action;
     }

@@ -8,11 +8,12 @@ use serde_json::Value;
 
 use super::{ExistingObject, ObjectUpdate, UpdateAction, UpdateTarget};
 use crate::admission::{AdmissionOutput, Attributes, Operation};
+use crate::registry::kind_settings::KindSettings;
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::rights::WriteRequest;
 use crate::registry::scale::{scale_of, set_scale};
 use crate::registry::strategy::{ObjectPart, Reservation};
-use crate::registry::{Registry, create, custom, kind_settings, metadata};
+use crate::registry::{Registry, create, custom, metadata};
 use crate::resources::{InternalObject, ResourceRow, failure};
 
 impl Registry {
@@ -24,12 +25,14 @@ impl Registry {
         current: &ExistingObject,
     ) -> Result<(UpdateAction, Vec<String>), Status> {
         let (row, old) = (target.row, &current.value);
+        let settings = self.settings(row);
+        let strategy = settings.strategy;
         let requested = update.apply(&*row.served_view(old)?)?;
         let (mut new, mut warnings) = (row.to_internal(requested.object)?, requested.warnings);
-        check_preconditions(target, &new, old)?;
+        check_preconditions(target, settings, &new, old)?;
         if target.part == ObjectPart::Server {
             metadata::preserve_system_fields(&mut new, old);
-            return Ok((update_action(new, current, row, None), warnings));
+            return Ok((update_action(new, current, row, settings, None), warnings));
         }
         let managed_fields = default_and_track(target, &mut new, old)?;
         let namespace = meta::namespace(old);
@@ -57,10 +60,9 @@ impl Registry {
         }
         // Only now: mutating admission sees the metadata as sent, but cannot override system fields either.
         metadata::preserve_system_fields(&mut new, old);
-        prepare(target, &mut new, old)?;
+        prepare(target, settings, &mut new, old)?;
         let scale = scale.map(|_| scale_of(row, &new));
         warnings.extend(create::dedup_owner_references(&mut new));
-        let strategy = kind_settings::settings_of(&row.stored).strategy;
         let reservation = if target.part == ObjectPart::Object {
             strategy.reserve(self, Some(&old.0), Some(&mut new.0), target.dry_run).await?
         } else {
@@ -85,12 +87,17 @@ impl Registry {
             warnings.extend(row.rules.warnings_on_status(&new));
         }
         managed_fields::put(&mut new, managed_fields);
-        Ok((update_action(new, current, row, reservation), warnings))
+        Ok((update_action(new, current, row, settings, reservation), warnings))
     }
 }
 
 /// Checks the new object's resourceVersion against the old one and, for a replace, its UID.
-fn check_preconditions(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> Result<(), Status> {
+fn check_preconditions(
+    target: &UpdateTarget<'_>,
+    settings: &KindSettings,
+    new: &Value,
+    old: &Value,
+) -> Result<(), Status> {
     let (row, name) = (target.row, target.key.name());
     if target.is_replace {
         let (uid, own) = (meta::uid(new), meta::uid(old));
@@ -100,10 +107,7 @@ fn check_preconditions(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> R
     }
     let requested = parse_resource_version(new)?;
     let (group, plural) = (&*row.resource.group, &*row.resource.plural);
-    if requested == 0
-        && target.is_replace
-        && (row.is_custom() || !kind_settings::settings_of(&row.stored).allow_unconditional_update)
-    {
+    if requested == 0 && target.is_replace && (row.is_custom() || !settings.allow_unconditional_update) {
         let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
         return Err(Status::invalid(group, plural, name, vec![error]));
     }
@@ -150,7 +154,12 @@ fn default_and_track(
 }
 
 /// Resets the fields that the targeted subresource may not change (upstream's `PrepareForUpdate`).
-fn prepare(target: &UpdateTarget<'_>, new: &mut Value, old: &Value) -> Result<(), Status> {
+fn prepare(
+    target: &UpdateTarget<'_>,
+    settings: &KindSettings,
+    new: &mut Value,
+    old: &Value,
+) -> Result<(), Status> {
     let row = target.row;
     let schema = row.internal_schema()?;
     match target.part {
@@ -173,7 +182,7 @@ fn prepare(target: &UpdateTarget<'_>, new: &mut Value, old: &Value) -> Result<()
         ObjectPart::Approval | ObjectPart::Finalize => {}
         ObjectPart::Server => return Ok(()),
     }
-    kind_settings::settings_of(&row.stored).strategy.prepare_for_update(target.part, new, old);
+    settings.strategy.prepare_for_update(target.part, new, old);
     Ok(())
 }
 
@@ -198,9 +207,10 @@ fn update_action(
     new: InternalObject,
     current: &ExistingObject,
     row: &ResourceRow,
+    settings: &KindSettings,
     reservation: Option<Box<dyn Reservation>>,
 ) -> UpdateAction {
-    if metadata::is_finalized(&new) && kind_settings::settings_of(&row.stored).strategy.is_finalized(&new) {
+    if metadata::is_finalized(&new) && settings.strategy.is_finalized(&new) {
         UpdateAction::Remove(new)
     } else if row.stored.is_in_storage_version(&current.body)
         && managed::equal_ignoring_times(&new, &current.value)

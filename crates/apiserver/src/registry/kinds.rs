@@ -1,0 +1,87 @@
+//! Per-kind settings and strategies of the generic registry, in one table.
+//!
+//! Rules that depend only on the object are in `coracle_machinery::kinds`. A kind is listed here if it has
+//! non-default [`KindSettings`], or if its writes need the user, the clock, server state or other store keys.
+//! In that case it has a [`Strategy`] in its own file. Settings are named as in
+//! `k8s.io/apiserver/pkg/registry`.
+
+use crate::registry::kind_settings::{DefaultObject, GarbageCollection, KindSettings, ResetPhase, kind};
+use crate::registry::{
+    addresses, binding, components, csr, custom, jobs, namespaces, pods, priority_classes, quotas,
+    resource_slices, secrets, services,
+};
+
+const ADMISSION: &str = "admissionregistration.k8s.io";
+const RBAC: &str = "rbac.authorization.k8s.io";
+const DEVICES: &str = "resource.k8s.io";
+const STORAGE: &str = "storage.k8s.io";
+/// The API server's own Service and its endpoints.
+const KUBERNETES_SERVICE: DefaultObject = DefaultObject::InDefaultNamespace("kubernetes");
+
+/// Every kind with non-default settings.
+///
+/// Strategies start in this order. CRDs come first, since they complete the resource index, and Services must
+/// precede IPAddresses, which are repaired from them.
+pub(super) static KINDS: &[KindSettings] = &[
+    kind("apiextensions.k8s.io", "customresourcedefinitions")
+        .updated_conditionally()
+        .seldom_rewritten()
+        .with(&custom::DefinitionStrategy),
+    kind("", "bindings").with(&binding::BindingStrategy),
+    kind("", "componentstatuses").with(&components::ComponentStatusStrategy),
+    kind("", "configmaps").preserving(DefaultObject::InEveryNamespace("kube-root-ca.crt")),
+    kind("", "endpoints").preserving(KUBERNETES_SERVICE).created_on_update(),
+    kind("", "events").created_on_update().gc_policy(GarbageCollection::Unsupported).with_ttl(),
+    kind("", "limitranges").created_on_update().read_by_admission(),
+    kind("", "namespaces").read_by_admission().with(&namespaces::NamespaceStrategy),
+    kind("", "persistentvolumeclaims").returned_when_deleted(),
+    kind("", "persistentvolumes").returned_when_deleted(),
+    kind("", "pods").reset(ResetPhase::Last).returned_when_deleted().with(&pods::PodStrategy),
+    kind("", "podtemplates").returned_when_deleted(),
+    kind("", "replicationcontrollers").gc_policy(GarbageCollection::OrphanDependents),
+    kind("", "resourcequotas").returned_when_deleted().read_by_admission().with(&quotas::QuotaStrategy),
+    kind("", "secrets").with(&secrets::SecretStrategy),
+    kind("", "serviceaccounts")
+        .preserving(DefaultObject::InEveryNamespace("default"))
+        .returned_when_deleted()
+        .read_by_admission(),
+    kind("", "services")
+        .reset(ResetPhase::OneByOne)
+        .preserving(KUBERNETES_SERVICE)
+        .created_on_update()
+        .returned_when_deleted()
+        .with(&services::ServiceStrategy),
+    kind("admission.coracle.dev", "wasmadmissionpolicies").read_by_admission(),
+    kind(ADMISSION, "mutatingadmissionpolicies").updated_conditionally().read_by_admission(),
+    kind(ADMISSION, "mutatingadmissionpolicybindings").updated_conditionally().read_by_admission(),
+    kind(ADMISSION, "mutatingwebhookconfigurations").updated_conditionally().read_by_admission(),
+    kind(ADMISSION, "validatingadmissionpolicies").updated_conditionally().read_by_admission(),
+    kind(ADMISSION, "validatingadmissionpolicybindings").updated_conditionally().read_by_admission(),
+    kind(ADMISSION, "validatingwebhookconfigurations").updated_conditionally().read_by_admission(),
+    kind("apiregistration.k8s.io", "apiservices").updated_conditionally(),
+    kind("batch", "jobs").gc_policy(GarbageCollection::OrphanDependents).with(&jobs::JobStrategy),
+    kind("certificates.k8s.io", "certificatesigningrequests").with(&csr::CertificateSigningRequestStrategy),
+    kind("coordination.k8s.io", "leases").created_on_update().updated_conditionally().seldom_rewritten(),
+    kind("discovery.k8s.io", "endpointslices").preserving(KUBERNETES_SERVICE),
+    kind("networking.k8s.io", "ingressclasses").read_by_admission(),
+    kind("networking.k8s.io", "ipaddresses").with(&addresses::IpAddressStrategy),
+    kind("node.k8s.io", "runtimeclasses").updated_conditionally().read_by_admission(),
+    kind("policy", "poddisruptionbudgets").updated_conditionally(),
+    kind(RBAC, "clusterrolebindings").created_on_update(),
+    kind(RBAC, "clusterroles").created_on_update(),
+    kind(RBAC, "rolebindings").created_on_update(),
+    kind(RBAC, "roles").created_on_update(),
+    kind(DEVICES, "deviceclasses").returned_when_deleted(),
+    kind(DEVICES, "resourceclaims").returned_when_deleted(),
+    kind(DEVICES, "resourceclaimtemplates").returned_when_deleted(),
+    kind(DEVICES, "resourceslices").returned_when_deleted().with(&resource_slices::ResourceSliceStrategy),
+    kind("scheduling.k8s.io", "priorityclasses")
+        .read_by_admission()
+        .with(&priority_classes::PriorityClassStrategy),
+    kind(STORAGE, "csidrivers").updated_conditionally().returned_when_deleted(),
+    kind(STORAGE, "csinodes").updated_conditionally().returned_when_deleted(),
+    kind(STORAGE, "csistoragecapacities").updated_conditionally(),
+    kind(STORAGE, "storageclasses").returned_when_deleted().read_by_admission(),
+    kind(STORAGE, "volumeattachments").updated_conditionally().returned_when_deleted(),
+    kind(STORAGE, "volumeattributesclasses").returned_when_deleted(),
+];
