@@ -13,6 +13,8 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::PostParams;
 
+pub(crate) const NAME: &str = "certificate-controller";
+
 /// Signs a PEM request with the cluster CA. Returns the certificate or an error message.
 pub type Signer = Arc<dyn Fn(&[u8], &SigningParams) -> Result<String, String> + Send + Sync>;
 
@@ -94,7 +96,7 @@ impl Controller for Certificates {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "certificate-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

@@ -7,6 +7,8 @@ use coracle_plan::controllers::clusterroleaggregation::{self, Snapshot};
 use jiff::Timestamp;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 
+pub(crate) const NAME: &str = "clusterrole-aggregation-controller";
+
 pub(crate) struct ClusterRoleAggregation {
     roles: Informer<ClusterRole>,
 }
@@ -28,7 +30,7 @@ impl Controller for ClusterRoleAggregation {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "clusterrole-aggregation-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

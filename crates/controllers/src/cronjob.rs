@@ -10,6 +10,8 @@ use k8s_openapi::api::batch::v1::{CronJob, Job};
 
 use crate::owners;
 
+pub(crate) const NAME: &str = "cronjob-controller";
+
 pub(crate) struct CronJobs {
     cron_jobs: Informer<CronJob>,
     jobs: Informer<Job>,
@@ -30,7 +32,7 @@ impl Controller for CronJobs {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "cronjob-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

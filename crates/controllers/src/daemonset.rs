@@ -12,6 +12,8 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::owners;
 
+pub(crate) const NAME: &str = "daemonset-controller";
+
 pub(crate) struct DaemonSets {
     sets: Informer<DaemonSet>,
     nodes: Informer<Node>,
@@ -60,7 +62,7 @@ impl Controller for DaemonSets {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "daemonset-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

@@ -12,6 +12,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::owners;
 
+pub(crate) const NAME: &str = "deployment-controller";
+
 pub(crate) struct Deployments {
     deployments: Informer<Deployment>,
     sets: Informer<ReplicaSet>,
@@ -70,7 +72,7 @@ impl Controller for Deployments {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "deployment-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

@@ -12,6 +12,8 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
+pub(crate) const NAME: &str = "disruption-controller";
+
 pub(crate) struct Disruption {
     budgets: Informer<PodDisruptionBudget>,
     pods: Informer<Pod>,
@@ -137,7 +139,7 @@ impl Controller for Disruption {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "disruption-controller"
+        NAME
     }
 
     fn event_source(&self) -> &'static str {

@@ -16,6 +16,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use crate::selectors;
 
+pub(crate) const NAME: &str = "endpointslice-controller";
+
 /// The index of slices by Service, as `namespace/name`.
 const BY_SERVICE: &str = "service";
 /// The label of a node's zone.
@@ -114,7 +116,7 @@ impl Controller for EndpointSlices {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "endpointslice-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

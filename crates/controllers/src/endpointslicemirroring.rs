@@ -10,6 +10,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use crate::endpointslice::service_of;
 
+pub(crate) const NAME: &str = "endpointslicemirroring-controller";
+
 /// The index of mirrored slices by Service, as `namespace/name`.
 const MIRRORED: &str = "mirrored";
 
@@ -43,7 +45,7 @@ impl Controller for MirroredSlices {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "endpointslicemirroring-controller"
+        NAME
     }
 
     fn event_source(&self) -> &'static str {

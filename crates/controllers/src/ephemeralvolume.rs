@@ -8,6 +8,8 @@ use coracle_plan::storage::claim::pod_claim_names;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
+pub(crate) const NAME: &str = "ephemeral-volume-controller";
+
 pub(crate) struct EphemeralVolumes {
     pods: Informer<Pod>,
     claims: Informer<PersistentVolumeClaim>,
@@ -39,7 +41,7 @@ impl Controller for EphemeralVolumes {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "ephemeral-volume-controller"
+        NAME
     }
 
     fn event_source(&self) -> &'static str {

@@ -8,6 +8,8 @@ use coracle_plan::object;
 use jiff::Timestamp;
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, PriorityLevelConfiguration};
 
+pub(crate) const NAME: &str = "flowschema-controller";
+
 pub(crate) struct FlowSchemas {
     schemas: Informer<FlowSchema>,
     levels: Informer<PriorityLevelConfiguration>,
@@ -36,7 +38,7 @@ impl Controller for FlowSchemas {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "flowschema-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

@@ -26,6 +26,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::discovery::{self, ServedResource};
 
+pub(crate) const NAME: &str = "garbage-collector-controller";
+
 /// Objects processed concurrently.
 const WORKERS: usize = 8;
 /// Delay before the first watch, since cluster start-up does not depend on this controller.
@@ -68,7 +70,7 @@ pub(crate) async fn run(client: kube::Client, pods: Informer<Pod>, shutdown: Can
         () = shutdown.cancelled() => return,
         () = tokio::time::sleep(START_DELAY) => {}
     }
-    let recorder = Recorder::new(client.clone(), "garbage-collector-controller", "");
+    let recorder = Recorder::new(client.clone(), NAME, "");
     let shared = Arc::new(Shared {
         executor: Executor::new(client.clone(), recorder.clone()),
         recorder,

@@ -30,6 +30,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::ingress::has_gateway;
 
+/// Also selects the controllers of Ingresses, GatewayClasses and their certificates, which start each other.
+pub(crate) const NAME: &str = "gateway-controller";
+
 /// Initial back-off after a failed installation; doubles up to [`BACKOFF_MAX`].
 const INSTALL_RETRY_MIN: Duration = Duration::from_millis(100);
 
@@ -85,8 +88,7 @@ impl Stages {
             let definition = api.get_metadata_opt(&name).await.map_err(|error| api_message(&error))?;
             existing.extend(definition.map(|it| it.metadata));
         }
-        let executor =
-            Executor::new(self.client.clone(), Recorder::new(self.client.clone(), "gateway-controller", ""));
+        let executor = Executor::new(self.client.clone(), Recorder::new(self.client.clone(), NAME, ""));
         let apply =
             async |actions| executor.apply(actions).await.failure.map_or(Ok(()), |it| Err(it.message()));
         for write in definitions::install_or_upgrade(&existing) {
@@ -208,7 +210,7 @@ impl Controller for Statuses {
     type Snapshot = Vec<StatusPatch>;
 
     fn name(&self) -> &'static str {
-        "gateway-controller"
+        NAME
     }
 
     async fn snapshot(&self, _: &Self::Key) -> Result<Option<Self::Snapshot>, SnapshotError> {

@@ -21,6 +21,8 @@ use serde_json::Value;
 
 use crate::discovery::kind_of;
 
+pub(crate) const NAME: &str = "horizontal-pod-autoscaler";
+
 const POD_METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 const CUSTOM_METRICS: &str = "/apis/custom.metrics.k8s.io/v1beta2";
 const EXTERNAL_METRICS: &str = "/apis/external.metrics.k8s.io/v1beta1";
@@ -123,7 +125,7 @@ impl Controller for Autoscaling {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "horizontal-pod-autoscaler"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

@@ -19,6 +19,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Secret, Service};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
+pub(crate) const CLASS_CONTROLLER_NAME: &str = "ingress-class-controller";
+
 /// Indexes of Ingresses: by `namespace/name` of their Services and Secrets, and by their hosts and paths.
 const BY_SERVICE: &str = "ingress-service";
 pub(crate) const BY_SECRET: &str = "ingress-secret";
@@ -162,7 +164,7 @@ impl Controller for DefaultClass {
     type Snapshot = (Vec<Arc<IngressClass>>, bool);
 
     fn name(&self) -> &'static str {
-        "ingress-class-controller"
+        CLASS_CONTROLLER_NAME
     }
 
     async fn snapshot(&self, _: &Self::Key) -> Result<Option<Self::Snapshot>, SnapshotError> {

@@ -13,6 +13,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::owners;
 
+pub(crate) const NAME: &str = "job-controller";
+
 /// Maximum back-off (as kube-controller-manager): quota may have been freed meanwhile.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Index of uncounted pods by the key of the Job that tracks them.
@@ -52,7 +54,7 @@ impl Controller for Jobs {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "job-controller"
+        NAME
     }
 
     fn backoff_max(&self) -> Duration {

@@ -227,11 +227,11 @@ impl Service {
         group.start(flowschema::driver(client, informers));
         group.start(validatingadmissionpolicystatus::driver(client, informers));
         group.start(ingress::class_driver(client, informers));
-        if group.selection.has(selection::GATEWAY) {
+        if group.selection.has(gatewayapi::NAME) {
             let desired = group.start_with_first_gateway(client.clone(), informers.clone(), issuers);
             group.start_with_first_route(client.clone(), informers.clone(), desired);
         }
-        if group.selection.has(selection::GARBAGE_COLLECTOR) {
+        if group.selection.has(garbagecollector::NAME) {
             group.tasks.spawn(garbagecollector::run(
                 self.client.clone(),
                 informers.get(),

@@ -11,6 +11,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
+pub(crate) const NAME: &str = "service-lb-controller";
+
 /// The only key; also the name and the only bucket of the index of the Services concerned.
 const ALL: &str = "load-balancers";
 
@@ -61,7 +63,7 @@ impl Controller for LoadBalancers {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "service-lb-controller"
+        NAME
     }
 
     fn event_source(&self) -> &'static str {

@@ -9,6 +9,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::StorageClass;
 
+pub(crate) const NAME: &str = "local-path-controller";
+
 pub(crate) struct LocalPath {
     classes: Informer<StorageClass>,
 }
@@ -35,7 +37,7 @@ impl Controller for LocalPath {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "local-path-controller"
+        NAME
     }
 
     async fn snapshot(&self, _key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

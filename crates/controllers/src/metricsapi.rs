@@ -10,6 +10,8 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 
+pub(crate) const NAME: &str = "metrics-api-controller";
+
 pub(crate) struct MetricsApi {
     nodes: Informer<Node>,
     services: Informer<APIService>,
@@ -55,7 +57,7 @@ impl Controller for MetricsApi {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "metrics-api-controller"
+        NAME
     }
 
     async fn snapshot(&self, _key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

@@ -20,6 +20,8 @@ use parking_lot::Mutex;
 
 use crate::discovery::{self, ServedResource};
 
+pub(crate) const NAME: &str = "namespace-controller";
+
 /// Maximum back-off (as kube-controller-manager): whatever was unavailable may have recovered.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Namespaces emptied concurrently.
@@ -79,7 +81,7 @@ impl Controller for Namespaces {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "namespace-controller"
+        NAME
     }
 
     fn backoff_max(&self) -> Duration {

@@ -7,6 +7,8 @@ use coracle_plan::controllers::nodeipam::{self, Range, Snapshot};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 
+pub(crate) const NAME: &str = "node-ipam-controller";
+
 pub(crate) struct NodeIpam {
     nodes: Informer<Node>,
     range: Range,
@@ -29,7 +31,7 @@ impl Controller for NodeIpam {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "node-ipam-controller"
+        NAME
     }
 
     fn event_source(&self) -> &'static str {

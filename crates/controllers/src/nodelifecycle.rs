@@ -21,6 +21,8 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 
+pub(crate) const NAME: &str = "node-lifecycle-controller";
+
 /// Namespace of the node Leases, each named after its node.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The index of pods by node.
@@ -206,7 +208,7 @@ impl Controller for NodeLifecycle {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "node-lifecycle-controller"
+        NAME
     }
 
     fn event_source(&self) -> &'static str {

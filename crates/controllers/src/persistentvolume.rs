@@ -17,6 +17,8 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::Api;
 
+pub(crate) const NAME: &str = "persistentvolume-controller";
+
 pub(crate) struct PersistentVolumes {
     client: kube::Client,
     claims: Informer<PersistentVolumeClaim>,
@@ -129,7 +131,7 @@ impl Controller for PersistentVolumes {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "persistentvolume-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

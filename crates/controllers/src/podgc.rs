@@ -16,6 +16,8 @@ use parking_lot::Mutex;
 
 use crate::nodelifecycle::BY_NODE;
 
+pub(crate) const NAME: &str = "pod-garbage-collector";
+
 pub(crate) struct PodGc {
     nodes: Informer<Node>,
     pods: Informer<Pod>,
@@ -58,7 +60,7 @@ impl Controller for PodGc {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "pod-garbage-collector"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

@@ -15,6 +15,8 @@ use parking_lot::Mutex;
 
 use crate::owners;
 
+pub(crate) const NAME: &str = "replicaset-controller";
+
 pub(crate) struct ReplicaSets {
     sets: Informer<ReplicaSet>,
     pods: Informer<Pod>,
@@ -45,7 +47,7 @@ impl Controller for ReplicaSets {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "replicaset-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

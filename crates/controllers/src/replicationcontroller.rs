@@ -11,6 +11,8 @@ use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use crate::owners;
 use crate::replicaset::Failures;
 
+pub(crate) const NAME: &str = "replication-controller";
+
 pub(crate) struct ReplicationControllers {
     controllers: Informer<ReplicationController>,
     pods: Informer<Pod>,
@@ -43,7 +45,7 @@ impl Controller for ReplicationControllers {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "replication-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

@@ -29,6 +29,8 @@ use crate::{owners, selectors};
 use custom::{CustomKinds, Definition};
 use workloads::{Key, Workloads};
 
+pub(crate) const NAME: &str = "scale-to-zero-controller";
+
 /// The index of reports by the Services that they name.
 const BY_SERVICE: &str = "service";
 /// The index of autoscalers by what they scale.
@@ -251,7 +253,7 @@ impl Controller for ScaleToZero {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "scale-to-zero-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &Key) -> Result<Option<Snapshot>, SnapshotError> {

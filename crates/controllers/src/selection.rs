@@ -7,44 +7,39 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-/// The name of the garbage collector, which has no driver to supply one.
-pub(crate) const GARBAGE_COLLECTOR: &str = "garbage-collector";
-/// Stands for the controllers of Ingresses, the Gateway API and their certificates, which start each other.
-pub(crate) const GATEWAY: &str = "gateway";
-
-/// Every controller that can be selected.
-const NAMES: [&str; 31] = [
-    "certificate",
-    "clusterrole-aggregation",
-    "cronjob",
-    "daemonset",
-    "deployment",
-    "disruption",
-    "endpointslice",
-    "endpointslicemirroring",
-    "ephemeral-volume",
-    "flowschema",
-    GARBAGE_COLLECTOR,
-    GATEWAY,
-    "horizontal-pod-autoscaler",
-    "ingress-class",
-    "job",
-    "local-path",
-    "metrics-api",
-    "namespace",
-    "node-ipam",
-    "node-lifecycle",
-    "persistentvolume",
-    "pod-garbage-collector",
-    "replicaset",
-    "replicationcontroller",
-    "scale-to-zero",
-    "service-lb",
-    "serviceaccount",
-    "serviceaccount-token",
-    "statefulset",
-    "validatingadmissionpolicy-status",
-    "volume-protection",
+/// Every controller that can be selected, ordered by name.
+const NAMES: &[&str] = &[
+    crate::certificates::NAME,
+    crate::clusterroleaggregation::NAME,
+    crate::cronjob::NAME,
+    crate::daemonset::NAME,
+    crate::deployment::NAME,
+    crate::disruption::NAME,
+    crate::endpointslice::NAME,
+    crate::endpointslicemirroring::NAME,
+    crate::ephemeralvolume::NAME,
+    crate::flowschema::NAME,
+    crate::garbagecollector::NAME,
+    crate::gatewayapi::NAME,
+    crate::horizontalpodautoscaler::NAME,
+    crate::ingress::CLASS_CONTROLLER_NAME,
+    crate::job::NAME,
+    crate::localpath::NAME,
+    crate::metricsapi::NAME,
+    crate::namespace::NAME,
+    crate::nodeipam::NAME,
+    crate::nodelifecycle::NAME,
+    crate::persistentvolume::NAME,
+    crate::podgc::NAME,
+    crate::replicaset::NAME,
+    crate::replicationcontroller::NAME,
+    crate::scaletozero::NAME,
+    crate::loadbalancer::NAME,
+    crate::serviceaccount::NAME,
+    crate::serviceaccounttoken::NAME,
+    crate::statefulset::NAME,
+    crate::validatingadmissionpolicystatus::NAME,
+    crate::volumeprotection::NAME,
 ];
 
 /// A set of controllers; by default the empty one.
@@ -53,14 +48,14 @@ pub struct Selection(BTreeSet<String>);
 
 /// A list names a controller that does not exist.
 #[derive(Debug, thiserror::Error)]
-#[error("there is no controller {0:?}; there are {names}", names = NAMES.join(", "))]
+#[error("there is no controller {0:?}; there are {names}", names = short_names().join(", "))]
 pub struct UnknownController(String);
 
 impl Selection {
     /// Every controller.
     #[must_use]
     pub fn all() -> Self {
-        Self(NAMES.into_iter().map(key).collect())
+        Self(NAMES.iter().copied().map(key).collect())
     }
 
     /// Whether none is selected.
@@ -77,7 +72,7 @@ impl Selection {
 
     /// Whether a controller is disabled. One missing from [`NAMES`] never is; the test below catches that.
     pub(crate) fn excludes(&self, name: &str) -> bool {
-        !self.has(name) && NAMES.into_iter().any(|known| key(known) == key(name))
+        !self.has(name) && NAMES.iter().any(|known| key(known) == key(name))
     }
 }
 
@@ -102,6 +97,15 @@ impl FromStr for Selection {
         }
         Ok(Self(&added - &removed))
     }
+}
+
+/// The names as they are listed to users: without the suffix, unless it is part of the kind.
+fn short_names() -> Vec<String> {
+    let shorten = |name: &str| match name {
+        crate::replicationcontroller::NAME => name.replace('-', ""),
+        _ => name.trim_end_matches("-controller").to_owned(),
+    };
+    NAMES.iter().copied().map(shorten).collect()
 }
 
 fn key(name: &str) -> String {
@@ -130,7 +134,8 @@ mod tests {
         );
         assert!(parse("replicationcontroller-controller").has("replication-controller"));
         assert!(!parse("-job,*").has("job") && parse("-job,*").has("cronjob"));
-        assert!("jobs".parse::<Selection>().unwrap_err().to_string().contains("cronjob, daemonset"));
+        let error = "jobs".parse::<Selection>().unwrap_err().to_string();
+        assert!(error.contains("pod-garbage-collector, replicaset, replicationcontroller, "), "{error}");
     }
 
     #[tokio::test]
@@ -149,7 +154,8 @@ mod tests {
             last_heartbeat: None,
         };
         let service = Service::new(config, client.clone(), Informers::new(client, stop.clone()));
-        for name in NAMES.into_iter().filter(|name| ![GARBAGE_COLLECTOR, GATEWAY].contains(name)) {
+        let started_later = [crate::garbagecollector::NAME, crate::gatewayapi::NAME];
+        for name in NAMES.iter().copied().filter(|name| !started_later.contains(name)) {
             let handle = Handle::default();
             let running =
                 service.clone().only(name.parse().unwrap()).with_handle(handle.clone()).run(stop.clone());

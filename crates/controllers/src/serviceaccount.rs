@@ -9,6 +9,8 @@ use coracle_plan::controllers::serviceaccount::{self, ACCOUNT, ROOT_CA, Snapshot
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, ServiceAccount};
 
+pub(crate) const NAME: &str = "serviceaccount-controller";
+
 pub(crate) struct ServiceAccounts {
     namespaces: Informer<Namespace>,
     accounts: Informer<ServiceAccount>,
@@ -50,7 +52,7 @@ impl Controller for ServiceAccounts {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "serviceaccount-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

@@ -12,6 +12,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use kube::Api;
 
+pub(crate) const NAME: &str = "serviceaccount-token-controller";
+
 /// Signs a Secret's token for a ServiceAccount in its namespace. Returns the token or an error message.
 pub type TokenSigner = Arc<dyn Fn(&Secret, &ServiceAccount) -> Result<String, String> + Send + Sync>;
 
@@ -99,7 +101,7 @@ impl Controller for ServiceAccountTokens {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "serviceaccount-token-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &Key) -> Result<Option<Snapshot>, SnapshotError> {

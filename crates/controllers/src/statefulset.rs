@@ -13,6 +13,8 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 use crate::owners;
 
+pub(crate) const NAME: &str = "statefulset-controller";
+
 pub(crate) struct StatefulSets {
     sets: Informer<StatefulSet>,
     pods: Informer<Pod>,
@@ -58,7 +60,7 @@ impl Controller for StatefulSets {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "statefulset-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {

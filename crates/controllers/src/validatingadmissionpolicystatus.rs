@@ -9,6 +9,8 @@ use coracle_plan::controllers::validatingadmissionpolicystatus;
 use jiff::Timestamp;
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 
+pub(crate) const NAME: &str = "validatingadmissionpolicy-status-controller";
+
 pub(crate) struct PolicyStatus {
     policies: Informer<ValidatingAdmissionPolicy>,
 }
@@ -24,7 +26,7 @@ impl Controller for PolicyStatus {
     type Snapshot = Arc<ValidatingAdmissionPolicy>;
 
     fn name(&self) -> &'static str {
-        "validatingadmissionpolicy-status-controller"
+        NAME
     }
 
     async fn snapshot(

@@ -8,6 +8,8 @@ use coracle_plan::storage::claim::pod_claim_names;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
+pub(crate) const NAME: &str = "volume-protection-controller";
+
 pub(crate) struct VolumeProtection {
     claims: Informer<PersistentVolumeClaim>,
     volumes: Informer<PersistentVolume>,
@@ -37,7 +39,7 @@ impl Controller for VolumeProtection {
     type Snapshot = Snapshot;
 
     fn name(&self) -> &'static str {
-        "volume-protection-controller"
+        NAME
     }
 
     async fn snapshot(&self, key: &ObjectKey) -> Result<Option<Snapshot>, SnapshotError> {
