@@ -70,16 +70,7 @@ pub(crate) async fn run(client: kube::Client, pods: Informer<Pod>, shutdown: Can
         () = shutdown.cancelled() => return,
         () = tokio::time::sleep(START_DELAY) => {}
     }
-    let recorder = Recorder::new(client.clone(), NAME, "");
-    let shared = Arc::new(Shared {
-        executor: Executor::new(client.clone(), recorder.clone()),
-        recorder,
-        client,
-        pods,
-        queue: Queue::new(),
-        state: Mutex::default(),
-        rediscover: Notify::new(),
-    });
+    let shared = Arc::new(Shared::new(client, pods));
     let mut tasks = JoinSet::new();
     let (first, synced) = oneshot::channel();
     tasks.spawn(sync_watches(Arc::clone(&shared), first).boxed());
@@ -242,6 +233,19 @@ async fn run_worker(shared: Arc<Shared>) {
 }
 
 impl Shared {
+    fn new(client: kube::Client, pods: Informer<Pod>) -> Self {
+        let recorder = Recorder::new(client.clone(), NAME, "");
+        Self {
+            executor: Executor::new(client.clone(), recorder.clone()),
+            recorder,
+            client,
+            pods,
+            queue: Queue::new(),
+            state: Mutex::default(),
+            rediscover: Notify::new(),
+        }
+    }
+
     fn enqueue(&self, uids: Vec<String>) {
         for uid in uids {
             self.queue.add(uid);

@@ -19,6 +19,7 @@ use coracle_plan::gateway::copies::{self, AUTHORITIES, CERTIFICATE, PRIVATE_KEY}
 use coracle_plan::gateway::nodes::GatewayNode;
 use coracle_plan::gateway::table::Reference;
 use coracle_plan::gateway::{CLASS, NAMESPACE};
+use futures::future::BoxFuture;
 use futures::stream::{StreamExt as _, select_all};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Secret};
@@ -101,10 +102,7 @@ impl Stages {
     }
 
     async fn run_classes(&self) {
-        let classes = self.informers.get::<GatewayClass>();
-        let driver = Driver::new(self.client.clone(), Classes(classes.clone()))
-            .watch(&classes, |change, queue| queue.add(ObjectKey::of(&**change.object())));
-        self.drive(driver).await;
+        self.drive(class_driver(&self.client, &self.informers)).await;
     }
 
     async fn run_statuses(&self) {
@@ -113,25 +111,7 @@ impl Stages {
             self.desired.send_replace(Some(BTreeSet::new()));
             gateway_api::wait_until_used(client, informers).await;
         }
-        let (copies, nodes) = (informers.get_in::<Secret>(NAMESPACE), informers.get::<Node>());
-        copies.synced().await;
-        let api = GatewayApi::start(client, informers).await;
-        let moves = |change: &Change<Node>| !matches!(change, Change::Updated { old, new } if GatewayNode::of(old) == GatewayNode::of(new));
-        let mut wakes = select_all([api.changes(), changes(&nodes, moves), changes(&copies, |_| true)]);
-        let controller = Statuses {
-            api: api.clone(),
-            nodes,
-            copies,
-            validity: Mutex::default(),
-            desired: self.desired.clone(),
-        };
-        let driver = api.track_writes(Driver::new(client.clone(), controller));
-        let queue = driver.queue();
-        let follow = async {
-            while wakes.next().await.is_some() {
-                queue.add(ObjectKey::new("", "all"));
-            }
-        };
+        let (driver, follow) = status_driver(client, informers, self.desired.clone()).await;
         tokio::join!(follow, self.drive(driver));
     }
 
@@ -141,7 +121,35 @@ impl Stages {
     }
 }
 
-struct Classes(Informer<GatewayClass>);
+pub(crate) fn class_driver(client: &kube::Client, informers: &Informers) -> Driver<Classes> {
+    let classes = informers.get::<GatewayClass>();
+    Driver::new(client.clone(), Classes(classes.clone()))
+        .watch(&classes, |change, queue| queue.add(ObjectKey::of(&**change.object())))
+}
+
+/// Waits for the informers to sync. Returns the driver, and the event handler that must run beside it.
+pub(crate) async fn status_driver(
+    client: &kube::Client,
+    informers: &Informers,
+    desired: watch::Sender<Option<BTreeSet<Reference>>>,
+) -> (Driver<Statuses>, BoxFuture<'static, ()>) {
+    let (copies, nodes) = (informers.get_in::<Secret>(NAMESPACE), informers.get::<Node>());
+    copies.synced().await;
+    let api = GatewayApi::start(client, informers).await;
+    let moves = |change: &Change<Node>| !matches!(change, Change::Updated { old, new } if GatewayNode::of(old) == GatewayNode::of(new));
+    let mut wakes = select_all([api.changes(), changes(&nodes, moves), changes(&copies, |_| true)]);
+    let controller = Statuses { api: api.clone(), nodes, copies, validity: Mutex::default(), desired };
+    let driver = api.track_writes(Driver::new(client.clone(), controller));
+    let queue = driver.queue();
+    let follow = async move {
+        while wakes.next().await.is_some() {
+            queue.add(ObjectKey::new("", "all"));
+        }
+    };
+    (driver, Box::pin(follow))
+}
+
+pub(crate) struct Classes(Informer<GatewayClass>);
 
 impl Controller for Classes {
     type Key = ObjectKey;
@@ -160,7 +168,7 @@ impl Controller for Classes {
     }
 }
 
-struct Statuses {
+pub(crate) struct Statuses {
     api: GatewayApi,
     nodes: Informer<Node>,
     copies: Informer<Secret>,
