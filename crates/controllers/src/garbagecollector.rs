@@ -399,3 +399,50 @@ impl CollectorState {
         self.absent.insert(owner);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::ConfigMap;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::tests::Step::{self, Delete, Put};
+    use crate::tests::{Fixture, named, object};
+
+    /// Watches pods and ConfigMaps, without workers.
+    fn start_watches(fixture: &Fixture) -> Queue<String> {
+        let shared = Arc::new(Shared::new(fixture.client.clone(), fixture.informers.get()));
+        let resource = kube::api::ApiResource::erase::<ConfigMap>(&());
+        let served = ServedResource { resource, namespaced: true, watchable: true, versions: Vec::new() };
+        tokio::spawn(watch_kind(Arc::clone(&shared), served, oneshot::channel().0));
+        tokio::spawn(watch_pods(Arc::clone(&shared), oneshot::channel().0));
+        shared.queue.clone()
+    }
+
+    fn dependent(name: &str, owner_uid: &str) -> Value {
+        let owner = json!({ "apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner_uid });
+        object(name, json!({ "metadata": { "ownerReferences": [owner] } }))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn changes_enqueue_owners_and_dependents() {
+        let deleting = json!({ "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": ["orphan"] });
+        // The object created by the n-th step gets `uid-n`.
+        let steps: [(Step, &[&str]); 9] = [
+            (Put("configmaps", named("owner")), &[]),
+            (Put("pods", dependent("a", "uid-1")), &[]),
+            (Put("pods", dependent("b", "uid-1")), &[]),
+            (Put("pods", dependent("c", "unknown")), &["uid-4"]),
+            (Put("pods", dependent("c", "unknown")), &[]),
+            (Delete("pods", named("c")), &[]),
+            (
+                Put("configmaps", object("owner", json!({ "metadata": deleting }))),
+                &["uid-1", "uid-2", "uid-3"],
+            ),
+            (Delete("pods", named("a")), &["uid-1"]),
+            (Delete("configmaps", named("owner")), &["uid-3"]),
+        ];
+        let fixture = Fixture::new(&[]);
+        fixture.assert_steps(&start_watches(&fixture), steps.into()).await;
+    }
+}

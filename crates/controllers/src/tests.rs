@@ -1,15 +1,20 @@
 //! Tests which keys each controller enqueues for a change. Its decisions are tested in `coracle_plan`.
+//!
+//! The garbage collector has no driver; its table is in its own module.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use coracle_client::driver::{Queue, QueueKey};
 use coracle_fake_api::FakeApi;
+use coracle_plan::gateway::table::{Reference, ReferenceKind};
 use serde_json::{Value, json};
+use tokio_util::sync::DropGuard;
 
 use super::*;
 
 /// A change to an object, whose resource is given by its plural.
-enum Step {
+pub(crate) enum Step {
     Put(&'static str, Value),
     Delete(&'static str, Value),
 }
@@ -22,37 +27,60 @@ async fn assert_enqueues<C: Controller>(
     objects: &[(&str, Value)],
     steps: impl IntoIterator<Item = (Step, &'static [&'static str])>,
 ) {
-    let api = FakeApi::default();
-    objects.iter().for_each(|(plural, object)| api.put(plural, object.clone()));
-    let (client, stop) = (api.client("controller"), CancellationToken::new());
-    let _stop = stop.clone().drop_guard();
-    let (queue, _followers) = driver(&client, &Informers::new(client.clone(), stop)).run_handlers().await;
-    let queued = async || {
-        let mut keys = BTreeSet::new();
-        while let Ok(Some(key)) = tokio::time::timeout(Duration::from_millis(100), queue.next()).await {
-            keys.insert(key.to_string());
-            queue.done(&key);
+    let fixture = Fixture::new(objects);
+    let (queue, _handlers) = driver(&fixture.client, &fixture.informers).run_handlers().await;
+    fixture.assert_steps(&queue, steps.into_iter().collect()).await;
+}
+
+/// A fake API server and its informers, which stop on drop.
+pub(crate) struct Fixture {
+    api: FakeApi,
+    pub(crate) client: kube::Client,
+    pub(crate) informers: Informers,
+    _stop: DropGuard,
+}
+
+impl Fixture {
+    pub(crate) fn new(objects: &[(&str, Value)]) -> Self {
+        let api = FakeApi::default();
+        objects.iter().for_each(|(plural, object)| api.put(plural, object.clone()));
+        let (client, stop) = (api.client("controller"), CancellationToken::new());
+        let informers = Informers::new(client.clone(), stop.clone());
+        Self { api, client, informers, _stop: stop.drop_guard() }
+    }
+
+    /// Discards the keys of the initial objects, then checks those enqueued after each step.
+    pub(crate) async fn assert_steps<K: QueueKey>(&self, queue: &Queue<K>, steps: Vec<(Step, &[&str])>) {
+        drain(queue).await;
+        for (number, (step, keys)) in steps.into_iter().enumerate() {
+            match step {
+                Put(plural, object) => self.api.put(plural, object),
+                Delete(plural, object) => self.api.delete(plural, &object),
+            }
+            let mut keys = keys.to_vec();
+            keys.sort_unstable();
+            assert_eq!(drain(queue).await, keys, "step {number}");
         }
-        keys
-    };
-    queued().await;
-    for (number, (step, keys)) in steps.into_iter().enumerate() {
-        match step {
-            Put(plural, object) => api.put(plural, object),
-            Delete(plural, object) => api.delete(plural, &object),
-        }
-        let keys: BTreeSet<String> = keys.iter().map(|key| (*key).to_owned()).collect();
-        assert_eq!(queued().await, keys, "step {number}");
     }
 }
 
+/// Takes all keys, sorted. The clock is paused, so the timeout fires only once every task is idle.
+async fn drain<K: QueueKey>(queue: &Queue<K>) -> Vec<String> {
+    let mut keys = BTreeSet::new();
+    while let Ok(Some(key)) = tokio::time::timeout(Duration::from_millis(100), queue.next()).await {
+        keys.insert(key.to_string());
+        queue.done(&key);
+    }
+    keys.into_iter().collect()
+}
+
 /// An object with this name and the fields of `rest`.
-fn object(name: &str, mut rest: Value) -> Value {
+pub(crate) fn object(name: &str, mut rest: Value) -> Value {
     rest["metadata"]["name"] = name.into();
     rest
 }
 
-fn named(name: &str) -> Value {
+pub(crate) fn named(name: &str) -> Value {
     object(name, json!({}))
 }
 
@@ -74,6 +102,49 @@ fn workload(name: &str) -> Value {
 
 fn tainted(name: &str, key: &str, effect: &str) -> Value {
     object(name, json!({ "spec": { "taints": [{ "key": key, "effect": effect }] } }))
+}
+
+/// A Ready node with this address.
+fn ready_node(name: &str, address: &str) -> Value {
+    let addresses = json!([{ "type": "InternalIP", "address": address }]);
+    let conditions = json!([{ "type": "Ready", "status": "True" }]);
+    object(name, json!({ "status": { "addresses": addresses, "conditions": conditions } }))
+}
+
+fn annotated(mut object: Value, key: &str, value: &str) -> Value {
+    object["metadata"]["annotations"][key] = value.into();
+    object
+}
+
+fn in_namespace(namespace: &str, mut object: Value) -> Value {
+    object["metadata"]["namespace"] = namespace.into();
+    object
+}
+
+fn gateway_node(name: &str, ports: &str) -> Value {
+    annotated(ready_node(name, "10.0.0.1"), "gateway.coracle.dev/ports", ports)
+}
+
+/// An Ingress whose backend is the Service of the same name.
+fn tls_ingress(name: &str, secret: &str) -> Value {
+    let backend = json!({ "service": { "name": name } });
+    object(name, json!({ "spec": { "defaultBackend": backend, "tls": [{ "secretName": secret }] } }))
+}
+
+/// A Secret that is marked as a copy of `default/tls`.
+fn certificate_copy(namespace: &str) -> Value {
+    annotated(in_namespace(namespace, named("copy")), "gateway.coracle.dev/original", "Secret/default/tls")
+}
+
+/// A workload `web` that opts in to scale to zero; its pods have `app: web`.
+fn scaling_to_zero() -> Value {
+    let mut web = annotated(workload("web"), "scale.coracle.dev/idle-time", "1m");
+    web["spec"]["template"] = json!({ "metadata": { "labels": { "app": "web" } } });
+    web
+}
+
+fn service_selecting(name: &str, app: &str) -> Value {
+    object(name, json!({ "spec": { "selector": { "app": app } } }))
 }
 
 /// Steps shared by all controllers that manage pods by selector.
@@ -432,4 +503,187 @@ async fn cluster_wide_objects() {
         (Put("nodes", object("one", offers)), &[]),
     ];
     assert_enqueues(localpath::driver, &[], steps).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn load_balancers() {
+    let balanced = |name: &str, policy: &str| {
+        object(name, json!({ "spec": { "type": "LoadBalancer", "externalTrafficPolicy": policy } }))
+    };
+    let slice = |service: &str| {
+        let labels = json!({ "kubernetes.io/service-name": service });
+        object(service, json!({ "metadata": { "labels": labels }, "addressType": "IPv4", "endpoints": [] }))
+    };
+    let steps: [(Step, &[&str]); 12] = [
+        (Put("services", named("plain")), &[]),
+        (Put("services", balanced("web", "Cluster")), &["load-balancers"]),
+        (Put("endpointslices", slice("web")), &[]),
+        (Put("services", balanced("web", "Local")), &["load-balancers"]),
+        (Put("endpointslices", slice("web")), &["load-balancers"]),
+        (Put("endpointslices", slice("plain")), &[]),
+        (Put("services", named("web")), &["load-balancers"]),
+        (Put("nodes", named("one")), &[]),
+        (Put("nodes", ready_node("one", "10.0.0.1")), &["load-balancers"]),
+        (Put("nodes", ready_node("one", "10.0.0.1")), &[]),
+        (Put("nodes", ready_node("one", "10.0.0.2")), &["load-balancers"]),
+        (Delete("nodes", named("one")), &["load-balancers"]),
+    ];
+    assert_enqueues(|client, informers| loadbalancer::driver(client, informers, None), &[], steps).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn scale_to_zero_workloads_and_services() {
+    let activated = annotated(service_selecting("db", "db"), "scale.coracle.dev/activation", "{}");
+    let steps: [(Step, &[&str]); 11] = [
+        (Put("deployments", workload("web")), &[]),
+        (Put("deployments", scaling_to_zero()), &["Deployment default/web"]),
+        (
+            Put("services", service_selecting("web", "web")),
+            &["Deployment default/web", "Service default/web"],
+        ),
+        (Put("deployments", workload("web")), &["Deployment default/web", "Service default/web"]),
+        (Put("statefulsets", scaling_to_zero()), &["StatefulSet default/web", "Service default/web"]),
+        (Put("replicasets", scaling_to_zero()), &["ReplicaSet default/web", "Service default/web"]),
+        (Put("services", service_selecting("db", "db")), &[]),
+        (Put("pods", labelled("a", "app", "db")), &[]),
+        (Put("services", activated), &["Service default/db"]),
+        (Put("pods", labelled("a", "app", "db")), &[]),
+        (Delete("pods", named("a")), &["Service default/db"]),
+    ];
+    assert_enqueues(scaletozero::driver, &[], steps).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn scale_to_zero_reports_and_autoscalers() {
+    let lease = || in_namespace("kube-public", labelled("one", "scale.coracle.dev/reporter", "one"));
+    let report = |load: &str| annotated(lease(), "scale.coracle.dev/load", load);
+    let scaler = |name: &str| {
+        let target = json!({ "kind": "Deployment", "name": name });
+        object(name, json!({ "spec": { "maxReplicas": 3, "scaleTargetRef": target } }))
+    };
+    let objects = [("deployments", scaling_to_zero()), ("services", service_selecting("web", "web"))];
+    let steps: [(Step, &[&str]); 6] = [
+        (Put("leases", report("default/web=1")), &["Deployment default/web", "Lease one"]),
+        (Put("leases", report("default/web=1,default/other=1")), &["Lease one"]),
+        (Put("leases", report("default/web=2")), &["Deployment default/web", "Lease one"]),
+        (Delete("leases", lease()), &["Deployment default/web", "Lease one"]),
+        (Put("horizontalpodautoscalers", scaler("web")), &["Deployment default/web"]),
+        (Put("horizontalpodautoscalers", scaler("other")), &[]),
+    ];
+    assert_enqueues(scaletozero::driver, &objects, steps).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn scale_to_zero_custom_resources() {
+    let definition = |subresources: Value| {
+        let names = json!({ "kind": "App", "plural": "apps" });
+        let versions =
+            json!([{ "name": "v1", "served": true, "storage": true, "subresources": subresources }]);
+        let spec = json!({ "group": "x.dev", "scope": "Namespaced", "names": names, "versions": versions });
+        object("apps.x.dev", json!({ "spec": spec }))
+    };
+    let scalable = || definition(json!({ "scale": { "specReplicasPath": ".spec.replicas" } }));
+    let steps: [(Step, &[&str]); 7] = [
+        (Put("customresourcedefinitions", definition(json!({}))), &[]),
+        (Put("apps", scaling_to_zero()), &[]),
+        (Put("customresourcedefinitions", scalable()), &["App default/web"]),
+        (Put("customresourcedefinitions", scalable()), &[]),
+        (Put("apps", scaling_to_zero()), &["App default/web"]),
+        (Delete("customresourcedefinitions", scalable()), &["App default/web"]),
+        (Put("apps", scaling_to_zero()), &[]),
+    ];
+    assert_enqueues(scaletozero::driver, &[], steps).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn ingresses() {
+    let steps: [(Step, &[&str]); 10] = [
+        (Put("ingresses", tls_ingress("web", "tls")), &["default/web"]),
+        (Put("services", named("web")), &["default/web"]),
+        (Put("services", in_namespace("other", named("web"))), &[]),
+        (Put("secrets", named("tls")), &["default/web"]),
+        (Put("secrets", named("other")), &[]),
+        (Put("ingressclasses", named("any")), &["default/api", "default/web"]),
+        (Put("nodes", ready_node("one", "10.0.0.1")), &[]),
+        (Put("nodes", gateway_node("one", "80=80")), &["default/api", "default/web"]),
+        (Put("nodes", gateway_node("one", "80=80")), &[]),
+        (Delete("nodes", named("one")), &["default/api", "default/web"]),
+    ];
+    assert_enqueues(ingress::driver, &[("ingresses", tls_ingress("api", "api-tls"))], steps).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn ingress_classes() {
+    let steps: [(Step, &[&str]); 6] = [
+        (Put("nodes", named("one")), &[]),
+        (Put("nodes", gateway_node("one", "80=80")), &["coracle"]),
+        (Put("nodes", gateway_node("one", "80=8080")), &[]),
+        (Delete("nodes", named("one")), &[]),
+        (Put("ingressclasses", named("any")), &["coracle"]),
+        (Delete("ingressclasses", named("any")), &["coracle"]),
+    ];
+    assert_enqueues(ingress::class_driver, &[], steps).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn certificate_copies() {
+    let (_sender, desired) = tokio::sync::watch::channel(None);
+    let steps: [(Step, &[&str]); 9] = [
+        (Put("ingresses", named("web")), &[]),
+        (Put("ingresses", tls_ingress("web", "old")), &["Secret/default/old"]),
+        (Put("ingresses", tls_ingress("web", "tls")), &["Secret/default/old", "Secret/default/tls"]),
+        (Put("ingressclasses", named("any")), &["Secret/default/tls"]),
+        (Put("secrets", named("tls")), &["Secret/default/tls"]),
+        (Put("secrets", certificate_copy("coracle-gateway")), &["Secret/default/tls"]),
+        (Put("secrets", certificate_copy("other")), &["Secret/other/copy"]),
+        (Put("configmaps", named("ca")), &["ConfigMap/default/ca"]),
+        (Put("namespaces", named("new")), &[]),
+    ];
+    assert_enqueues(|client, informers| certificatecopies::driver(client, informers, desired), &[], steps)
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn desired_certificates() {
+    let fixture = Fixture::new(&[("secrets", certificate_copy("coracle-gateway"))]);
+    let (sender, desired) = tokio::sync::watch::channel(None);
+    let queue = Queue::<Reference>::new();
+    tokio::spawn(certificatecopies::watch_desired(desired, fixture.informers.get(), queue.clone()));
+    drain(&queue).await;
+    let ca = Reference { kind: ReferenceKind::ConfigMap, namespace: "default".into(), name: "ca".into() };
+    sender.send_replace(Some(BTreeSet::from([ca])));
+    assert_eq!(drain(&queue).await, ["ConfigMap/default/ca", "Secret/default/tls"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn gateway_classes() {
+    let class = || in_namespace("", named("any"));
+    let steps: [(Step, &[&str]); 2] =
+        [(Put("gatewayclasses", class()), &["any"]), (Delete("gatewayclasses", class()), &["any"])];
+    assert_enqueues(gatewayapi::class_driver, &[], steps).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn gateway_statuses() {
+    let fixture = Fixture::new(&[("nodes", gateway_node("one", "80=80")), ("services", named("web"))]);
+    let (desired, _) = tokio::sync::watch::channel(None);
+    let (driver, handler) = gatewayapi::status_driver(&fixture.client, &fixture.informers, desired).await;
+    tokio::spawn(handler);
+    let steps: [(Step, &[&str]); 14] = [
+        (Put("gatewayclasses", named("web")), &["all"]),
+        (Put("gateways", named("web")), &["all"]),
+        (Put("listenersets", named("web")), &["all"]),
+        (Put("httproutes", named("web")), &["all"]),
+        (Put("grpcroutes", named("web")), &["all"]),
+        (Put("tlsroutes", named("web")), &["all"]),
+        (Put("referencegrants", named("web")), &["all"]),
+        (Put("backendtlspolicies", named("web")), &["all"]),
+        (Put("namespaces", named("web")), &["all"]),
+        (Put("services", labelled("web", "app", "web")), &[]),
+        (Put("services", service_selecting("web", "web")), &["all"]),
+        (Put("nodes", gateway_node("one", "80=80")), &[]),
+        (Put("nodes", gateway_node("one", "80=8080")), &["all"]),
+        (Put("secrets", certificate_copy("coracle-gateway")), &["all"]),
+    ];
+    fixture.assert_steps(&driver.queue(), steps.into()).await;
 }
