@@ -39,6 +39,7 @@ mod reset;
 mod resource_slices;
 mod rights;
 mod scale;
+mod scale_conversion;
 mod secrets;
 mod selection;
 mod services;

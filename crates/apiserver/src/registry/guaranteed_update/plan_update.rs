@@ -11,7 +11,7 @@ use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::kind_settings::KindSettings;
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::rights::WriteRequest;
-use crate::registry::scale::{scale_of, set_scale};
+use crate::registry::scale_conversion::{scale_of, set_scale};
 use crate::registry::strategy::{ObjectPart, Reservation};
 use crate::registry::{Registry, create, custom, metadata};
 use crate::resources::{InternalObject, ResourceRow, failure};
