@@ -6,6 +6,8 @@
 //! a webhook. Verified tokens are cached for [`TOKEN_CACHE_TTL`]. A request without credentials is
 //! `system:anonymous`, which the default roles allow to read only health and version. Impersonation is
 //! handled here too.
+//!
+//! Objects are read through a [`Lister`]. The only write goes through a [`TokenUseRecorder`].
 
 mod bootstrap;
 mod external_tokens;
@@ -29,9 +31,9 @@ use sha2::{Digest, Sha256};
 
 use crate::audit::AuditContext;
 use crate::authorization::Authorizer;
-use crate::outbound::ReviewWebhook;
-use crate::registry::Registry;
+use crate::outbound::{Outbound, ReviewWebhook};
 use crate::request::Peer;
+use crate::resources::Lister;
 use bootstrap::BootstrapTokenError;
 use external_tokens::{ReviewError, StaticTokens};
 use oidc::{Anonymous, Configuration, Issuer, IssuerTokenError};
@@ -39,7 +41,7 @@ use tokens::AccountTokenError;
 
 pub(crate) use nodes::{BoundNode, certificate_user};
 pub use settings::{Authentication, SettingsError, TokenAuthenticator};
-pub(crate) use tokens::{ServiceAccountTokens, user_of};
+pub(crate) use tokens::{ServiceAccountTokens, TokenUseRecorder, user_of};
 
 /// How long a verified token is cached, and so may outlive its ServiceAccount. As in kube-apiserver.
 pub(crate) const TOKEN_CACHE_TTL: Duration = Duration::from_secs(10);
@@ -66,7 +68,8 @@ pub(crate) enum TokenError {
 
 /// Determines the user of a request.
 pub(crate) struct Authenticator {
-    registry: Registry,
+    lister: Lister,
+    outbound: Outbound,
     tokens: ServiceAccountTokens,
     static_tokens: StaticTokens,
     issuers: Vec<Issuer>,
@@ -82,7 +85,8 @@ impl Authenticator {
     pub(crate) fn new(
         config: &Authentication,
         tokens: ServiceAccountTokens,
-        registry: &Registry,
+        lister: Lister,
+        outbound: Outbound,
     ) -> Result<Self, SettingsError> {
         let static_tokens = config.tokens.as_deref().map(StaticTokens::parse).transpose();
         let settings = config.configuration.as_deref().map(Configuration::parse).transpose();
@@ -92,7 +96,8 @@ impl Authenticator {
         let webhook =
             config.webhook.as_ref().map(|file| ReviewWebhook::from_kubeconfig(&file.text, &file.folder));
         Ok(Self {
-            registry: registry.clone(),
+            lister,
+            outbound,
             tokens,
             static_tokens: static_tokens.map_err(SettingsError::Tokens)?.unwrap_or_default(),
             issuers: issuers.map_err(SettingsError::Configuration)?.unwrap_or_default(),
@@ -126,7 +131,7 @@ impl Authenticator {
         }
         if let Some(user) = parts.extensions.get::<Peer>().and_then(|peer| peer.certificate.as_ref()) {
             if let Some(node) = BoundNode::of(parts) {
-                node.check(self.registry.lister()).await?;
+                node.check(&self.lister).await?;
             }
             return Ok(UserInfo::clone(user));
         }
@@ -152,7 +157,7 @@ impl Authenticator {
     /// Why it was rejected, for the log.
     pub(crate) async fn authenticate_token(&self, token: &str) -> Result<UserInfo, TokenError> {
         if let Some((id, secret)) = bootstrap::parse(token) {
-            return Ok(Box::pin(bootstrap::authenticate(&self.registry, id, secret)).await?);
+            return Ok(Box::pin(bootstrap::authenticate(&self.lister, id, secret)).await?);
         }
         if let Some(user) = self.static_tokens.user(token) {
             return Ok(user.clone());
@@ -180,7 +185,7 @@ impl Authenticator {
     async fn verify_token(&self, token: &str) -> Result<UserInfo, TokenError> {
         let claimed = if self.issuers.is_empty() { None } else { unverified_issuer(token) };
         let issuer = self.issuers.iter().find(|issuer| claimed.as_deref() == Some(issuer.url()));
-        let outbound = self.registry.outbound();
+        let outbound = &self.outbound;
         if let Some(issuer) = issuer {
             return Ok(issuer.authenticate(token, outbound).await?);
         }

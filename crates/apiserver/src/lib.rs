@@ -7,10 +7,10 @@
 //! | [`server`] | the listener, request filters, health, default objects |
 //! | [`endpoints`] | negotiation, discovery, OpenAPI, reviews, tokens, logs; HTTP responses |
 //! | [`aggregator`] | API groups proxied to extension servers |
-//! | [`authentication`] | client certificates, bearer tokens, impersonation |
 //! | [`loopback`] | the server's requests to itself |
 //! | [`registry`] | create, get, list, watch, update, patch and delete |
 //! | [`admission`] | mutating and validating plugins |
+//! | [`authentication`] | client certificates, bearer tokens, impersonation |
 //! | [`audit`] | audit policy and log |
 //! | [`authorization`] | RBAC, the Node authorizer, a webhook |
 //! | [`outbound`] | calls to webhooks, extension servers and kubelets |

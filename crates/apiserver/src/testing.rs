@@ -1,4 +1,4 @@
-//! A mock server for testing outbound calls.
+//! A mock server and a client for testing outbound calls.
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coracle_pki::{CertRequest, Pki, Usage};
+use coracle_store::{Embedded, EmbeddedConfig};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -14,6 +15,15 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
+
+use crate::outbound::Outbound;
+use crate::registry::{self, Registry};
+
+/// The outbound client of an API server with an empty store.
+pub(crate) async fn outbound() -> Outbound {
+    let store = Embedded::open(EmbeddedConfig::default()).await.unwrap();
+    Registry::new(store, registry::Config::default()).outbound().clone()
+}
 
 /// Serves JSON over TLS until the test ends. `answer` receives the server's URL, the path and the body.
 /// Returns the URL and the CA certificate as PEM.

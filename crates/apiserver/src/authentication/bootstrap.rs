@@ -12,8 +12,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use crate::loopback::{self, ResourcePath};
-use crate::registry::Registry;
+use crate::resources::Lister;
 
 const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 const GROUP: &str = "system:bootstrappers";
@@ -54,13 +53,12 @@ pub(super) fn parse(token: &str) -> Option<(&str, &str)> {
 /// # Errors
 /// Why it is refused, for the log.
 pub(super) async fn authenticate(
-    registry: &Registry,
+    lister: &Lister,
     id: &str,
     secret: &str,
 ) -> Result<UserInfo, BootstrapTokenError> {
     let name = format!("bootstrap-token-{id}");
-    let at = ResourcePath::core("secrets").in_namespace("kube-system").named(&name);
-    let stored = loopback::get(registry, at).await?;
+    let stored = lister.get_latest_served("secrets", "kube-system", &name).await?;
     check(&stored, id, secret, Timestamp::now())
 }
 

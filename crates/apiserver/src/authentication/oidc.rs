@@ -387,9 +387,7 @@ fn strings(value: &Value) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::{self, Registry};
     use coracle_pki::tokens::{BoundObject, KubernetesClaims, Signer, TokenSpec, Verifier};
-    use coracle_store::{Embedded, EmbeddedConfig};
 
     /// A key for tests only.
     const KEY: &str = include_str!("../../../pki/testdata/rsa.pem");
@@ -429,15 +427,12 @@ mod tests {
             "userValidationRules": [{"expression": "!user.username.startsWith('system:')"}],
         }]});
         let issuers = Configuration::parse(&text.to_string()).unwrap().issuers().unwrap();
-        let registry = Registry::new(
-            Embedded::open(EmbeddedConfig::default()).await.unwrap(),
-            registry::Config::default(),
-        );
-        let user = issuers[0].authenticate(&token(&url, "coracle"), registry.outbound()).await.unwrap();
+        let outbound = crate::testing::outbound().await;
+        let user = issuers[0].authenticate(&token(&url, "coracle"), &outbound).await.unwrap();
         assert_eq!((user.name.as_str(), user.uid.as_str()), ("oidc:system:serviceaccount:n:ann", "x"));
         assert!(user.in_group("of-n"));
         assert_eq!(user.extra["example.com/name"], ["ann"]);
-        assert!(issuers[0].authenticate(&token(&url, "other"), registry.outbound()).await.is_err());
+        assert!(issuers[0].authenticate(&token(&url, "other"), &outbound).await.is_err());
     }
 
     #[test]

@@ -12,8 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use crate::loopback::{self, ResourcePath};
-use crate::registry::Registry;
+use crate::resources::Lister;
 
 /// How long a token stays valid after its bound object's deletion timestamp, so that terminating containers
 /// can finish their calls.
@@ -53,17 +52,29 @@ pub(crate) enum LegacyTokenError {
     MarkedInvalid { namespace: String, name: String },
 }
 
+/// Records the use of legacy tokens: the only write that authentication causes.
+pub(crate) trait TokenUseRecorder: Send + Sync {
+    /// Stores a token's Secret with its new last-used label, in the background. A failure is only logged.
+    fn record(&self, secret: Value);
+}
+
 /// Issues and verifies ServiceAccount tokens.
 pub(crate) struct ServiceAccountTokens {
     signer: Signer,
     verifier: Verifier,
-    registry: Registry,
+    lister: Lister,
+    recorder: Box<dyn TokenUseRecorder>,
 }
 
 impl ServiceAccountTokens {
-    /// Bound objects are looked up in `registry`.
-    pub(crate) fn new(signer: Signer, verifier: Verifier, registry: Registry) -> Self {
-        Self { signer, verifier, registry }
+    /// Bound objects are looked up in `lister`, with consistent reads: a cache could miss a revocation.
+    pub(crate) fn new(
+        signer: Signer,
+        verifier: Verifier,
+        lister: Lister,
+        recorder: Box<dyn TokenUseRecorder>,
+    ) -> Self {
+        Self { signer, verifier, lister, recorder }
     }
 
     /// The token signer. Its issuer is also this server's audience.
@@ -92,16 +103,16 @@ impl ServiceAccountTokens {
         let now_s = Timestamp::now().as_second();
         let claims = self.verifier.verify(token, audiences, now_s)?;
         let bound = &claims.kubernetes;
-        let within = |plural| ResourcePath::core(plural).in_namespace(&bound.namespace);
-        self.check_bound_object(within("serviceaccounts"), &bound.serviceaccount, now_s).await?;
+        let namespace = &bound.namespace;
+        self.check_bound_object("serviceaccounts", namespace, &bound.serviceaccount, now_s).await?;
         if let Some(pod) = &bound.pod {
-            self.check_bound_object(within("pods"), pod, now_s).await?;
+            self.check_bound_object("pods", namespace, pod, now_s).await?;
         } else if let Some(node) = &bound.node {
             // In a pod-bound token the node claim is only informational.
-            self.check_bound_object(ResourcePath::core("nodes"), node, now_s).await?;
+            self.check_bound_object("nodes", "", node, now_s).await?;
         }
         if let Some(secret) = &bound.secret {
-            self.check_bound_object(within("secrets"), secret, now_s).await?;
+            self.check_bound_object("secrets", namespace, secret, now_s).await?;
         }
         Ok(claims)
     }
@@ -109,10 +120,10 @@ impl ServiceAccountTokens {
     /// Authenticates a legacy token, which its Secret must still contain.
     async fn authenticate_legacy(&self, token: &str) -> Result<UserInfo, AccountTokenError> {
         let claims = self.verifier.verify_legacy(token)?;
-        let within = |plural| ResourcePath::core(plural).in_namespace(&claims.namespace);
-        let secret = loopback::get(&self.registry, within("secrets").named(&claims.secret)).await;
+        let namespace = &claims.namespace;
+        let secret = self.lister.get_latest_served("secrets", namespace, &claims.secret).await;
         let secret = secret.map_err(|_| LegacyTokenError::Invalidated)?;
-        let account = loopback::get(&self.registry, within("serviceaccounts").named(&claims.account)).await?;
+        let account = self.lister.get_latest_served("serviceaccounts", namespace, &claims.account).await?;
         validate_legacy(token, &claims, &secret, &account)?;
         self.record_last_use(secret);
         Ok(service_account(&claims.sub, &claims.namespace, &claims.account_uid))
@@ -131,26 +142,18 @@ impl ServiceAccountTokens {
             secret["metadata"]["labels"] = Value::Object(serde_json::Map::new());
         }
         secret["metadata"]["labels"][LAST_USED] = day(now).into();
-        let registry = self.registry.clone();
-        crate::task::spawn(async move {
-            let path = ResourcePath::core("secrets")
-                .in_namespace(meta::namespace(&secret))
-                .named(meta::name(&secret));
-            // On a conflict, the next use tries again.
-            if let Err(status) = loopback::update(&registry, path, &secret).await {
-                tracing::debug!(%status, "the use of a token was not noted");
-            }
-        });
+        self.recorder.record(secret);
     }
 
     async fn check_bound_object(
         &self,
-        path: ResourcePath<'_>,
+        plural: &str,
+        namespace: &str,
         bound: &BoundObject,
         now_s: i64,
     ) -> Result<(), AccountTokenError> {
-        let object = loopback::get(&self.registry, path.named(&bound.name)).await?;
-        let (plural, name) = (path.plural.to_owned(), bound.name.clone());
+        let object = self.lister.get_latest_served(plural, namespace, &bound.name).await?;
+        let (plural, name) = (plural.to_owned(), bound.name.clone());
         validate_bound(&object, bound, now_s).map_err(|reason| AccountTokenError::Bound {
             plural,
             name,

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use coracle_api::status::Status;
+use serde_json::Value;
 
-use crate::resources::{ResourceIndex, ResourceRow};
+use crate::resources::{ResourceIndex, ResourceRow, failure};
 use crate::storage::{KeyScope, Object, SelectionPredicate, Storage, VersionMatch};
 
 /// Read-only access to stored objects of any served kind; cheap to clone.
@@ -63,6 +64,25 @@ impl Lister {
         let row = index.find_storage_version(group, plural).ok_or_else(missing)?;
         let key = row.key(namespace, name)?;
         self.storage.get(&row.stored, &key, VersionMatch::MostRecent).await?.ok_or_else(missing)
+    }
+
+    /// Gets an object of the core group with a consistent read, parsed and in the form that a GET serves.
+    /// `namespace` is empty for a cluster-scoped kind.
+    ///
+    /// # Errors
+    /// Those of a GET: 404 if it does not exist, 400 for an invalid name, or the storage error.
+    pub(crate) async fn get_latest_served(
+        &self,
+        plural: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Value, Status> {
+        let index = self.resources();
+        // No path leads to a name with a slash.
+        let row = index.find("", "v1", plural).filter(|_| !name.contains('/'));
+        let row = row.ok_or_else(failure::resource_not_found)?;
+        let object = self.get_latest("", plural, namespace, name).await?;
+        serde_json::from_slice(row.served(&object)?.json()).map_err(Status::internal)
     }
 
     /// Lists all objects of a kind from the watch cache.

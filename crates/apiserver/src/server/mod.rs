@@ -12,6 +12,7 @@
 //! | default objects | [`bootstrap`] |
 //! | tracking of live API servers | [`masters`] |
 //! | roles for the authorizer | [`rbac_informer`] |
+//! | the last-used label of legacy tokens | [`token_use`] |
 //! | compaction of an external etcd | [`compaction`] |
 
 mod bootstrap;
@@ -27,6 +28,7 @@ mod rbac_informer;
 mod reset;
 mod router;
 mod service;
+mod token_use;
 mod zpages;
 
 pub use bootstrap::name_server_ip;

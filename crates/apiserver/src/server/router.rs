@@ -52,6 +52,7 @@ use crate::request::{Peer, RequestInfo, Verb};
 use crate::server::config::{Config, Mount};
 use crate::server::flow_control::{FlowControl, Seat};
 use crate::server::health::Readiness;
+use crate::server::token_use::LoopbackRecorder;
 
 /// The header that identifies a request in logs and in its response.
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
@@ -110,8 +111,10 @@ impl Router {
     ) -> Result<Self, SettingsError> {
         let authorizer = registry.authorizer().clone();
         let (signer, verifier) = (config.token_signer.clone(), config.token_verifier.clone());
-        let tokens = ServiceAccountTokens::new(signer, verifier, registry.clone());
-        let authenticator = Arc::new(Authenticator::new(&config.authentication, tokens, &registry)?);
+        let (lister, outbound) = (registry.lister().clone(), registry.outbound().clone());
+        let recorder = Box::new(LoopbackRecorder(registry.clone()));
+        let tokens = ServiceAccountTokens::new(signer, verifier, lister.clone(), recorder);
+        let authenticator = Arc::new(Authenticator::new(&config.authentication, tokens, lister, outbound)?);
         let virtual_resources = VirtualResources::new(registry.clone(), authenticator.clone());
         let chain = HandlerChain {
             started: Timestamp::now(),
