@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
-use coracle_apiserver::config::PolicyRuntime;
+use coracle_apiserver::config::{PolicyRuntime, PolicyRuntimeError};
 use coracle_images::Store;
 use coracle_runtime::{Functions, Limits};
 use futures::future::BoxFuture;
@@ -51,10 +51,14 @@ impl PolicyRuntime for Policies {
         review: Bytes,
         timeout: Duration,
         memory_bytes: u64,
-    ) -> BoxFuture<'_, Result<Bytes, String>> {
+    ) -> BoxFuture<'_, Result<Bytes, PolicyRuntimeError>> {
         Box::pin(async move {
-            let functions = self.functions().await.map_err(|error| format!("{error:#}"))?;
-            functions.call(&image, review, Limits { timeout, memory_bytes }).await.map_err(|e| e.to_string())
+            let functions = self
+                .functions()
+                .await
+                .map_err(|error| PolicyRuntimeError::Unavailable { message: format!("{error:#}") })?;
+            let reply = functions.call(&image, review, Limits { timeout, memory_bytes }).await;
+            reply.map_err(|error| PolicyRuntimeError::Component(Box::new(error)))
         })
     }
 }

@@ -45,7 +45,7 @@ use crate::metrics::DecisionMetrics;
 use crate::outbound::Outbound;
 use crate::resources::{Lister, ResourceRow};
 
-pub use policy_runtime::PolicyRuntime;
+pub use policy_runtime::{PolicyRuntime, PolicyRuntimeError};
 
 /// The operation being admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,12 +11,26 @@ pub trait PolicyRuntime: Send + Sync {
     /// `memory_bytes`.
     ///
     /// # Errors
-    /// A message, if the component produces no response.
+    /// If the component produces no response.
     fn review(
         &self,
         image: String,
         review: Bytes,
         timeout: Duration,
         memory_bytes: u64,
-    ) -> BoxFuture<'_, Result<Bytes, String>>;
+    ) -> BoxFuture<'_, Result<Bytes, PolicyRuntimeError>>;
+}
+
+/// Why a component produced no response. The text is shown to the client.
+#[derive(Debug, thiserror::Error)]
+pub enum PolicyRuntimeError {
+    /// The runtime could not be started.
+    #[error("{message}")]
+    Unavailable {
+        /// The failure with its causes.
+        message: String,
+    },
+    /// The component could not be loaded, failed or exceeded a limit.
+    #[error("{0}")]
+    Component(Box<dyn std::error::Error + Send + Sync>),
 }

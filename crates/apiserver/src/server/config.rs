@@ -16,7 +16,7 @@ use http::{Method, Request, Response, StatusCode};
 use ipnet::Ipv4Net;
 use serde_json::Value;
 
-pub use crate::admission::{PolicyRuntime, admission_plugins};
+pub use crate::admission::{PolicyRuntime, PolicyRuntimeError, admission_plugins};
 pub use crate::audit::{AuditConfig, LogConfig};
 pub use crate::authentication::{Authentication, TokenAuthenticator};
 pub use crate::metrics::OtherMetrics;

@@ -43,12 +43,19 @@ const WEBHOOKS: [&str; 2] = ["mutatingwebhookconfigurations", "validatingwebhook
 const VARIABLES: [&str; 7] =
     ["object", "oldObject", "request", "authorizer", "namespaceObject", "params", "variables"];
 
+/// Why an expression does not compile, worded as in kube-apiserver.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub(super) struct CompileError {
+    message: String,
+}
+
 /// A policy whose expressions are compiled.
 pub(super) struct Policy {
     pub(super) name: String,
     pub(super) spec: Value,
     /// Programs by source text. A compile error is reported when the expression is evaluated.
-    programs: HashMap<String, Result<Program, String>>,
+    programs: HashMap<String, Result<Program, CompileError>>,
 }
 
 impl Policy {
@@ -58,7 +65,7 @@ impl Policy {
         collect_expressions(&spec, &mut sources);
         let known = VARIABLES.map(|name| (name, Type::Dyn));
         let programs = sources.into_iter().map(|source| {
-            let program = Program::compile(&source, &known);
+            let program = Program::compile(&source, &known).map_err(|message| CompileError { message });
             (source, program)
         });
         Self { name: meta::name(object).to_owned(), programs: programs.collect(), spec }

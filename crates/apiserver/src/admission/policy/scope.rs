@@ -8,7 +8,7 @@ use coracle_machinery::cel::{Budget, CelValue, CheckAttributes, Program, authori
 use serde_json::{Map, Value};
 
 use super::cel_authorizer::CelAuthorizer;
-use super::{Policy, PolicyInvocation, spec_items};
+use super::{CompileError, Policy, PolicyInvocation, spec_items};
 use crate::admission::{Attributes, Handles, review};
 
 /// Maximum number of sequential authorization webhook calls per expression. In kube-apiserver a third would
@@ -19,8 +19,8 @@ const WEBHOOK_CALLS_MAX: usize = 2;
 #[derive(Debug, thiserror::Error)]
 pub(in crate::admission) enum ExpressionError {
     /// It does not compile.
-    #[error("{message}")]
-    Compile { message: String },
+    #[error(transparent)]
+    Compile(CompileError),
     /// The policy has no such expression.
     #[error("the expression was not compiled")]
     Missing,
@@ -149,23 +149,23 @@ impl<'a> Scope<'a> {
         let policy = self.policy;
         let program = match policy.programs.get(source) {
             Some(Ok(program)) => program,
-            Some(Err(message)) => return Err(ExpressionError::Compile { message: message.clone() }),
+            Some(Err(error)) => return Err(ExpressionError::Compile(error.clone())),
             None => return Err(ExpressionError::Missing),
         };
         let mut asked = 0;
-        let outcome = loop {
+        loop {
             let budget = self.budget.clone();
-            let outcome = self.evaluate(program);
-            let Some(check) = self.cel_authorizer.take_pending() else { break outcome };
+            let outcome = self.evaluate(source, program);
+            let Some(check) = self.cel_authorizer.take_pending() else { return outcome };
             if asked == WEBHOOK_CALLS_MAX {
-                break Err("operation cancelled: actual cost limit exceeded".to_owned());
+                let message = "operation cancelled: actual cost limit exceeded".to_owned();
+                return Err(ExpressionError::Evaluate { expression: source.to_owned(), message });
             }
             self.cel_authorizer.query_webhook(check).await;
             asked += 1;
             // Charge only the final evaluation.
             self.budget = budget;
-        };
-        outcome.map_err(|message| self.expression_error(source.to_owned(), message))
+        }
     }
 
     /// Wraps the evaluator's message, attributing it to a failed variable if that is the cause.
@@ -180,10 +180,10 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// # Errors
-    /// The evaluator's message.
-    fn evaluate(&mut self, program: &Program) -> Result<CelValue, String> {
+    /// Runs `program`, which was compiled from `source`, once.
+    fn evaluate(&mut self, source: &str, program: &Program) -> Result<CelValue, ExpressionError> {
         let sizes: Vec<(&str, &Value)> = self.sizes.iter().map(|(name, value)| (*name, value)).collect();
-        program.evaluate(&self.values, &sizes, &mut self.budget)
+        let outcome = program.evaluate(&self.values, &sizes, &mut self.budget);
+        outcome.map_err(|message| self.expression_error(source.to_owned(), message))
     }
 }

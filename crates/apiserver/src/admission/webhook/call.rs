@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{Backend, Webhook, is_review};
 use crate::admission::policy::PolicyInvocation;
-use crate::admission::{Attributes, Handles, items, review};
+use crate::admission::{Attributes, Handles, PolicyRuntimeError, items, review};
 use crate::audit;
 
 /// The status code of a denial that has no valid error code.
@@ -31,8 +31,8 @@ enum ComponentError {
     #[error("this API server runs no components")]
     NoRuntime,
     /// The component runtime's error.
-    #[error("{message}")]
-    Run { message: String },
+    #[error(transparent)]
+    Run(#[from] PolicyRuntimeError),
     #[error("the answer is not JSON: {0}")]
     Json(#[from] serde_json::Error),
 }
@@ -127,8 +127,7 @@ async fn run_component(
 ) -> Result<Value, ComponentError> {
     let runtime = handles.policies.as_deref().ok_or(ComponentError::NoRuntime)?;
     let memory = spec.get("memoryMebibytes").and_then(Value::as_u64).unwrap_or(64);
-    let reply = runtime.review(image.to_owned(), review.to_string().into(), timeout, memory << 20).await;
-    let reply = reply.map_err(|message| ComponentError::Run { message })?;
+    let reply = runtime.review(image.to_owned(), review.to_string().into(), timeout, memory << 20).await?;
     Ok(serde_json::from_slice(&reply)?)
 }
 
