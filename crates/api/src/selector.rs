@@ -46,19 +46,29 @@ impl Operator {
         })
     }
 
+    /// Parses an operator name of a `LabelSelector`, which has no `Gt` and `Lt`.
+    pub fn from_set_based_name(name: &str) -> Option<Self> {
+        Self::from_name(name).filter(|operator| !matches!(operator, Self::GreaterThan | Self::LessThan))
+    }
+
     /// Whether a label (or its absence) relates to the values in this way.
     pub fn matches(self, label: Option<&str>, values: &[String]) -> bool {
+        self.matches_iter(label, values.iter().map(String::as_str))
+    }
+
+    /// As [`Operator::matches`], for values that are borrowed from elsewhere, such as a JSON array.
+    pub fn matches_iter<'a>(self, label: Option<&str>, mut values: impl Iterator<Item = &'a str>) -> bool {
         let Some(label) = label else {
             return matches!(self, Self::NotEquals | Self::NotIn | Self::DoesNotExist);
         };
-        let compared = || Some((label.parse::<i64>().ok()?, values.first()?.parse::<i64>().ok()?));
+        let compared = |bound: &str| Some((label.parse::<i64>().ok()?, bound.parse::<i64>().ok()?));
         match self {
-            Self::Equals | Self::In => values.iter().any(|value| value == label),
-            Self::NotEquals | Self::NotIn => values.iter().all(|value| value != label),
+            Self::Equals | Self::In => values.any(|value| value == label),
+            Self::NotEquals | Self::NotIn => values.all(|value| value != label),
             Self::Exists => true,
             Self::DoesNotExist => false,
-            Self::GreaterThan => compared().is_some_and(|(label, bound)| label > bound),
-            Self::LessThan => compared().is_some_and(|(label, bound)| label < bound),
+            Self::GreaterThan => values.next().and_then(compared).is_some_and(|(label, bound)| label > bound),
+            Self::LessThan => values.next().and_then(compared).is_some_and(|(label, bound)| label < bound),
         }
     }
 }
@@ -202,14 +212,9 @@ fn equalities(labels: &Map<String, Value>) -> impl Iterator<Item = Requirement> 
 }
 
 fn expression(item: &Value, path: &FieldPath<'_>) -> Result<Requirement, FieldError> {
-    let operator = match crate::meta::text(item, "operator") {
-        "In" => Operator::In,
-        "NotIn" => Operator::NotIn,
-        "Exists" => Operator::Exists,
-        "DoesNotExist" => Operator::DoesNotExist,
-        other => {
-            return Err(FieldError::invalid(path.child("operator"), other, "not a valid selector operator"));
-        }
+    let name = crate::meta::text(item, "operator");
+    let Some(operator) = Operator::from_set_based_name(name) else {
+        return Err(FieldError::invalid(path.child("operator"), name, "not a valid selector operator"));
     };
     let values: Vec<String> = item
         .get("values")

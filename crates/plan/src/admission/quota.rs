@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coracle_api::meta;
 use coracle_api::quantity::Quantity;
+use coracle_api::selector::Operator;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -46,18 +47,7 @@ fn matches_scopes(quota: &Value, plural: &str, object: &Value) -> bool {
     let selected =
         selected.map(|one| (text(one, "/scopeName"), text(one, "/operator"), list(one, "/values")));
     scopes.chain(selected).all(|(scope, operator, values)| {
-        let is_selected = |pointers: &[&str]| {
-            let classes =
-                pointers.iter().map(|pointer| text(object, pointer)).filter(|class| !class.is_empty());
-            let classes: Vec<&str> = classes.collect();
-            let has = |class: &&str| values.iter().any(|one| one.as_str() == Some(*class));
-            match operator {
-                "In" => classes.iter().any(has),
-                "NotIn" => classes.is_empty() || !classes.iter().all(has),
-                "DoesNotExist" => classes.is_empty(),
-                _ => !classes.is_empty(),
-            }
-        };
+        let is_selected = |pointers: &[&str]| matches_class(object, pointers, operator, values);
         let has_deadline = || object.pointer("/spec/activeDeadlineSeconds").is_some_and(|s| !s.is_null());
         match (plural, scope) {
             ("pods", "Terminating") => has_deadline(),
@@ -70,6 +60,15 @@ fn matches_scopes(quota: &Value, plural: &str, object: &Value) -> bool {
             _ => false,
         }
     })
+}
+
+/// Whether any class that the object names at `pointers` meets a scope's requirement. An object without a
+/// class is matched like an absent label.
+fn matches_class(object: &Value, pointers: &[&str], operator: &str, values: &[Value]) -> bool {
+    let operator = Operator::from_set_based_name(operator).unwrap_or(Operator::Exists);
+    let matches = |class: Option<&str>| operator.matches_iter(class, values.iter().filter_map(Value::as_str));
+    let mut classes = pointers.iter().map(|pointer| text(object, pointer)).filter(|class| !class.is_empty());
+    matches(classes.next()) || classes.any(|class| matches(Some(class)))
 }
 
 /// Pointers to a claim's desired, current and target VolumeAttributesClass.

@@ -265,13 +265,7 @@ fn field_term(requirement: &Value) -> Option<String> {
 
 /// Formats a label selector term; `None` for an unknown operator.
 fn label_term(requirement: &Value) -> Option<String> {
-    let operator = match text(requirement, "operator") {
-        "In" => Operator::In,
-        "NotIn" => Operator::NotIn,
-        "Exists" => Operator::Exists,
-        "DoesNotExist" => Operator::DoesNotExist,
-        _ => return None,
-    };
+    let operator = Operator::from_set_based_name(text(requirement, "operator"))?;
     let values = requirement.get("values").and_then(Value::as_array).into_iter().flatten();
     let values = values.filter_map(Value::as_str).map(str::to_owned).collect();
     Some(Requirement { key: text(requirement, "key").to_owned(), operator, values }.to_string())
