@@ -342,7 +342,7 @@ impl Writer {
                     next = Some(pending);
                     break;
                 }
-                match self.admit(&pending) {
+                match self.take_rate_token(&pending) {
                     true => batch.push((key, pending)),
                     false => _ = self.counters.dropped.fetch_add(1, Ordering::Relaxed),
                 }
@@ -359,7 +359,7 @@ impl Writer {
         }
     }
 
-    fn admit(&mut self, pending: &PendingEvent) -> bool {
+    fn take_rate_token(&mut self, pending: &PendingEvent) -> bool {
         let object = object_key(&pending.regarding);
         let bucket =
             self.rates.get_or_insert(&object, || TokenBucket { tokens: OBJECT_BURST, filled: pending.at });
@@ -379,7 +379,7 @@ impl Writer {
             let new: Vec<PendingEvent> =
                 next.take().into_iter().chain(std::iter::from_fn(|| queue.try_next())).collect();
             for pending in new {
-                let is_dropped = !self.admit(&pending) || spool.push(pending);
+                let is_dropped = !self.take_rate_token(&pending) || spool.push(pending);
                 self.counters.dropped.fetch_add(u64::from(is_dropped), Ordering::Relaxed);
             }
             let Some(pending) = spool.oldest() else { break };

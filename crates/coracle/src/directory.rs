@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use anyhow::Result;
 use coracle_client::{Change, Informers, task};
-use coracle_plan::services::{self, Node};
+use coracle_plan::services::{self, NodeRouting};
 use coracle_proxy::NodeDirectory;
 use coracle_uplink::{Hub, Uplink};
 use k8s_openapi::api::core::v1 as core;
@@ -53,7 +53,7 @@ fn is_gone(change: &Change<core::Node>) -> bool {
 /// `client` instead.
 pub(crate) fn subscribe(uplink: Uplink, client: kube::Client, stop: CancellationToken) -> NodeDirectory {
     let (sender, directory) = watch::channel(None);
-    let update = move |mut nodes: Vec<Node>| {
+    let update = move |mut nodes: Vec<NodeRouting>| {
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         sender.send_replace(Some(nodes));
     };
@@ -91,19 +91,19 @@ fn affects_directory(change: &Change<core::Node>) -> bool {
         || change.old().is_none_or(|old| services::affects_routing(old, change.object()))
 }
 
-fn format_line(node: &Node) -> String {
+fn format_line(node: &NodeRouting) -> String {
     let cidrs: Vec<String> = node.pod_cidrs.iter().map(ToString::to_string).collect();
     // Validate the address: the node writes it itself, and it goes to all other nodes.
     let address = node.tunnel_address.parse().map(|address: SocketAddr| address.to_string());
     format!("{} {} {} {}", node.name, cidrs.join(","), address.unwrap_or_default(), node.uid_prefix)
 }
 
-fn parse_line(line: &str) -> Option<Node> {
+fn parse_line(line: &str) -> Option<NodeRouting> {
     let mut words = line.split(' ');
     let name = words.next()?.to_owned();
     let pod_cidrs = words.next()?.split(',').map(|cidr| cidr.parse().ok()).collect::<Option<_>>()?;
     let mut word = || words.next().unwrap_or_default().to_owned();
-    Some(Node { name, pod_cidrs, tunnel_address: word(), uid_prefix: word() })
+    Some(NodeRouting { name, pod_cidrs, tunnel_address: word(), uid_prefix: word() })
 }
 
 #[cfg(test)]

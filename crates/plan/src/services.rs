@@ -44,7 +44,7 @@ pub struct Routing {
     /// Sorted by namespace and name.
     pub services: Vec<Service>,
     /// Sorted by name.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<NodeRouting>,
     /// Sorted by address and port.
     pub host_routes: Vec<HostRoute>,
 }
@@ -134,7 +134,7 @@ const REVOKED: &str = "-";
 
 /// A node that has pod addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Node {
+pub struct NodeRouting {
     /// Name of the Node.
     pub name: String,
     /// Ranges of its pods' addresses.
@@ -372,7 +372,7 @@ fn endpoint(object: &discovery::Endpoint, address: IpAddr, port: u16) -> Endpoin
 }
 
 /// Extracts a Node's routing data; `None` while it has no pod CIDR.
-pub fn node_routing(object: &core::Node) -> Option<Node> {
+pub fn node_routing(object: &core::Node) -> Option<NodeRouting> {
     let spec = object.spec.as_ref()?;
     let listed = spec.pod_cidrs.as_deref().unwrap_or_default();
     let texts = if listed.is_empty() { spec.pod_cidr.as_slice() } else { listed };
@@ -383,7 +383,7 @@ pub fn node_routing(object: &core::Node) -> Option<Node> {
     let annotations = object.metadata.annotations.as_ref();
     let uid = object.metadata.uid.as_deref().unwrap_or_default();
     let uid = if is_deleting(&object.metadata) { REVOKED } else { uid };
-    Some(Node {
+    Some(NodeRouting {
         name: object.metadata.name.clone()?,
         pod_cidrs,
         tunnel_address: annotations.and_then(|all| all.get(TUNNEL_ADDRESS)).cloned().unwrap_or_default(),

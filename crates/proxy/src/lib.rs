@@ -103,7 +103,7 @@ pub struct Service {
 }
 
 /// All nodes of the cluster, sorted by name; `None` until they are known.
-pub type NodeDirectory = watch::Receiver<Option<Vec<services::Node>>>;
+pub type NodeDirectory = watch::Receiver<Option<Vec<services::NodeRouting>>>;
 
 impl Service {
     /// A proxy that has not started. The informers may be shared with other components.

@@ -3,7 +3,7 @@
 use coracle_cri::network::v1 as wire;
 use coracle_plan::networkpolicy::{Allowance, Block, Peers, PodRules, PortRange, Rules};
 use coracle_plan::services::load_balancer::LoadBalancer;
-use coracle_plan::services::{Endpoint, HostRoute, Node, Port, Protocol, Routing, Service};
+use coracle_plan::services::{Endpoint, HostRoute, NodeRouting, Port, Protocol, Routing, Service};
 
 /// Builds a sync request from the routing and, if known, the policy rules.
 pub(crate) fn request(
@@ -81,7 +81,7 @@ fn endpoint(endpoint: &Endpoint) -> wire::Endpoint {
     }
 }
 
-fn node(node: &Node) -> wire::Node {
+fn node(node: &NodeRouting) -> wire::Node {
     wire::Node {
         name: node.name.clone(),
         pod_cidrs: node.pod_cidrs.iter().map(ToString::to_string).collect(),

@@ -55,15 +55,15 @@ const ENTRY_BYTES: usize = 64;
 /// The log; cloning shares it. Clones are openraft's readers.
 #[derive(Clone)]
 pub(crate) struct Log {
-    shared: Arc<Shared>,
+    shared: Arc<LogInner>,
 }
 
-struct Shared {
+struct LogInner {
     state: RwLock<State>,
     /// Entries below this index are in the file.
     durable: Arc<AtomicU64>,
     writer: Writer,
-    file: Arc<wal::Shared>,
+    file: Arc<wal::WalReader>,
 }
 
 #[derive(Default)]
@@ -148,7 +148,7 @@ impl Log {
         let (state, file) = (load(&wal)?, wal.shared.clone());
         let durable = Arc::new(AtomicU64::new(next_index(state.last.as_ref())));
         let writer = Writer::new(wal, inline, durable.clone(), disk_health).map_err(wal::io_fault)?;
-        Ok(Self { shared: Arc::new(Shared { state: RwLock::new(state), durable, writer, file }) })
+        Ok(Self { shared: Arc::new(LogInner { state: RwLock::new(state), durable, writer, file }) })
     }
 
     /// Writes what is queued and closes the file.

@@ -153,12 +153,12 @@ impl Index {
 
 /// The part of the WAL that is shared with readers.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct WalReader {
     pub(super) backend: SharedBackend,
     pub(super) index: RwLock<Index>,
 }
 
-impl Shared {
+impl WalReader {
     /// Reads the entries in `from..to`, skipping those before the start of the log.
     ///
     /// # Errors
@@ -189,7 +189,7 @@ impl Shared {
 /// The WAL's single write handle.
 #[derive(Debug)]
 pub(super) struct Wal {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<WalReader>,
     pub(super) hard_state: HardState,
     /// Where the next record goes.
     pub(super) head: u64,
@@ -258,7 +258,7 @@ impl Wal {
 
     pub(super) fn new(backend: SharedBackend, ring: Ring, hard_state: HardState) -> Self {
         let index = Index { ring, first: 0, positions: VecDeque::new() };
-        let shared = Arc::new(Shared { backend, index: RwLock::new(index) });
+        let shared = Arc::new(WalReader { backend, index: RwLock::new(index) });
         Self {
             shared,
             hard_state,

@@ -47,7 +47,7 @@ struct Queue {
     close: bool,
 }
 
-pub(super) struct Shared {
+pub(super) struct WriterInbox {
     queue: Mutex<Queue>,
     wake: Condvar,
 }
@@ -55,7 +55,7 @@ pub(super) struct Shared {
 /// Runs jobs on the writer thread or inline.
 pub(super) enum Writer {
     /// Joined by [`Writer::close`].
-    Thread { shared: Arc<Shared>, thread: Mutex<Option<thread::JoinHandle<()>>> },
+    Thread { shared: Arc<WriterInbox>, thread: Mutex<Option<thread::JoinHandle<()>>> },
     /// Each job is done when [`Writer::push`] returns, unless the disk is currently failing.
     Inline(Mutex<Option<Box<Inline>>>),
 }
@@ -92,7 +92,7 @@ impl Writer {
             })))));
         }
         committer.wal.backend().enable_retries(committer.disk_health.clone(), DiskFile::Log);
-        let shared = Arc::new(Shared { queue: Mutex::default(), wake: Condvar::new() });
+        let shared = Arc::new(WriterInbox { queue: Mutex::default(), wake: Condvar::new() });
         let queue = shared.clone();
         let thread = thread::Builder::new().name("store-log".into()).spawn(move || {
             while let Some((jobs, committed)) = queue.next_batch() {
@@ -170,7 +170,7 @@ impl Drop for Writer {
     }
 }
 
-impl Shared {
+impl WriterInbox {
     /// Waits for jobs and takes as many as fit into one commit. Returns `None` once closed and drained.
     fn next_batch(&self) -> Option<(VecDeque<Job>, Option<LogId>)> {
         let mut queue = self.queue.lock();
