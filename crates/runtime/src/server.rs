@@ -73,6 +73,7 @@ impl Service {
     /// # Errors
     /// When guests cannot run here, or the state directory cannot be used.
     pub fn new(config: Config, images: impl Into<Puller>, fabric: Fabric) -> Result<Self, Error> {
+        // Being generic, this is compiled in the caller's crate, and the gRPC servers with it: for size.
         let host = Host::shared()?;
         let records = Records::open(&config.state_dir)?;
         let stop = CancellationToken::new();

@@ -1,6 +1,5 @@
 //! The entry points: [`Service`] runs an API server, and [`Handle`] gives access to it.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -9,8 +8,7 @@ use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::audit::{self, Audit};
-use crate::authentication;
+use crate::audit::Audit;
 use crate::outbound::ReviewWebhook;
 use crate::registry::{self, Registry};
 use crate::server::config::Config;
