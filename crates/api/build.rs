@@ -9,8 +9,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::path::Path;
 
-use schemars::JsonSchema;
-use schemars::generate::{SchemaGenerator, SchemaSettings};
+use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 type AnyError = Box<dyn std::error::Error>;
@@ -51,7 +50,7 @@ macro_rules! register_all {
 
 /// Collects the definitions used by all built-in resources and their subresources.
 fn definitions() -> (BTreeMap<String, Value>, Kinds) {
-    let mut generator = SchemaSettings::draft07().into_generator();
+    let mut generator = SchemaGenerator::default();
     let mut kinds = Kinds::new();
     let _ = generator.subschema_for::<k8s_openapi::apimachinery::pkg::apis::meta::v1::DeleteOptions>();
     let _ = generator.subschema_for::<k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta>();

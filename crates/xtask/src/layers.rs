@@ -21,6 +21,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-clock", &[]),
     ("coracle-gather", &[]),
     ("base2histogram", &[]),
+    ("schemars", &[]),
     ("coracle-store", &["coracle-gather"]),
     ("coracle-pki", &[]),
     ("coracle-acme", &["coracle-pki"]),

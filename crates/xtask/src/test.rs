@@ -24,8 +24,8 @@ const UNOPTIMISED: [&str; 2] = ["-Copt-level=0", "-Cdebug-assertions=off"];
 /// Per-crate overrides of the release profile for [`Build::Incremental`]. Many small codegen units keep
 /// rebuilds short.
 const INCREMENTAL: [&str; 3] = ["opt-level=0", "incremental=true", "codegen-units=256"];
-/// A workspace member that openraft depends on; overriding it would rebuild openraft.
-const PATCHED_DEPENDENCY: &str = "base2histogram";
+/// Workspace members that libraries depend on; overriding them would rebuild those.
+const PATCHED_DEPENDENCIES: [&str; 2] = ["base2histogram", "schemars"];
 
 /// How Coracle's own crates are compiled. Dependencies are always those of `cargo build --release`.
 #[derive(Clone, Copy)]
@@ -60,7 +60,7 @@ pub fn cargo_test(root: &Path, build: Build, extra: &[&str]) -> Result<()> {
 
 /// Uses per-package overrides, since a separate profile would rebuild all dependencies.
 fn configure_incremental(cargo: &mut Command, metadata: &Metadata) {
-    for name in metadata.package_names().filter(|name| *name != PATCHED_DEPENDENCY) {
+    for name in metadata.package_names().filter(|name| !PATCHED_DEPENDENCIES.contains(name)) {
         for setting in INCREMENTAL {
             cargo.arg(format!("--config=profile.release.package.{name}.{setting}"));
         }
