@@ -143,13 +143,16 @@ impl Server {
     /// If a component fails to start; the error names it.
     pub async fn start(config: ServerConfig, progress: Progress) -> Result<Self> {
         let acme = config.acme.config()?;
-        let (mut membership, store) = open_store(&config, progress).await?;
+        let mut membership = load_membership(&config, progress).await?;
+        // Opening the store takes the peers.
+        let has_peers = membership.peers.is_some();
+        let store = open_store(&config, &mut membership, progress).await?;
         let pki = membership.pki.clone();
         progress.report_phase("store is open");
 
         let etcd = bind_etcd(&config, &store, &mut membership).await?;
         let ApiServerParts { service, token_signer, console, membership_api, renewer, controllers } =
-            match build_api_server(&config, &store, &mut membership).await {
+            match build_api_server(&config, &store, &mut membership, has_peers).await {
                 Ok(parts) => parts,
                 Err(error) => {
                     store.shutdown().await;
@@ -396,21 +399,20 @@ impl Server {
     }
 }
 
-/// Loads this master's membership, then opens the embedded store or connects to the external one.
-async fn open_store(config: &ServerConfig, progress: Progress) -> Result<(Membership, Store)> {
-    let dir = &config.dir;
-    let persistent = (!config.ephemeral).then_some(dir.as_path());
+async fn load_membership(config: &ServerConfig, progress: Progress) -> Result<Membership> {
+    let ServerConfig { dir, name, peering, .. } = config;
     let shares_store = config.datastore.is_some();
-    let (name, peering) = (&config.name, &config.peering);
     let keys = config.origin().map(Snapshot::keys);
-    let mut membership =
-        Membership::load_or_create(dir, config.ephemeral, name, peering, shares_store, keys, progress)
-            .await?;
-    let store = match &config.datastore {
-        Some(datastore) => Store::connect(datastore).await?,
-        None => Store::open(persistent, &mut membership, config, progress).await?,
-    };
-    Ok((membership, store))
+    Membership::load_or_create(dir, config.ephemeral, name, peering, shares_store, keys, progress).await
+}
+
+/// Opens the embedded store, or connects to the external one.
+async fn open_store(config: &ServerConfig, membership: &mut Membership, progress: Progress) -> Result<Store> {
+    let persistent = (!config.ephemeral).then_some(config.dir.as_path());
+    match &config.datastore {
+        Some(datastore) => Store::connect(datastore).await,
+        None => Store::open(persistent, membership, config, progress).await,
+    }
 }
 
 /// Binds the etcd API of an embedded store, if it is configured. Shuts the store down on failure.
@@ -444,9 +446,9 @@ async fn build_api_server(
     config: &ServerConfig,
     store: &Store,
     membership: &mut Membership,
+    has_peers: bool,
 ) -> Result<ApiServerParts> {
     let pki = membership.pki.clone();
-    let has_peers = membership.peers.is_some();
     let membership_api =
         store.embedded().map(|store| Arc::new(MembershipApi::new(store.clone(), pki.clone(), has_peers)));
     let controllers = coracle_controllers::Handle::default();
