@@ -42,7 +42,6 @@ pub mod request;
 mod resources;
 mod server;
 mod storage;
-mod task;
 #[cfg(test)]
 mod testing;
 

@@ -6,8 +6,7 @@
 //! - [`driver`]: the loop that every controller runs in: watch, de-duplicate, plan, apply;
 //! - [`events`]: a recorder of Kubernetes Events that never blocks its caller;
 //! - [`leader`]: leader election on Leases;
-//! - [`load`]: how nodes report the load of Services that scale to zero;
-//! - [`task`]: spawning of long-lived and blocking tasks.
+//! - [`load`]: how nodes report the load of Services that scale to zero.
 //!
 //! Architecture invariant: nothing here knows the API server's or the store's code. All of it
 //! also works against any other Kubernetes API server.
@@ -23,7 +22,6 @@ pub mod gateway_api;
 pub mod informer;
 pub mod leader;
 pub mod load;
-pub mod task;
 
 use std::error::Error;
 

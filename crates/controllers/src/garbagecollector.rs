@@ -8,7 +8,7 @@ use std::time::Duration;
 use coracle_client::driver::{BACKOFF_MAX, Executor, Queue};
 use coracle_client::events::{Recorder, Type};
 use coracle_client::informer::OwnershipMetadata;
-use coracle_client::{Change, Informer, task};
+use coracle_client::{Change, Informer};
 use coracle_plan::action::Kind;
 use coracle_plan::controllers::garbagecollector::{
     self, AbsentOwner, Decision, Graph, Observed, OwnerLookups,
@@ -115,9 +115,9 @@ async fn sync_watches(shared: Arc<Shared>, first: oneshot::Sender<()>) {
             if !watches.contains_key(key) {
                 let (listed, wait) = oneshot::channel();
                 let watch = if one.resource == *shared.pods.resource() {
-                    task::spawn(watch_pods(Arc::clone(&shared), listed))
+                    coracle_task::spawn(watch_pods(Arc::clone(&shared), listed))
                 } else {
-                    task::spawn(watch_kind(Arc::clone(&shared), one.clone(), listed))
+                    coracle_task::spawn(watch_kind(Arc::clone(&shared), one.clone(), listed))
                 };
                 tasks.0.push(watch.abort_handle());
                 watches.insert(key.clone(), watch);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_api::user::UserInfo;
-use coracle_client::{ApiServers, ObjectKey, await_condition, task};
+use coracle_client::{ApiServers, ObjectKey, await_condition};
 use coracle_clock::Clock;
 use coracle_kubelet::{FAKE_NODES_MAX, FakeNodes, FakeSpec, ImagePulls, NodeInformers, Settings};
 use coracle_network::NodePortStates;
@@ -286,7 +286,7 @@ impl Cluster {
         for index in 0..u32::from(config.agents) {
             switches.push(self.start_agent(index, proxy.clone(), &mut renewals).await?);
         }
-        task::spawn(renewals.run(self.renewals_stop.clone()));
+        coracle_task::spawn(renewals.run(self.renewals_stop.clone()));
         progress.report_phase("nodes are started");
         // Wait on the nodes themselves: their status in the API server may be from an earlier run.
         let ready = join_all(switches.iter().map(Switch::started));

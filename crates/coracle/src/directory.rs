@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 
 use anyhow::Result;
-use coracle_client::{Change, Informers, task};
+use coracle_client::{Change, Informers};
 use coracle_plan::services::{self, NodeRouting};
 use coracle_proxy::NodeDirectory;
 use coracle_uplink::{Hub, Uplink};
@@ -57,7 +57,7 @@ pub(crate) fn subscribe(uplink: Uplink, client: kube::Client, stop: Cancellation
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         sender.send_replace(Some(nodes));
     };
-    task::spawn(stop.run_until_cancelled_owned(async move {
+    coracle_task::spawn(stop.run_until_cancelled_owned(async move {
         loop {
             uplink
                 .watch_directory(|directory| {

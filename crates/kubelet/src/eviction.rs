@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
-use coracle_client::task;
 use coracle_plan::kubelet::eviction::{
     Candidate, Level, Pressures, Shortage, Signal, ThresholdTracker, message, select_victim,
 };
@@ -81,7 +80,8 @@ impl EvictionManager {
     async fn empty_dir_usage(&self, entry: &PodEntry) -> BTreeMap<String, u64> {
         let (config, uid, pod) =
             (Arc::clone(&self.config), entry.id.uid.clone(), Arc::clone(&entry.observed().pod));
-        let measured = task::spawn_blocking(move || volumes::empty_dir_usage(&config, &uid, &pod)).await;
+        let measured =
+            coracle_task::spawn_blocking(move || volumes::empty_dir_usage(&config, &uid, &pod)).await;
         measured.unwrap_or_default()
     }
 

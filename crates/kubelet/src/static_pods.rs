@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_client::{Change, task};
+use coracle_client::Change;
 use coracle_plan::kubelet::static_pod::{
     ManifestError, from_manifest, is_mirror, is_mirror_of, is_static, mirror_of,
 };
@@ -80,7 +80,7 @@ impl MirrorPods {
             None if matches!(change, Change::Deleted(_)) => {}
             None => {
                 let (mirrors, pod) = (Arc::clone(self), Arc::clone(pod));
-                task::spawn(async move { mirrors.remove_orphan(&pod).await });
+                coracle_task::spawn(async move { mirrors.remove_orphan(&pod).await });
             }
         }
         true
@@ -157,7 +157,7 @@ pub(crate) async fn watch(config: &Config, pods: &PodManager, mirrors: &MirrorPo
     let mut previous = PodsByPath::new();
     loop {
         let (from, node) = (dir.clone(), config.node_name.clone());
-        let read = task::spawn_blocking(move || read(&from, &node, &previous)).await;
+        let read = coracle_task::spawn_blocking(move || read(&from, &node, &previous)).await;
         let Ok(Manifests { pods: by_path, problems }) = read else { return };
         let desired: BTreeMap<String, Arc<Pod>> = by_path
             .values()

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use coracle_client::{Change, Informer, task};
+use coracle_client::{Change, Informer};
 use k8s_openapi::api::core::v1::Pod;
 use tokio_util::sync::CancellationToken;
 
@@ -107,7 +107,8 @@ impl SyncLoop {
             return Vec::new();
         }
         let config = Arc::clone(&self.config);
-        let last = task::spawn_blocking(move || checkpoint::load_pods(&config)).await.unwrap_or_default();
+        let last =
+            coracle_task::spawn_blocking(move || checkpoint::load_pods(&config)).await.unwrap_or_default();
         tracing::warn!(pods = last.len(), "no API server: the pods of the last run go on");
         self.node.standalone.store(true, Ordering::Relaxed);
         for pod in &last {
@@ -122,7 +123,7 @@ impl SyncLoop {
     async fn remove_orphaned_dirs(&self) {
         let known: HashSet<String> = self.pods.all().iter().map(|entry| entry.id.uid.clone()).collect();
         let config = Arc::clone(&self.config);
-        let task = task::spawn_blocking(move || {
+        let task = coracle_task::spawn_blocking(move || {
             for uid in volumes::pod_uids_on_disk(&config) {
                 if known.contains(&uid) {
                     continue;

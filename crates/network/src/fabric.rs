@@ -40,7 +40,6 @@ use crate::pod::{AttachSpec, Pod};
 use crate::ports::EPHEMERAL;
 use crate::routes::{LocalNode, Routes};
 use crate::stream::{Io, Stream};
-use crate::task;
 use crate::tunnel::{TunnelConfig, Tunnels};
 use admission::Originator;
 pub use datagram_socket::DatagramSocket;
@@ -152,7 +151,7 @@ impl Fabric {
             let tunnels = config.tunnel.as_ref().map(|tunnel| {
                 let fabric = fabric.clone();
                 let receive = move |peer, stream| {
-                    task::spawn(incoming::serve_peer_stream(fabric.clone(), peer, stream));
+                    coracle_task::spawn(incoming::serve_peer_stream(fabric.clone(), peer, stream));
                 };
                 Arc::new(Tunnels::new(tunnel, listener, receive, stop.clone()))
             });

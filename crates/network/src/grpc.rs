@@ -22,7 +22,6 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use crate::error::Error;
 use crate::fabric::Fabric;
 use crate::stream::Stream;
-use crate::task;
 
 /// Maximum size of a sync request: about 100,000 endpoints. A larger one is rejected with OUT_OF_RANGE, and
 /// the routes stay unchanged.
@@ -94,7 +93,7 @@ impl NodeNetwork for NodeNetworkService {
         };
         let stream = self.open(open).await?;
         let (frames, responses) = mpsc::channel(FRAMES_MAX);
-        task::spawn(relay(stream, requests, frames));
+        coracle_task::spawn(relay(stream, requests, frames));
         Ok(Response::new(Box::pin(ReceiverStream::new(responses)) as Self::DialStream))
     }
 

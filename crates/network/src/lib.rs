@@ -57,7 +57,6 @@ mod resolver;
 mod routes;
 mod service;
 mod stream;
-mod task;
 mod traffic;
 mod tunnel;
 

@@ -364,9 +364,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     if inline {
         return Ok(work());
     }
-    // Boxed, so that tokio's task code is compiled per result type and not per closure.
-    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
+    coracle_task::spawn_blocking(work).await.map_err(io::Error::other)
 }
 
 #[cfg(test)]

@@ -211,7 +211,6 @@ mod peer;
 mod raft;
 pub mod snapshot;
 mod state_machine;
-mod task;
 mod watcher;
 
 pub use auto_compaction::AutoCompaction;

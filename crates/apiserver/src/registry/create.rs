@@ -106,7 +106,8 @@ impl Registry {
         managers: FieldTracking<'_>,
     ) -> Result<(InternalObject, Vec<String>, Option<Box<dyn Reservation>>), Status> {
         let schema = row.internal_schema()?;
-        let (mut object, managers) = default_and_track(row, schema, object, managers)?;
+        let mut object = row.to_internal(object)?;
+        let managers = managed_fields::default_and_track(row, managers, "", None, &mut object)?;
         let (given, prefix) = (meta::name(&object).to_owned(), meta::generate_name(&object).to_owned());
         let options = call.write_options();
         let mut attributes = Attributes {
@@ -241,23 +242,6 @@ impl Registry {
             other => Ok(other?),
         }
     }
-}
-
-/// Converts and defaults a new object. Returns it and, separately, its `managedFields`.
-fn default_and_track(
-    row: &ResourceRow,
-    schema: &Schema,
-    object: ServedObject,
-    managers: FieldTracking<'_>,
-) -> Result<(InternalObject, Value), Status> {
-    let mut object = row.to_internal(object)?;
-    defaults::apply(&mut object, schema);
-    row.rules.default(&mut object);
-    if let FieldTracking::Track(manager) = managers {
-        managed_fields::track(row, &managed_fields::writer(row, manager, ""), None, &mut object)?;
-    }
-    let managers = managed_fields::take(&mut object);
-    Ok((object, managers))
 }
 
 /// Resets the fields that a client may not set on create, and fills in those that the server assigns.

@@ -52,7 +52,7 @@ impl Registry {
                 }
             }
         };
-        crate::task::spawn(async move {
+        coracle_task::spawn(async move {
             shutdown.run_until_cancelled(refreshing).await;
         });
         Ok(())

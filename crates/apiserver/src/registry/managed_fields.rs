@@ -6,6 +6,7 @@
 use coracle_api::field::{FieldError, FieldErrors};
 use coracle_api::meta;
 use coracle_api::status::Status;
+use coracle_machinery::defaults;
 use coracle_machinery::managed::{self, ResetFields, Writer};
 use serde_json::Value;
 
@@ -39,6 +40,22 @@ pub(super) fn writer<'a>(row: &'a ResourceRow, manager: &'a str, subresource: &'
         },
         now: crate::clock::now(),
     }
+}
+
+/// Applies defaults and tracks field ownership. Removes and returns `managedFields`.
+pub(super) fn default_and_track(
+    row: &ResourceRow,
+    tracking: FieldTracking<'_>,
+    subresource: &str,
+    old: Option<&InternalObject>,
+    new: &mut InternalObject,
+) -> Result<Value, Status> {
+    defaults::apply(new, row.internal_schema()?);
+    row.rules.default(new);
+    if let FieldTracking::Track(manager) = tracking {
+        track(row, &writer(row, manager, subresource), old, new)?;
+    }
+    Ok(take(new))
 }
 
 /// Updates `managedFields` of `new` for a create or update. Ownership is tracked in the served version.

@@ -252,7 +252,7 @@ impl Registry {
             settings.strategy.start(self, shutdown.clone()).await?;
         }
         let registry = self.clone();
-        crate::task::spawn(async move {
+        coracle_task::spawn(async move {
             for settings in registry.0.kinds.all() {
                 settings.strategy.post_start(&registry).await;
             }

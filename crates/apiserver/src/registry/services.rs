@@ -337,7 +337,7 @@ async fn start_service_allocators(
         let request = coracle_store::TxnRequest { success: writes.to_vec(), ..Default::default() };
         registry.0.storage.kv.txn(request).await.map_err(|error| store_error(error.into()))?;
     }
-    crate::task::spawn(registry.0.services.clone().watch_claims(registry.0.storage.kv.clone(), shutdown));
+    coracle_task::spawn(registry.0.services.clone().watch_claims(registry.0.storage.kv.clone(), shutdown));
     Ok(())
 }
 

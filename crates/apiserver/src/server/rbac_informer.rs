@@ -67,7 +67,7 @@ impl RbacInformer {
                 has_synced: false,
             };
             let shutdown = shutdown.clone();
-            crate::task::spawn(async move {
+            coracle_task::spawn(async move {
                 tokio::select! {
                     () = shutdown.cancelled() => {}
                     () = reflector.run() => {}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::driver::Queue;
-use coracle_client::{Change, Informer, ObjectKey, task};
+use coracle_client::{Change, Informer, ObjectKey};
 use coracle_plan::action::Kind;
 use coracle_plan::controllers::scaletozero::{ScalePaths, Workload};
 use coracle_plan::object;
@@ -172,7 +172,7 @@ impl CustomKinds {
         };
         let enqueue = self.workloads.add_kind(kind.clone(), &informer, read);
         let (followed, state) = (informer.clone(), Arc::downgrade(&self.state));
-        task::spawn(stop.clone().run_until_cancelled_owned(async move {
+        coracle_task::spawn(stop.clone().run_until_cancelled_owned(async move {
             if tokio::time::timeout(LIST_TIMEOUT, followed.synced()).await.is_err() {
                 tracing::warn!(definition = name, "its objects cannot be listed, and are not scaled to zero");
             }

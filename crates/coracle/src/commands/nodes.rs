@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use coracle_client::{ApiServers, Informers, task};
+use coracle_client::{ApiServers, Informers};
 use coracle_pki::{Credential, Pki, tls};
 use coracle_uplink::{Port, Uplink};
 use k8s_openapi::api::core::v1::Node;
@@ -98,7 +98,7 @@ async fn run(
         if runtime_endpoint.is_some() { &[Port::Kubelet][..] } else { &[Port::Kubelet, Port::Network] };
     let uplink = reach.start_uplink(&node_name, &membership.servers, &tls, ports, &stop);
     if let Some(uplink) = &uplink {
-        task::spawn(stop.clone().run_until_cancelled_owned(log_reconnects(uplink.clone())));
+        coracle_task::spawn(stop.clone().run_until_cancelled_owned(log_reconnects(uplink.clone())));
     }
     let servers = uplink.clone().map_or_else(|| membership.servers.clone(), ApiServers::via_uplink);
     let node = coracle_client::remote_with_tls(&servers, tls, None, &user_agent("kubelet"))?;
@@ -135,8 +135,8 @@ async fn run(
         gateway: arguments.gateway.settings(),
     };
     let mut agent = Agent::start(config, clients, images).await?;
-    task::spawn(renewals.run(stop.clone()));
-    task::spawn(watch_masters);
+    coracle_task::spawn(renewals.run(stop.clone()));
+    coracle_task::spawn(watch_masters);
     println!("node {} is running", agent.node_name());
     let (name, ready) = (agent.node_name().to_owned(), agent.ready());
     let upgraded = async { Some(watch_node_upgrades(launch.as_ref()?, own_node, &name, ready).await) };

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use coracle_client::task;
 use kube::config::KubeConfigOptions;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -148,7 +147,7 @@ impl Upstream {
             let permit = Arc::clone(&permits).acquire_owned().await?;
             let (browser, _) = listener.accept().await?;
             let server = Arc::clone(&self);
-            task::spawn(async move {
+            coracle_task::spawn(async move {
                 if let Err(error) = server.relay(browser).await {
                     eprintln!("{}: {error}", server.url);
                 }

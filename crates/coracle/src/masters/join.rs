@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use coracle_api::status::Status;
-use coracle_client::task;
 use coracle_pki::tls;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::uri::{Authority, Scheme, Uri};
@@ -81,7 +80,7 @@ async fn send_join_request(
     let (host, port) = (authority.host(), authority.port_u16().unwrap_or(PORT_DEFAULT));
     let stream = connect(host, port, token).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    task::spawn(async move {
+    coracle_task::spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(%error, "the connection for joining ended");
         }

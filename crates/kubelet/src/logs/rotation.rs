@@ -6,7 +6,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use coracle_client::task;
 use coracle_plan::kubelet::ContainerPhase;
 use coracle_plan::kubelet::log_rotation::{self, COMPRESSED, Policy, UNFINISHED};
 use flate2::Compression;
@@ -51,7 +50,7 @@ async fn rotate_if_needed(runtime: &Runtime, policy: Policy, container: &str, pa
         return Ok(());
     }
     let owned = path.to_owned();
-    let task = task::spawn_blocking(move || rotate(&owned, policy));
+    let task = coracle_task::spawn_blocking(move || rotate(&owned, policy));
     let rotated = task.await.map_err(io::Error::other)??;
     if let Err(error) = reopen().await {
         // The runtime still writes to the old file, so restore its name for readers.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
-use coracle_client::{Change, Informer, api_message, task};
+use coracle_client::{Change, Informer, api_message};
 use coracle_plan::kubelet::eviction::Pressures;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams, PostParams};
@@ -95,7 +95,7 @@ impl NodeReporter {
             // A task of its own, so that a heartbeat polls nothing else of the kubelet.
             let lease =
                 lease::renew_loop(self.client.clone(), Arc::clone(&self.config), self.state.uid.subscribe());
-            let _lease = AbortOnDropHandle::new(task::spawn(lease));
+            let _lease = AbortOnDropHandle::new(coracle_task::spawn(lease));
             self.status_loop(nodes, state).await;
         };
         tokio::select! {

@@ -5,7 +5,6 @@ use std::io;
 use std::time::Duration;
 
 use coracle_client::events::Type;
-use coracle_client::task;
 use coracle_plan::kubelet::backoff::{CREATE, Failure, MOUNT, SANDBOX};
 use coracle_plan::kubelet::{Action, ApiDelete, Volumes, reason};
 use k8s_openapi::api::core::v1::Pod;
@@ -198,7 +197,7 @@ async fn clean_up(
         Action::UnmountVolumes => {
             if workers.config.is_real_node() {
                 let (config, uid) = (workers.config.clone(), entry.id.uid.clone());
-                task::spawn_blocking(move || volumes::tear_down(&config, &uid)).await??;
+                coracle_task::spawn_blocking(move || volumes::tear_down(&config, &uid)).await??;
             }
             state.memory.volumes = Volumes::Unmounted;
             state.refresh_at = None;
@@ -239,7 +238,7 @@ async fn remove_container_files(workers: &PodWorkers, entry: &PodEntry, containe
     }
     let dir = entry.id.log_dir(&workers.config.log_dir);
     let message_file = termination_message::host_path(&workers.config, &entry.id.uid, &container, attempt);
-    let task = task::spawn_blocking(move || {
+    let task = coracle_task::spawn_blocking(move || {
         // Not every container has such a file.
         let _ = std::fs::remove_file(message_file);
         files::remove_attempt(&dir, &container, attempt)

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use coracle_client::task;
 use coracle_plan::kubelet::Volumes;
 use coracle_plan::kubelet::sources::{Sources, volume_references};
 use coracle_plan::storage::claim::volume_claim_name;
@@ -48,7 +47,7 @@ pub(super) async fn set_up(
     };
     let (config, pod, facts) = (workers.config.clone(), state.pod.clone(), workers.node.facts());
     let uid = entry.id.uid.clone();
-    let task = task::spawn_blocking(move || match pod.spec.as_ref() {
+    let task = coracle_task::spawn_blocking(move || match pod.spec.as_ref() {
         Some(spec) => volumes::set_up(&config, &uid, &pod, spec, &facts, sources.as_ref()),
         None => Ok(()),
     });

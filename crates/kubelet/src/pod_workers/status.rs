@@ -4,7 +4,6 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use coracle_client::task;
 use coracle_plan::kubelet::backoff::{API, Failure};
 use coracle_plan::kubelet::patch::{StatusPatch, status_patch};
 use coracle_plan::kubelet::static_pod::is_static;
@@ -127,7 +126,7 @@ impl ReportedStatus {
                     let config = workers.config.clone();
                     let save = move || checkpoint::save_pod(&config, &uid, &json);
                     // Fails only on a panic or at shutdown.
-                    let _ = task::spawn_blocking(save).await;
+                    let _ = coracle_task::spawn_blocking(save).await;
                 }
                 return Ok(());
             }

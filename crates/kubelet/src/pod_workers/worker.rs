@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
-use coracle_client::task;
 use coracle_clock::Clock;
 use coracle_plan::kubelet::backoff::{API, Failure, add_seconds};
 use coracle_plan::kubelet::probe::{ContainerProbes, ProbeKind, Timing};
@@ -127,7 +126,7 @@ async fn remove_logs(workers: &PodWorkers, entry: &PodEntry) {
         return;
     }
     let dir = entry.id.log_dir(&workers.config.log_dir);
-    let task = task::spawn_blocking(move || files::remove_pod(&dir));
+    let task = coracle_task::spawn_blocking(move || files::remove_pod(&dir));
     if let Ok(Err(error)) = task.await {
         tracing::warn!(pod = %entry.id.name, %error, "logs stay until the next start");
     }

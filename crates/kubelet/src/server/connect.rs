@@ -7,7 +7,6 @@ use std::sync::Arc;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use coracle_client::task;
 use hyper_util::rt::TokioIo;
 
 use super::Host;
@@ -33,7 +32,7 @@ pub(super) async fn serve(
         }
     };
     let upgrade = hyper::upgrade::on(&mut request);
-    task::spawn(async move {
+    coracle_task::spawn(async move {
         let copied = match upgrade.await {
             Ok(client) => tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut stream).await,
             Err(error) => return tracing::debug!(%error, "a stream was not taken up"),

@@ -7,7 +7,6 @@ use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use coracle_client::task;
 use coracle_plan::kubelet::backoff::add_seconds;
 use coracle_plan::kubelet::{ContainerPhase, ContainerRecord, containers};
 use jiff::Timestamp;
@@ -44,7 +43,7 @@ pub(super) async fn serve(
     let path = entry.id.log_dir(&host.config.log_dir).join(log_path(&record.name, record.attempt));
     let (sink, chunks) = mpsc::channel(CHUNKS_MAX);
     let running = is_running(entry, record.id.clone());
-    task::spawn(copy(LogSource { path, running }, options, sink));
+    coracle_task::spawn(copy(LogSource { path, running }, options, sink));
     let body = Body::from_stream(ReceiverStream::new(chunks));
     ([(header::CONTENT_TYPE, "text/plain")], body).into_response()
 }

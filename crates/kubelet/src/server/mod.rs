@@ -22,7 +22,6 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json};
-use coracle_client::task;
 use coracle_plan::kubelet::ContainerPhase;
 use coracle_uplink::{BoxIo, Incoming, Port};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -124,7 +123,7 @@ impl Server {
             };
             let connection = serve(stream, acceptor.clone(), router.clone());
             let shutdown = shutdown.clone();
-            task::spawn(async move {
+            coracle_task::spawn(async move {
                 tokio::select! {
                     () = shutdown.cancelled() => {}
                     () = connection => {}

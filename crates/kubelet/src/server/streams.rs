@@ -8,7 +8,6 @@ use axum::extract::{Path, Request, State};
 use axum::http::header::HOST;
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use coracle_client::task;
 use coracle_cri::runtime::v1 as cri;
 use coracle_plan::kubelet::ContainerPhase;
 use hyper::client::conn::http1;
@@ -183,7 +182,7 @@ async fn forward(
     // Interactive traffic is small and latency-sensitive.
     stream.set_nodelay(true)?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    task::spawn(async move {
+    coracle_task::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%error, "a connection to the streaming server ended");
         }
@@ -197,7 +196,7 @@ async fn forward(
     let mut response = sender.send_request(upstream_request).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let server = hyper::upgrade::on(&mut response);
-        task::spawn(async move {
+        coracle_task::spawn(async move {
             let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
             let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
             if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut server).await {

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use coracle_client::task;
 use coracle_cri::runtime::v1 as cri;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -94,7 +93,7 @@ fn pod_stats(entry: &PodEntry, containers: &[&ContainerUsage], time: &str) -> Va
 
 async fn volume_stats(config: &Arc<Config>, entry: &PodEntry, time: &str) -> Value {
     let (config, uid, pod) = (Arc::clone(config), entry.id.uid.clone(), Arc::clone(&entry.observed().pod));
-    let measured = task::spawn_blocking(move || volumes::empty_dir_usage(&config, &uid, &pod)).await;
+    let measured = coracle_task::spawn_blocking(move || volumes::empty_dir_usage(&config, &uid, &pod)).await;
     let volumes = measured.unwrap_or_default().into_iter();
     volumes.map(|(name, bytes)| json!({ "time": time, "name": name, "usedBytes": bytes })).collect()
 }

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_client::{Informers, api_message, task};
+use coracle_client::{Informers, api_message};
 use coracle_plan::storage::local_path::{self, OrphanAction};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::api::{Patch, PatchParams};
@@ -77,7 +77,7 @@ async fn finalize(
     let name = volume.metadata.name.clone().unwrap_or_default();
     if action == OrphanAction::Remove {
         let (config, volume) = (Arc::clone(config), name.clone());
-        let removed = task::spawn_blocking(move || claimed::remove(&config, &volume)).await;
+        let removed = coracle_task::spawn_blocking(move || claimed::remove(&config, &volume)).await;
         removed.unwrap_or_else(|error| Err(io::Error::other(error)))?;
     }
     let finalizers = volume.metadata.finalizers.iter().flatten();

@@ -27,7 +27,6 @@ use crate::error::Error;
 use crate::pod::Pod;
 use crate::ports::PortLease;
 use crate::service::Origin;
-use crate::task;
 use crate::traffic::Traffic;
 use crate::tunnel::Header;
 
@@ -290,7 +289,8 @@ impl HostSocket {
     fn open(fabric: &Fabric, address: SocketAddr, peers: Option<Peers>) -> io::Result<Self> {
         let socket = bind_host_socket(fabric, address)?;
         let (sender, received) = mpsc::channel(QUEUE_MAX);
-        let receiving = task::spawn_on(fabric.runtime(), receive(Arc::clone(&socket), peers.clone(), sender));
+        let receiving =
+            coracle_task::spawn_on(fabric.runtime(), receive(Arc::clone(&socket), peers.clone(), sender));
         Ok(Self {
             socket,
             is_ipv4: address.is_ipv4(),

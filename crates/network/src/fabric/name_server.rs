@@ -19,7 +19,6 @@ use crate::pipe;
 use crate::pod::{self, Pod};
 use crate::ports::Queue;
 use crate::stream::{Io, Stream};
-use crate::task;
 
 /// Maximum in-flight upstream queries per node; further ones are refused. Each takes a host socket, of which
 /// many systems allow a process about a thousand, and up to 64 KiB for its response.
@@ -66,7 +65,7 @@ impl Fabric {
         let (near, far) = pipe::pair();
         let client = Client { stream: Stream::new(Io::Pipe(far), to, from, None), permits, _permit: permit };
         let (stop, fabric) = (self.inner.stop.clone(), Arc::downgrade(&self.inner));
-        task::spawn_on(self.runtime(), async move {
+        coracle_task::spawn_on(self.runtime(), async move {
             stop.run_until_cancelled_owned(client.serve(fabric)).await;
         });
         Ok(Io::Pipe(near))

@@ -24,7 +24,6 @@ use crate::pod::{HostPort, Pod};
 use crate::routes::Routes;
 use crate::service::PortRoute;
 use crate::stream::{Io, Stream};
-use crate::task;
 
 /// Maximum concurrent connections across all node ports; further ones wait in the kernel's backlog.
 const CONNECTIONS_MAX: usize = 4096;
@@ -197,7 +196,7 @@ impl NodePorts {
         let acceptor =
             Acceptor { target, fabric: Arc::downgrade(&fabric.inner), permits: Arc::clone(&self.permits) };
         let stopped = stop.clone();
-        task::spawn(async move {
+        coracle_task::spawn(async move {
             stopped.run_until_cancelled_owned(acceptor.serve(socket)).await;
         });
         Ok(stop.drop_guard())
@@ -229,7 +228,13 @@ impl Acceptor {
             match socket.accept().await {
                 Ok((client, from)) => {
                     let Some(inner) = self.fabric.upgrade() else { return };
-                    task::spawn(forward_connection(Fabric { inner }, self.target, client, from, permit));
+                    coracle_task::spawn(forward_connection(
+                        Fabric { inner },
+                        self.target,
+                        client,
+                        from,
+                        permit,
+                    ));
                 }
                 Err(error) => {
                     warn!(inside = ?self.target, %error, "a port of the host cannot accept");

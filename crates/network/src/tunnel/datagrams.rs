@@ -16,7 +16,6 @@ use tokio::sync::mpsc::{self, Receiver};
 use super::Tunnels;
 use super::wire::Header;
 use crate::routes::NodeRoute;
-use crate::task;
 
 /// The first byte of a datagram stream, in place of a header's version.
 pub(crate) const DATAGRAMS: u8 = 2;
@@ -41,7 +40,7 @@ impl Tunnels {
         let sender = open.unwrap_or_else(|| {
             let (sender, queue) = mpsc::channel(QUEUE_MAX);
             let (tunnels, to) = (Arc::clone(self), Arc::clone(node));
-            task::spawn_on(runtime, async move {
+            coracle_task::spawn_on(runtime, async move {
                 tunnels.stop.run_until_cancelled(tunnels.run_datagram_sender(&to, queue)).await;
             });
             senders.insert(node.name.clone(), sender.clone());

@@ -18,7 +18,6 @@ use tracing::debug;
 pub(crate) use yamux::Mode;
 
 use super::cork::Cork;
-use crate::task;
 
 /// The yamux stream limit per connection, for both sides together.
 const STREAMS_MAX: usize = 4096;
@@ -91,7 +90,7 @@ impl Link {
             used: true,
             active: Arc::clone(&link.active),
         };
-        task::spawn(driver.run(accept, link.stop.clone()));
+        coracle_task::spawn(driver.run(accept, link.stop.clone()));
         link
     }
 

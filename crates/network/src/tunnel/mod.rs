@@ -34,7 +34,6 @@ use self::path::{Path, Peer};
 pub(crate) use self::wire::{Header, Verdict, splice};
 use crate::error::Error;
 use crate::routes::{NodeRoute, Routes};
-use crate::task;
 
 /// Maximum concurrent inbound TLS handshakes; further connections wait in the kernel's backlog.
 const HANDSHAKES_MAX: usize = 64;
@@ -165,7 +164,11 @@ impl Tunnels {
             while let Ok(permit) = Arc::clone(&handshakes).acquire_owned().await {
                 match listener.accept().await {
                     Ok((socket, _)) => {
-                        task::spawn(Arc::clone(self).accept_peer(tune_socket(socket), Path::Direct, permit));
+                        coracle_task::spawn(Arc::clone(self).accept_peer(
+                            tune_socket(socket),
+                            Path::Direct,
+                            permit,
+                        ));
                     }
                     Err(error) => {
                         warn!(%error, "tunnel cannot accept");
@@ -182,7 +185,7 @@ impl Tunnels {
             while let (Ok(permit), Some(stream)) =
                 (Arc::clone(&handshakes).acquire_owned().await, incoming.recv().await)
             {
-                task::spawn(Arc::clone(self).accept_peer(stream, Path::Relayed, permit));
+                coracle_task::spawn(Arc::clone(self).accept_peer(stream, Path::Relayed, permit));
             }
         };
         shutdown.run_until_cancelled(async { tokio::join!(direct, relayed, shutdown.cancelled()) }).await;

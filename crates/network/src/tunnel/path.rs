@@ -20,7 +20,6 @@ use super::identity::Identity;
 use super::link::{Link, Mode};
 use super::{HANDSHAKE_TIMEOUT, Tunnels, tune_socket};
 use crate::routes::NodeRoute;
-use crate::task;
 
 /// How long the direct dial runs before the relay is dialled in parallel.
 const HEAD_START: Duration = Duration::from_millis(300);
@@ -155,7 +154,7 @@ impl Tunnels {
             return;
         }
         let (tunnels, peer, node) = (Arc::clone(self), peer.clone(), node.clone());
-        task::spawn(async move {
+        coracle_task::spawn(async move {
             let dialled = tunnels.stop.run_until_cancelled(tunnels.dial(&peer, &node)).await;
             peer.send_modify(|state| {
                 (state.is_dialling, state.is_suspect) = (false, false);

@@ -47,11 +47,11 @@ pub(super) async fn open(shared: Arc<Shared>, request: WatchRequest) -> Result<W
     };
     if wire::is_empty(&watch.request.range) {
         // etcd rejects an empty range; here it is a watch that never yields events.
-        crate::task::spawn(async move { watch.idle().await });
+        coracle_task::spawn(async move { watch.idle().await });
         return Ok(stream);
     }
     let connection = watch.connect_first().await?;
-    crate::task::spawn(watch.run(connection));
+    coracle_task::spawn(watch.run(connection));
     Ok(stream)
 }
 

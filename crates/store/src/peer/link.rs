@@ -77,8 +77,8 @@ impl Link {
             shared: shared.clone(),
             budget: Semaphore::new(REQUEST_BYTES_IN_FLIGHT_MAX),
         };
-        crate::task::spawn(write_loop(writer, queue, shared.closed.clone()));
-        crate::task::spawn(read_loop(reader, out, shared));
+        coracle_task::spawn(write_loop(writer, queue, shared.closed.clone()));
+        coracle_task::spawn(read_loop(reader, out, shared));
         Arc::new(link)
     }
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{ExistingObject, ObjectUpdate, UpdateAction, UpdateTarget};
 use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::kind_settings::KindSettings;
-use crate::registry::managed_fields::{self, FieldTracking};
+use crate::registry::managed_fields;
 use crate::registry::rights::WriteRequest;
 use crate::registry::scale_conversion::{scale_of, set_scale};
 use crate::registry::strategy::{ObjectPart, Reservation};
@@ -34,7 +34,13 @@ impl Registry {
             metadata::preserve_system_fields(&mut new, old);
             return Ok((update_action(new, current, row, settings, None), warnings));
         }
-        let managed_fields = default_and_track(target, &mut new, old)?;
+        let managed_fields = managed_fields::default_and_track(
+            row,
+            target.tracking,
+            target.part.as_str(),
+            Some(old),
+            &mut new,
+        )?;
         let namespace = meta::namespace(old);
         let old_scale = (target.part == ObjectPart::Scale).then(|| scale_of(row, old));
         let attributes = Attributes {
@@ -131,26 +137,6 @@ fn parse_resource_version(object: &Value) -> Result<u64, Status> {
         let reason = if is_number { "value out of range" } else { "invalid syntax" };
         failure::internal_without_reason(format!("strconv.ParseUint: parsing {text:?}: {reason}"))
     })
-}
-
-/// Applies defaults and tracks field ownership. Removes and returns `managedFields`.
-fn default_and_track(
-    target: &UpdateTarget<'_>,
-    new: &mut InternalObject,
-    old: &InternalObject,
-) -> Result<Value, Status> {
-    let row = target.row;
-    defaults::apply(new, row.internal_schema()?);
-    row.rules.default(new);
-    if let FieldTracking::Track(manager) = target.tracking {
-        managed_fields::track(
-            row,
-            &managed_fields::writer(row, manager, target.part.as_str()),
-            Some(old),
-            new,
-        )?;
-    }
-    Ok(managed_fields::take(new))
 }
 
 /// Resets the fields that the targeted subresource may not change (upstream's `PrepareForUpdate`).

@@ -14,7 +14,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_client::task;
 use coracle_pki::tls::{self, Identity};
 use coracle_pki::{CertRequest, Credential, Pki, Usage};
 use tokio::net::TcpListener;
@@ -68,7 +67,7 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
             tls::rotating_server(&identity, Some(&authorities), &tls_policy).context("--client-ca-file")?;
         println!("API server: https://{}", listener.local_addr()?);
         // The task stops with the API server.
-        task::spawn(server.api().serve_on(listener, Arc::new(tls)));
+        coracle_task::spawn(server.api().serve_on(listener, Arc::new(tls)));
         tokio::select! {
             error = cluster.wait_for_failure() => Err(error),
             signalled = stop => signalled,
