@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 
-use coracle_plan::action::Kind;
+use coracle_plan::action::ResourceType;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIResource, APIResourceList};
 use kube::api::ApiResource;
 use kube::core::Version;
@@ -23,15 +23,15 @@ pub(crate) struct ServedResource {
 }
 
 impl ServedResource {
-    /// The kind, in the form that plan actions use.
-    pub(crate) fn kind(&self) -> Kind {
-        kind_of(&self.resource)
+    /// The resource, in the form that plan actions use.
+    pub(crate) fn resource_type(&self) -> ResourceType {
+        resource_type_of(&self.resource)
     }
 }
 
 /// Converts a discovered resource to the form that plan actions use.
-pub(crate) fn kind_of(resource: &ApiResource) -> Kind {
-    Kind {
+pub(crate) fn resource_type_of(resource: &ApiResource) -> ResourceType {
+    ResourceType {
         group: Cow::Owned(resource.group.clone()),
         version: Cow::Owned(resource.version.clone()),
         kind: Cow::Owned(resource.kind.clone()),

@@ -9,7 +9,7 @@ use coracle_client::driver::{BACKOFF_MAX, Executor, Queue};
 use coracle_client::events::{Recorder, Type};
 use coracle_client::informer::OwnershipMetadata;
 use coracle_client::{Change, Informer};
-use coracle_plan::action::Kind;
+use coracle_plan::action::ResourceType;
 use coracle_plan::controllers::garbagecollector::{
     self, AbsentOwner, Decision, Graph, Observed, OwnerLookups,
 };
@@ -154,8 +154,8 @@ impl Drop for Watches {
 
 /// Feeds the graph with one kind's objects.
 async fn watch_kind(shared: Arc<Shared>, served: ServedResource, listed: oneshot::Sender<()>) {
-    let kind = Arc::new(served.kind());
-    let defines_kinds = matches!(&*kind.plural, "customresourcedefinitions" | "apiservices");
+    let resource = Arc::new(served.resource_type());
+    let defines_kinds = matches!(&*resource.plural, "customresourcedefinitions" | "apiservices");
     let api = Api::<OwnershipMetadata>::all_with(shared.client.clone(), &served.resource);
     let config = watcher::Config::default().streaming_lists();
     let mut events = std::pin::pin!(watcher(api, config));
@@ -176,12 +176,12 @@ async fn watch_kind(shared: Arc<Shared>, served: ServedResource, listed: oneshot
                 } else {
                     known.insert(uid);
                 }
-                shared.observe(&kind, &object.metadata);
+                shared.observe(&resource, &object.metadata);
             }
             Ok(watcher::Event::Delete(object)) => {
                 let uid = object.metadata.uid.as_deref().unwrap_or_default();
                 known.remove(uid);
-                shared.forget(uid, Some((&*kind, &object.metadata)));
+                shared.forget(uid, Some((&*resource, &object.metadata)));
             }
             Ok(watcher::Event::InitDone) => {
                 in_list = false;
@@ -195,7 +195,7 @@ async fn watch_kind(shared: Arc<Shared>, served: ServedResource, listed: oneshot
                 }
             }
             Err(error) => {
-                tracing::debug!(plural = %kind.plural, %error, "metadata watch failed");
+                tracing::debug!(plural = %resource.plural, %error, "metadata watch failed");
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
@@ -208,16 +208,16 @@ async fn watch_kind(shared: Arc<Shared>, served: ServedResource, listed: oneshot
 
 /// Feeds the graph with pods.
 async fn watch_pods(shared: Arc<Shared>, listed: oneshot::Sender<()>) {
-    let kind = Arc::new(Kind::of::<Pod>());
+    let resource = Arc::new(ResourceType::of::<Pod>());
     shared.pods.synced().await;
     let mut changes = shared.pods.subscribe();
     while let Some(change) = changes.try_next() {
-        shared.apply_change(&kind, &change);
+        shared.apply_change(&resource, &change);
     }
     // The receiver may have been dropped.
     let _ = listed.send(());
     while let Some(change) = changes.next().await {
-        shared.apply_change(&kind, &change);
+        shared.apply_change(&resource, &change);
     }
 }
 
@@ -252,17 +252,19 @@ impl Shared {
         }
     }
 
-    fn apply_change(&self, kind: &Arc<Kind>, change: &Change<Pod>) {
+    fn apply_change(&self, resource: &Arc<ResourceType>, change: &Change<Pod>) {
         let meta = &change.object().metadata;
         match change {
-            Change::Added(_) | Change::Updated { .. } => self.observe(kind, meta),
-            Change::Deleted(_) => self.forget(meta.uid.as_deref().unwrap_or_default(), Some((&**kind, meta))),
+            Change::Added(_) | Change::Updated { .. } => self.observe(resource, meta),
+            Change::Deleted(_) => {
+                self.forget(meta.uid.as_deref().unwrap_or_default(), Some((&**resource, meta)))
+            }
         }
     }
 
     /// Adds or updates an object in the graph.
-    fn observe(&self, kind: &Arc<Kind>, meta: &ObjectMeta) {
-        let Observed { enqueue: affected, cross_namespace } = self.state.lock().graph.observe(kind, meta);
+    fn observe(&self, resource: &Arc<ResourceType>, meta: &ObjectMeta) {
+        let Observed { enqueue: affected, cross_namespace } = self.state.lock().graph.observe(resource, meta);
         for (dependent, owner) in cross_namespace {
             let message = garbagecollector::invalid_namespace_message(&dependent, &owner);
             self.recorder.event(&dependent, Type::Warning, "OwnerRefInvalidNamespace", &message);
@@ -272,12 +274,12 @@ impl Shared {
 
     /// Removes a deleted object from the graph. Without `last_state`, its dependents must confirm its absence
     /// with a live lookup.
-    fn forget(&self, uid: &str, last_state: Option<(&Kind, &ObjectMeta)>) {
+    fn forget(&self, uid: &str, last_state: Option<(&ResourceType, &ObjectMeta)>) {
         let mut state = self.state.lock();
-        if let Some((kind, meta)) = last_state.filter(|_| state.graph.has_dependents(uid)) {
+        if let Some((resource, meta)) = last_state.filter(|_| state.graph.has_dependents(uid)) {
             state.mark_absent(AbsentOwner {
-                api_version: kind.api_version(),
-                kind: kind.kind.to_string(),
+                api_version: resource.api_version(),
+                kind: resource.kind.to_string(),
                 name: meta.name.clone().unwrap_or_default(),
                 uid: uid.to_owned(),
                 namespace: meta.namespace.clone(),

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use coracle_api::selector::LabelSelector;
 use coracle_client::driver::{Controller, Driver, Outcome, SnapshotError, path};
 use coracle_client::{Change, Informer, Informers, ObjectKey, api_message};
-use coracle_plan::action::{Kind, Plan};
+use coracle_plan::action::{Plan, ResourceType};
 use coracle_plan::controllers::horizontalpodautoscaler::{self, Decision, ScaleHistory, Snapshot, Workload};
 use coracle_plan::object;
 use jiff::Timestamp;
@@ -19,7 +19,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::discovery::kind_of;
+use crate::discovery::resource_type_of;
 
 pub(crate) const NAME: &str = "horizontal-pod-autoscaler";
 
@@ -59,7 +59,7 @@ impl Autoscaling {
         self.client.request(request).await.map_err(|error| api_message(&error))
     }
 
-    async fn resolve_kind(&self, api_version: Option<&str>, kind: &str) -> Result<Kind, String> {
+    async fn resolve_kind(&self, api_version: Option<&str>, kind: &str) -> Result<ResourceType, String> {
         let api_version = api_version.unwrap_or("v1");
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let gvk = GroupVersionKind::gvk(group, version, kind);
@@ -67,15 +67,15 @@ impl Autoscaling {
             kube::Error::Api(status) if status.code != 404 => api_message(&error),
             _ => format!("no matches for kind {kind:?} in version {api_version:?}"),
         });
-        Ok(kind_of(&found?.0))
+        Ok(resource_type_of(&found?.0))
     }
 
     async fn workload(&self, autoscaler: &HorizontalPodAutoscaler) -> Result<Workload, String> {
         let target = &autoscaler.spec.scale_target_ref;
-        let kind = self.resolve_kind(target.api_version.as_deref(), &target.kind).await?;
+        let resource = self.resolve_kind(target.api_version.as_deref(), &target.kind).await?;
         let namespace = autoscaler.metadata.namespace.as_deref();
-        let scale: Scale = self.get(&path(&kind, namespace, Some(&target.name), Some("scale"))).await?;
-        Ok(Workload { kind, scale })
+        let scale: Scale = self.get(&path(&resource, namespace, Some(&target.name), Some("scale"))).await?;
+        Ok(Workload { resource, scale })
     }
 
     /// Fetches one metric from the matching metrics API.
@@ -93,9 +93,9 @@ impl Autoscaling {
             format!("{CUSTOM_METRICS}/namespaces/{namespace}/pods/*/{name}?{pods}&{of}")
         } else if let Some(source) = &metric.object {
             let object = &source.described_object;
-            let kind = self.resolve_kind(object.api_version.as_deref(), &object.kind).await?;
-            let dot = if kind.group.is_empty() { "" } else { "." };
-            let (plural, group, object) = (&kind.plural, &kind.group, &object.name);
+            let resource = self.resolve_kind(object.api_version.as_deref(), &object.kind).await?;
+            let dot = if resource.group.is_empty() { "" } else { "." };
+            let (plural, group, object) = (&resource.plural, &resource.group, &object.name);
             let (name, of) = (&source.metric.name, selector_param(&source.metric, "metricLabelSelector"));
             format!("{CUSTOM_METRICS}/namespaces/{namespace}/{plural}{dot}{group}/{object}/{name}?{of}")
         } else if let Some(source) = &metric.external {

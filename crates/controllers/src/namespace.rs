@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coracle_client::driver::{Controller, Driver, Outcome, SnapshotError};
 use coracle_client::{Change, Informer, Informers, ObjectKey};
-use coracle_plan::action::{Kind, Plan};
+use coracle_plan::action::{Plan, ResourceType};
 use coracle_plan::controllers::namespace::{self, Snapshot};
 use coracle_plan::object;
 use futures::StreamExt as _;
@@ -106,12 +106,12 @@ impl Controller for Namespaces {
         });
         let lists: Vec<(ServedResource, Result<Vec<ObjectMeta>, kube::Error>)> =
             futures::stream::iter(lists).buffer_unordered(LISTS_IN_FLIGHT).collect().await;
-        let mut contents: Vec<(Kind, Vec<ObjectMeta>)> = Vec::new();
+        let mut contents: Vec<(ResourceType, Vec<ObjectMeta>)> = Vec::new();
         let mut list_failures = Vec::new();
         for (served, result) in lists {
             match result {
                 Ok(objects) if objects.is_empty() => {}
-                Ok(objects) => contents.push((served.kind(), objects)),
+                Ok(objects) => contents.push((served.resource_type(), objects)),
                 // Its CRD has just been deleted.
                 Err(kube::Error::Api(status)) if status.code == 404 => {}
                 Err(error) => list_failures.push(format!("{}: {error}", served.resource.plural)),

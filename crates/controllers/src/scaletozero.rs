@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Change, Informer, Informers, Object, ObjectKey};
-use coracle_plan::action::{Kind, Plan, Target};
+use coracle_plan::action::{Plan, ResourceType, Target};
 use coracle_plan::controllers::scaletozero::{
     self, Decision, History, ServiceSnapshot, Workload, WorkloadSnapshot, blocked_reason, can_activate,
 };
@@ -104,7 +104,7 @@ fn watch_kind<K: Object<DynamicType = ()> + k8s_openapi::Resource>(
     read: fn(&K) -> Option<Workload>,
 ) -> Driver<ScaleToZero> {
     let informer = informers.get::<K>();
-    driver.watch(&informer, workloads.add_kind(Kind::of::<K>(), &informer, read))
+    driver.watch(&informer, workloads.add_kind(ResourceType::of::<K>(), &informer, read))
 }
 
 fn target_bucket(namespace: Option<&str>, kind: &str, name: &str) -> String {
@@ -180,7 +180,7 @@ impl ScaleToZero {
         let services = self.workloads.services_of(&workload);
         let loads =
             services.iter().filter(|service| can_activate(service)).map(|service| self.concurrency(service));
-        let bucket = target_bucket(target.namespace.as_deref(), &target.kind.kind, &target.name);
+        let bucket = target_bucket(target.namespace.as_deref(), &target.resource.kind, &target.name);
         let autoscalers = self.autoscalers.by_index(BY_TARGET, &bucket);
         Some(WorkloadSnapshot {
             workload,
@@ -218,7 +218,7 @@ impl ScaleToZero {
         if workload.replicas == 0 {
             return Vec::new();
         }
-        if !matches!(&*workload.target.kind.group, "" | "apps") {
+        if !matches!(&*workload.target.resource.group, "" | "apps") {
             let mut pods = self.pods.list_in(workload.target.namespace.as_deref().unwrap_or_default());
             pods.retain(|pod| object::has_labels(&workload.pod_labels, pod.metadata.labels.as_ref()));
             return pods;

@@ -98,8 +98,8 @@ pub enum Severity {
 pub enum Write {
     /// Create `object`, which has a name or a generateName.
     Create {
-        /// Its kind.
-        kind: Kind,
+        /// Its resource type.
+        resource: ResourceType,
         /// Its namespace.
         namespace: Option<String>,
         /// The whole object.
@@ -149,9 +149,9 @@ pub enum Write {
     },
 }
 
-/// A resource of the API.
+/// A resource type of the API: its group, version and plural, with the kind of its objects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Kind {
+pub struct ResourceType {
     /// Empty for the core group.
     pub group: Cow<'static, str>,
     /// Such as `v1`.
@@ -162,11 +162,11 @@ pub struct Kind {
     pub plural: Cow<'static, str>,
 }
 
-impl Kind {
-    /// The kind of a typed object.
+impl ResourceType {
+    /// The resource type of a typed object.
     #[must_use]
     pub fn of<K: k8s_openapi::Resource>() -> Self {
-        Kind {
+        ResourceType {
             group: Cow::Borrowed(K::GROUP),
             version: Cow::Borrowed(K::VERSION),
             kind: Cow::Borrowed(K::KIND),
@@ -188,8 +188,8 @@ impl Kind {
 /// Identifies one API object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Target {
-    /// Its kind.
-    pub kind: Kind,
+    /// Its resource type.
+    pub resource: ResourceType,
     /// Its namespace.
     pub namespace: Option<String>,
     /// Its name.
@@ -201,7 +201,7 @@ impl Target {
     pub fn of<K: TypedObject>(object: &K) -> Self {
         let meta = object.metadata();
         Target {
-            kind: Kind::of::<K>(),
+            resource: ResourceType::of::<K>(),
             namespace: meta.namespace.clone(),
             name: meta.name.clone().unwrap_or_default(),
         }
@@ -287,7 +287,7 @@ impl Write {
     /// Creates a typed object.
     pub fn create<K: TypedObject>(object: &K) -> Self {
         Write::Create {
-            kind: Kind::of::<K>(),
+            resource: ResourceType::of::<K>(),
             namespace: object.metadata().namespace.clone(),
             object: to_json(object),
             outcome_events: None,
@@ -375,15 +375,15 @@ impl Write {
         }
     }
 
-    /// The kind of the object written.
+    /// The resource type of the object written.
     #[must_use]
-    pub fn kind(&self) -> &Kind {
+    pub fn resource(&self) -> &ResourceType {
         match self {
-            Write::Create { kind, .. } => kind,
+            Write::Create { resource, .. } => resource,
             Write::Update { target, .. }
             | Write::Patch { target, .. }
             | Write::Delete { target, .. }
-            | Write::Evict { target, .. } => &target.kind,
+            | Write::Evict { target, .. } => &target.resource,
         }
     }
 

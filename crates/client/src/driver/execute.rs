@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_plan::action::{
-    Action, Kind, OutcomeEvents, Patch, Propagation, Severity, Target, Write, WrittenPart,
+    Action, OutcomeEvents, Patch, Propagation, ResourceType, Severity, Target, Write, WrittenPart,
 };
 use futures::future::join_all;
 use http::{Method, Request};
@@ -77,8 +77,8 @@ pub struct Outcome {
 /// A write that the informers have yet to observe.
 #[derive(Debug)]
 enum Expectation {
-    Revision { kind: Kind, revision: u64 },
-    Deleted { kind: Kind, namespace: String, name: String, uid: String },
+    Revision { resource: ResourceType, revision: u64 },
+    Deleted { resource: ResourceType, namespace: String, name: String, uid: String },
 }
 
 /// The fields needed from a write's response; the rest is skipped.
@@ -201,7 +201,7 @@ impl Executor {
         }
         let failure = |source: kube::Error| Failure {
             verb: write.verb(),
-            kind: write.kind().kind.to_string(),
+            kind: write.resource().kind.to_string(),
             name: write.name().to_owned(),
             source: Box::new(source),
         };
@@ -242,13 +242,13 @@ impl Executor {
     pub async fn wait_until_observed(&self, outcome: &Outcome) {
         let deadline = Instant::now() + EXPECTATIONS_TIMEOUT;
         for expectation in &outcome.expectations {
-            let kind = match expectation {
-                Expectation::Revision { kind, .. } | Expectation::Deleted { kind, .. } => kind,
+            let resource = match expectation {
+                Expectation::Revision { resource, .. } | Expectation::Deleted { resource, .. } => resource,
             };
-            let key = (kind.group.to_string(), kind.kind.to_string());
+            let key = (resource.group.to_string(), resource.kind.to_string());
             let Some(observer) = self.observers.get(&key) else { continue };
             if tokio::time::timeout_at(deadline, wait_satisfied(&**observer, expectation)).await.is_err() {
-                tracing::warn!(kind = %kind.kind, "own write not seen by the watch in time");
+                tracing::warn!(kind = %resource.kind, "own write not seen by the watch in time");
                 return;
             }
         }
@@ -292,7 +292,7 @@ async fn wait_satisfied(observer: &dyn Observer, expectation: &Expectation) {
 fn expectation_for(write: &Write, response: &WriteResponse) -> Option<Expectation> {
     match write {
         Write::Delete { target, uid, .. } => Some(Expectation::Deleted {
-            kind: target.kind.clone(),
+            resource: target.resource.clone(),
             namespace: target.namespace.clone().unwrap_or_default(),
             name: target.name.clone(),
             uid: uid.clone()?,
@@ -300,7 +300,7 @@ fn expectation_for(write: &Write, response: &WriteResponse) -> Option<Expectatio
         Write::Evict { .. } => None,
         Write::Create { .. } | Write::Update { .. } | Write::Patch { .. } => {
             let revision = response.metadata.resource_version.parse().ok()?;
-            Some(Expectation::Revision { kind: write.kind().clone(), revision })
+            Some(Expectation::Revision { resource: write.resource().clone(), revision })
         }
     }
 }
@@ -333,8 +333,8 @@ fn event_type(severity: Severity) -> Type {
 fn request(write: &Write) -> Result<Request<Vec<u8>>, http::Error> {
     const JSON: &str = "application/json";
     match write {
-        Write::Create { kind, namespace, object, .. } => {
-            let path = path(kind, namespace.as_deref(), None, None);
+        Write::Create { resource, namespace, object, .. } => {
+            let path = path(resource, namespace.as_deref(), None, None);
             build(Method::POST, &path, JSON, object)
         }
         Write::Update { target, part, object } => {
@@ -415,23 +415,28 @@ fn build(
 }
 
 fn target_path(target: &Target, subresource: Option<&str>) -> String {
-    path(&target.kind, target.namespace.as_deref(), Some(&target.name), subresource)
+    path(&target.resource, target.namespace.as_deref(), Some(&target.name), subresource)
 }
 
 /// The path of a collection, an object or a subresource.
 #[must_use]
-pub fn path(kind: &Kind, namespace: Option<&str>, name: Option<&str>, subresource: Option<&str>) -> String {
-    let mut path = if kind.group.is_empty() {
-        format!("/api/{}", kind.version)
+pub fn path(
+    resource: &ResourceType,
+    namespace: Option<&str>,
+    name: Option<&str>,
+    subresource: Option<&str>,
+) -> String {
+    let mut path = if resource.group.is_empty() {
+        format!("/api/{}", resource.version)
     } else {
-        format!("/apis/{}/{}", kind.group, kind.version)
+        format!("/apis/{}/{}", resource.group, resource.version)
     };
     if let Some(namespace) = namespace.filter(|namespace| !namespace.is_empty()) {
         path.push_str("/namespaces/");
         escape(namespace, &mut path);
     }
     path.push('/');
-    path.push_str(&kind.plural);
+    path.push_str(&resource.plural);
     for segment in [name, subresource].into_iter().flatten() {
         path.push('/');
         escape(segment, &mut path);
@@ -457,11 +462,11 @@ mod tests {
 
     #[test]
     fn paths_follow_group_scope_and_subresource() {
-        let pods = Kind::of::<Pod>();
+        let pods = ResourceType::of::<Pod>();
         assert_eq!(path(&pods, Some("ns"), None, None), "/api/v1/namespaces/ns/pods");
         let status = path(&pods, Some("ns"), Some("a"), Some("status"));
         assert_eq!(status, "/api/v1/namespaces/ns/pods/a/status");
-        assert_eq!(path(&Kind::of::<Node>(), None, Some("a b/c"), None), "/api/v1/nodes/a%20b%2Fc");
+        assert_eq!(path(&ResourceType::of::<Node>(), None, Some("a b/c"), None), "/api/v1/nodes/a%20b%2Fc");
     }
 
     #[test]

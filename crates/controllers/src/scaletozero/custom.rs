@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coracle_client::driver::Queue;
 use coracle_client::{Change, Informer, ObjectKey};
-use coracle_plan::action::Kind;
+use coracle_plan::action::ResourceType;
 use coracle_plan::controllers::scaletozero::{ScalePaths, Workload};
 use coracle_plan::object;
 use k8s_openapi::ClusterResourceScope;
@@ -18,7 +18,7 @@ use serde::Deserialize;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::workloads::{Key, Workloads};
-use crate::discovery::kind_of;
+use crate::discovery::resource_type_of;
 
 /// How long Services keep their activations while a kind cannot be listed, as when its conversion webhook is
 /// down.
@@ -109,7 +109,7 @@ struct State {
 }
 
 struct WatchedKind {
-    kind: Kind,
+    resource: ResourceType,
     informer: Informer<DynamicObject>,
     paths: ScalePaths,
     is_listed: bool,
@@ -142,10 +142,10 @@ impl CustomKinds {
         }
         let name = object::name(&change.object().metadata);
         let mut state = self.state.lock();
-        if let Some(WatchedKind { kind, informer, paths, .. }) = state.watched.remove(name) {
-            self.workloads.remove_kind(&kind);
+        if let Some(WatchedKind { resource, informer, paths, .. }) = state.watched.remove(name) {
+            self.workloads.remove_kind(&resource);
             for object in informer.list() {
-                let workload = Workload::from_custom(&kind, &paths, &object.metadata, &object.data);
+                let workload = Workload::from_custom(&resource, &paths, &object.metadata, &object.data);
                 workload.into_iter().for_each(|workload| self.workloads.enqueue(workload, queue));
             }
             state.enqueue_deferred(queue);
@@ -157,20 +157,16 @@ impl CustomKinds {
         }
     }
 
-    fn watch(
-        &self,
-        name: String,
-        resource: ApiResource,
-        paths: ScalePaths,
-        queue: Queue<Key>,
-    ) -> WatchedKind {
-        let (kind, stop) = (kind_of(&resource), CancellationToken::new());
-        let informer = Informer::<DynamicObject>::for_resource(&self.client, resource, stop.clone());
+    fn watch(&self, name: String, served: ApiResource, paths: ScalePaths, queue: Queue<Key>) -> WatchedKind {
+        let (resource, stop) = (resource_type_of(&served), CancellationToken::new());
+        let informer = Informer::<DynamicObject>::for_resource(&self.client, served, stop.clone());
         let read = {
-            let (kind, paths) = (kind.clone(), paths.clone());
-            move |object: &DynamicObject| Workload::from_custom(&kind, &paths, &object.metadata, &object.data)
+            let (resource, paths) = (resource.clone(), paths.clone());
+            move |object: &DynamicObject| {
+                Workload::from_custom(&resource, &paths, &object.metadata, &object.data)
+            }
         };
-        let enqueue = self.workloads.add_kind(kind.clone(), &informer, read);
+        let enqueue = self.workloads.add_kind(resource.clone(), &informer, read);
         let (followed, state) = (informer.clone(), Arc::downgrade(&self.state));
         coracle_task::spawn(stop.clone().run_until_cancelled_owned(async move {
             if tokio::time::timeout(LIST_TIMEOUT, followed.synced()).await.is_err() {
@@ -186,7 +182,7 @@ impl CustomKinds {
                 enqueue(&change, &queue);
             }
         }));
-        WatchedKind { kind, informer, paths, is_listed: false, _stop: stop.drop_guard() }
+        WatchedKind { resource, informer, paths, is_listed: false, _stop: stop.drop_guard() }
     }
 }
 

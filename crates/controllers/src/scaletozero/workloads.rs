@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use coracle_client::driver::Queue;
 use coracle_client::{Change, Informer, Object, ObjectKey};
-use coracle_plan::action::{Kind, Target};
+use coracle_plan::action::{ResourceType, Target};
 use coracle_plan::controllers::scaletozero::Workload;
 use k8s_openapi::api::core::v1::Service;
 use parking_lot::RwLock;
@@ -29,8 +29,8 @@ pub(crate) enum Key {
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Workload(Target { kind, namespace, name }) => {
-                write!(f, "{} {}/{name}", kind.kind, namespace.as_deref().unwrap_or_default())
+            Self::Workload(Target { resource, namespace, name }) => {
+                write!(f, "{} {}/{name}", resource.kind, namespace.as_deref().unwrap_or_default())
             }
             Self::Service(key) => write!(f, "Service {key}"),
             Self::Report(name) => write!(f, "Lease {name}"),
@@ -42,7 +42,7 @@ impl fmt::Display for Key {
 #[derive(Clone)]
 pub(super) struct Workloads {
     services: Informer<Service>,
-    kinds: Arc<RwLock<BTreeMap<Kind, Box<dyn Source>>>>,
+    kinds: Arc<RwLock<BTreeMap<ResourceType, Box<dyn Source>>>>,
 }
 
 /// The workloads of one kind.
@@ -75,7 +75,7 @@ impl Workloads {
     /// Registers a kind and returns the event handler that enqueues the keys affected by its changes.
     pub(super) fn add_kind<K: Object, F: Fn(&K) -> Option<Workload> + Clone + Send + Sync + 'static>(
         &self,
-        kind: Kind,
+        resource: ResourceType,
         informer: &Informer<K>,
         read: F,
     ) -> impl Fn(&Change<K>, &Queue<Key>) + Send + use<K, F> {
@@ -83,7 +83,7 @@ impl Workloads {
         informer.add_index(BY_POD_LABEL, move |object| {
             indexed(object).map(|it| buckets(&it)).unwrap_or_default()
         });
-        self.kinds.write().insert(kind, Box::new((informer.clone(), read.clone())));
+        self.kinds.write().insert(resource, Box::new((informer.clone(), read.clone())));
         move |change, queue| {
             for workload in
                 change.old().into_iter().chain([change.object()]).filter_map(|object| read(object))
@@ -93,8 +93,8 @@ impl Workloads {
         }
     }
 
-    pub(super) fn remove_kind(&self, kind: &Kind) {
-        self.kinds.write().remove(kind);
+    pub(super) fn remove_kind(&self, resource: &ResourceType) {
+        self.kinds.write().remove(resource);
     }
 
     /// Queues a workload and its Services.
@@ -107,7 +107,7 @@ impl Workloads {
     }
 
     pub(super) fn get(&self, target: &Target) -> Option<Workload> {
-        self.kinds.read().get(&target.kind)?.get(target.namespace.as_deref(), &target.name)
+        self.kinds.read().get(&target.resource)?.get(target.namespace.as_deref(), &target.name)
     }
 
     /// The workloads with this kind and name, in any API group.

@@ -241,8 +241,8 @@ fn delete(object: &Object, propagation: Propagation) -> Write {
 impl Object {
     fn reference(&self) -> ObjectReference {
         ObjectReference {
-            api_version: Some(self.kind.api_version()),
-            kind: Some(self.kind.kind.to_string()),
+            api_version: Some(self.resource.api_version()),
+            kind: Some(self.resource.kind.to_string()),
             name: Some(self.name.clone()),
             namespace: self.namespace.clone(),
             uid: Some(self.uid.clone()),
@@ -251,6 +251,10 @@ impl Object {
     }
 
     fn target(&self) -> Target {
-        Target { kind: (*self.kind).clone(), namespace: self.namespace.clone(), name: self.name.clone() }
+        Target {
+            resource: (*self.resource).clone(),
+            namespace: self.namespace.clone(),
+            name: self.name.clone(),
+        }
     }
 }

@@ -22,7 +22,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::Value;
 
-use crate::action::{Kind, Plan, Severity, Target, Write, WrittenPart};
+use crate::action::{Plan, ResourceType, Severity, Target, Write, WrittenPart};
 use crate::object;
 use crate::reason::Reason;
 use metrics::{MetricError, Proposal, ReplicaCalculator};
@@ -48,8 +48,8 @@ pub struct Snapshot {
 /// A scale target.
 #[derive(Clone, Debug)]
 pub struct Workload {
-    /// Its kind.
-    pub kind: Kind,
+    /// Its resource type.
+    pub resource: ResourceType,
     /// Its `scale` subresource.
     pub scale: Scale,
 }
@@ -148,7 +148,7 @@ struct Reconcile<'a> {
 
 impl Reconcile<'_> {
     fn decide(&mut self) -> Option<Rescale> {
-        let Workload { kind, scale } = match &self.snapshot.workload {
+        let Workload { resource, scale } = match &self.snapshot.workload {
             Ok(workload) => workload,
             Err(cause) => {
                 let message =
@@ -187,7 +187,7 @@ impl Reconcile<'_> {
         let mut scale = scale.clone();
         scale.spec.get_or_insert_default().replicas = Some(desired);
         let target = Target {
-            kind: kind.clone(),
+            resource: resource.clone(),
             namespace: scale.metadata.namespace.clone(),
             name: object::name(&scale.metadata).to_owned(),
         };

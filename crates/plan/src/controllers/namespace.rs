@@ -13,7 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, NamespaceStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 
-use crate::action::{Action, Kind, Plan, Propagation, Target, Write, WrittenPart};
+use crate::action::{Action, Plan, Propagation, ResourceType, Target, Write, WrittenPart};
 use crate::object;
 use crate::reason::Reason;
 
@@ -25,7 +25,7 @@ const RECHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(1);
 const REDISCOVER_INTERVAL: SignedDuration = SignedDuration::from_secs(5);
 
 /// A kind and its objects.
-type Contents = (Kind, Vec<ObjectMeta>);
+type Contents = (ResourceType, Vec<ObjectMeta>);
 
 /// What is in a namespace that is being deleted.
 #[derive(Clone, Debug, Default)]
@@ -33,7 +33,7 @@ pub struct Snapshot {
     /// The namespace.
     pub namespace: Arc<Namespace>,
     /// Its objects by kind; kinds without objects may be left out.
-    pub contents: Vec<(Kind, Vec<ObjectMeta>)>,
+    pub contents: Vec<(ResourceType, Vec<ObjectMeta>)>,
     /// The group versions that could not be discovered, each with the reason.
     pub discovery_failures: Vec<String>,
     /// What could not be listed.
@@ -70,7 +70,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
     let contents = next_to_delete(&snapshot.contents);
     let (retries, fresh): (Vec<Write>, Vec<Write>) = deletions(object::name(&namespace.metadata), contents)
         .into_iter()
-        .partition(|write| snapshot.delete_failures.contains_key(&*write.kind().kind));
+        .partition(|write| snapshot.delete_failures.contains_key(&*write.resource().kind));
     if !fresh.is_empty() {
         plan.add_reason(Reason::DeletesContent(fresh.len()));
         plan.actions.push(Action::Batch(fresh));
@@ -114,17 +114,19 @@ fn finalized(namespace: &Namespace) -> Write {
 
 /// The content to delete next: the pods if there are any, otherwise everything.
 fn next_to_delete(contents: &[Contents]) -> &[Contents] {
-    let is_pods =
-        |(kind, objects): &&Contents| kind.group.is_empty() && kind.plural == "pods" && !objects.is_empty();
+    let is_pods = |(resource, objects): &&Contents| {
+        resource.group.is_empty() && resource.plural == "pods" && !objects.is_empty()
+    };
     contents.iter().find(is_pods).map_or(contents, std::slice::from_ref)
 }
 
 fn deletions(namespace: &str, contents: &[Contents]) -> Vec<Write> {
-    let all = contents.iter().flat_map(|(kind, objects)| objects.iter().map(move |meta| (kind, meta)));
+    let all =
+        contents.iter().flat_map(|(resource, objects)| objects.iter().map(move |meta| (resource, meta)));
     all.filter(|(_, meta)| !object::is_deleting(meta))
-        .map(|(kind, meta)| Write::Delete {
+        .map(|(resource, meta)| Write::Delete {
             target: Target {
-                kind: kind.clone(),
+                resource: resource.clone(),
                 namespace: Some(namespace.to_owned()),
                 name: object::name(meta).to_owned(),
             },
@@ -216,8 +218,8 @@ fn remaining(contents: &[Contents]) -> Option<String> {
     let counts: Vec<String> = contents
         .iter()
         .filter(|(_, objects)| !objects.is_empty())
-        .map(|(kind, objects)| {
-            format!("{}.{} has {} resource instances", kind.plural, kind.group, objects.len())
+        .map(|(resource, objects)| {
+            format!("{}.{} has {} resource instances", resource.plural, resource.group, objects.len())
         })
         .collect();
     (!counts.is_empty()).then(|| format!("Some resources are remaining: {}", counts.join(", ")))
@@ -244,7 +246,7 @@ mod tests {
     use crate::controllers::testing::{at, meta};
     use k8s_openapi::api::core::v1::{ConfigMap, NamespaceSpec, Pod, Secret};
 
-    fn snapshot(contents: Vec<(Kind, Vec<ObjectMeta>)>) -> Snapshot {
+    fn snapshot(contents: Vec<(ResourceType, Vec<ObjectMeta>)>) -> Snapshot {
         let mut namespace = Namespace { metadata: meta("team"), ..Namespace::default() };
         namespace.metadata.deletion_timestamp = Some(Time(at(1)));
         namespace.spec = Some(NamespaceSpec { finalizers: Some(vec![FINALIZER.into()]) });
@@ -253,15 +255,15 @@ mod tests {
 
     #[test]
     fn pods_are_deleted_and_waited_for_before_the_rest() {
-        let secrets = || (Kind::of::<Secret>(), vec![meta("s")]);
-        let first = plan(&snapshot(vec![(Kind::of::<Pod>(), vec![meta("p")]), secrets()]), at(10));
+        let secrets = || (ResourceType::of::<Secret>(), vec![meta("s")]);
+        let first = plan(&snapshot(vec![(ResourceType::of::<Pod>(), vec![meta("p")]), secrets()]), at(10));
         assert_eq!(first.writes().map(Write::name).collect::<Vec<_>>(), ["p"]);
         assert_eq!(first.requeue_at, Some(at(10)));
 
         let mut going = meta("p");
         going.deletion_timestamp = Some(Time(at(2)));
         going.finalizers = Some(vec!["example.com/hold".into()]);
-        let second = plan(&snapshot(vec![(Kind::of::<Pod>(), vec![going]), secrets()]), at(10));
+        let second = plan(&snapshot(vec![(ResourceType::of::<Pod>(), vec![going]), secrets()]), at(10));
         let Some(Write::Update { part: WrittenPart::Status, object, .. }) = second.writes().next() else {
             panic!("{second:?}")
         };
@@ -270,7 +272,7 @@ mod tests {
         assert!(messages.contains("example.com/hold in 1 resource instances"), "{messages}");
         assert_eq!(second.requeue_at, Some(at(11)));
 
-        let third = plan(&snapshot(vec![(Kind::of::<Pod>(), vec![]), secrets()]), at(10));
+        let third = plan(&snapshot(vec![(ResourceType::of::<Pod>(), vec![]), secrets()]), at(10));
         assert_eq!(third.writes().map(Write::name).collect::<Vec<_>>(), ["s"]);
     }
 
@@ -298,7 +300,7 @@ mod tests {
 
     #[test]
     fn a_namespace_stays_while_an_extension_server_is_away() {
-        let mut facts = snapshot(vec![(Kind::of::<Secret>(), vec![meta("s")])]);
+        let mut facts = snapshot(vec![(ResourceType::of::<Secret>(), vec![meta("s")])]);
         facts.discovery_failures.push("tides.example.com/v1beta1: it is away".into());
         assert_eq!(plan(&facts, at(10)).writes().map(Write::name).collect::<Vec<_>>(), ["s"]);
         facts.contents.clear();
@@ -316,8 +318,10 @@ mod tests {
 
     #[test]
     fn what_cannot_be_deleted_holds_up_nothing_else() {
-        let contents =
-            vec![(Kind::of::<ConfigMap>(), vec![meta("kept")]), (Kind::of::<Secret>(), vec![meta("s")])];
+        let contents = vec![
+            (ResourceType::of::<ConfigMap>(), vec![meta("kept")]),
+            (ResourceType::of::<Secret>(), vec![meta("s")]),
+        ];
         let mut facts = snapshot(contents);
         facts.delete_failures.insert("ConfigMap".into(), "a webhook denied the request".into());
         assert_eq!(plan(&facts, at(10)).writes().map(Write::name).collect::<Vec<_>>(), ["s"]);

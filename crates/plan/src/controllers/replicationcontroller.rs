@@ -145,7 +145,7 @@ mod tests {
         let Some(Write::Update { target, object, .. }) = told.writes().next() else {
             panic!("no status: {told:?}")
         };
-        assert_eq!(target.kind.plural, "replicationcontrollers");
+        assert_eq!(target.resource.plural, "replicationcontrollers");
         assert_eq!(object["status"]["availableReplicas"], 1);
         controller.status = serde_json::from_value(object["status"].clone()).unwrap();
         assert!(plan(&snapshot(controller, pods), at(10)).actions.is_empty());

@@ -164,7 +164,7 @@ impl World {
     pub(crate) fn apply(&mut self, plan: &Plan) -> Vec<String> {
         let mut summary = Vec::new();
         for write in plan.writes() {
-            let kind = write.kind().kind.to_string();
+            let kind = write.resource().kind.to_string();
             match write {
                 Write::Create { object, .. } if kind == "Pod" => {
                     summary.push(format!("create {}", self.create(object)))

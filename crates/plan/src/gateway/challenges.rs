@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::NAMESPACE;
 use super::copies::{CERTIFICATE, PRIVATE_KEY};
-use crate::action::{Kind, Write};
+use crate::action::{ResourceType, Write};
 
 /// The `type` of these Secrets.
 pub const SECRET_TYPE: &str = "gateway.coracle.dev/acme-challenge";
@@ -41,7 +41,7 @@ pub fn publish(host: &str, key_authorization: &str, certificate_pem: &str, key_p
         "stringData": { KEY_AUTHORIZATION: key_authorization, CERTIFICATE: certificate_pem, PRIVATE_KEY: key_pem },
     });
     Write::Create {
-        kind: Kind::of::<Secret>(),
+        resource: ResourceType::of::<Secret>(),
         namespace: Some(NAMESPACE.to_owned()),
         object,
         outcome_events: None,

@@ -66,7 +66,7 @@ fn sizes(plan: &Plan) -> Vec<String> {
     plan.writes()
         .filter_map(|write| match write {
             Write::Create { object, .. } => Some(("new", object)),
-            Write::Update { target, object, .. } if target.kind.kind == "ReplicaSet" => {
+            Write::Update { target, object, .. } if target.resource.kind == "ReplicaSet" => {
                 Some((target.name.as_str(), object))
             }
             _ => None,
@@ -77,7 +77,7 @@ fn sizes(plan: &Plan) -> Vec<String> {
 
 fn condition(plan: &Plan, kind: &str) -> Option<String> {
     let status = plan.writes().find_map(|write| match write {
-        Write::Update { target, object, .. } if target.kind.kind == "Deployment" => Some(object),
+        Write::Update { target, object, .. } if target.resource.kind == "Deployment" => Some(object),
         _ => None,
     })?;
     let conditions = status["status"]["conditions"].as_array()?;
@@ -210,7 +210,7 @@ fn no_progress_within_the_deadline_is_told() {
     let sets = vec![set(&three, "v1", 1, 3, 0)];
     let first = plan(&snapshot(three.clone(), sets.clone()), at(100));
     let Some(object) = first.writes().find_map(|write| match write {
-        Write::Update { target, object, .. } if target.kind.kind == "Deployment" => Some(object),
+        Write::Update { target, object, .. } if target.resource.kind == "Deployment" => Some(object),
         _ => None,
     }) else {
         panic!("{first:?}")

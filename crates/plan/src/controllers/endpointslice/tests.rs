@@ -27,7 +27,7 @@ fn snapshot(service: Service, pods: Vec<Arc<Pod>>) -> Snapshot {
 }
 
 fn made<'a>(plan: &'a Plan, kind: &str) -> Vec<&'a serde_json::Value> {
-    let of_kind = plan.writes().filter(|write| write.kind().kind == kind);
+    let of_kind = plan.writes().filter(|write| write.resource().kind == kind);
     of_kind
         .filter_map(|write| match write {
             Write::Create { object, .. } | Write::Update { object, .. } => Some(object),
@@ -40,12 +40,12 @@ fn made<'a>(plan: &'a Plan, kind: &str) -> Vec<&'a serde_json::Value> {
 fn applied(mut snapshot: Snapshot, plan: &Plan) -> Snapshot {
     for (at, write) in plan.writes().enumerate() {
         match write {
-            Write::Create { object, kind, .. } if kind.kind == "EndpointSlice" => {
+            Write::Create { object, resource, .. } if resource.kind == "EndpointSlice" => {
                 let mut slice: EndpointSlice = serde_json::from_value(object.clone()).unwrap();
                 slice.metadata.name = Some(format!("web-{at}-{}", snapshot.slices.len()));
                 snapshot.slices.push(Arc::new(slice));
             }
-            Write::Update { object, target, .. } if target.kind.kind == "EndpointSlice" => {
+            Write::Update { object, target, .. } if target.resource.kind == "EndpointSlice" => {
                 let slice: EndpointSlice = serde_json::from_value(object.clone()).unwrap();
                 let same = |known: &Arc<EndpointSlice>| known.metadata.name == slice.metadata.name;
                 let place = snapshot.slices.iter().position(same).unwrap();

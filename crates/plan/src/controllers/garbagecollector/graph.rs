@@ -11,13 +11,13 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 use super::{AbsentOwner, FOREGROUND, ORPHAN};
-use crate::action::Kind;
+use crate::action::ResourceType;
 
 /// An object that has owners, or one of the collector's finalizers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Object {
-    /// Its kind.
-    pub kind: Arc<Kind>,
+    /// Its resource type.
+    pub resource: Arc<ResourceType>,
     /// Its namespace.
     pub namespace: Option<String>,
     /// Its name.
@@ -40,7 +40,7 @@ pub struct Object {
 
 impl Object {
     /// Extracts what the collector needs; `None` if there are neither owners nor GC finalizers.
-    fn of(kind: &Arc<Kind>, meta: &ObjectMeta) -> Option<Self> {
+    fn of(resource: &Arc<ResourceType>, meta: &ObjectMeta) -> Option<Self> {
         let owners = meta.owner_references.clone().unwrap_or_default();
         let finalizers = meta.finalizers.clone().unwrap_or_default();
         let foreground = finalizers.iter().any(|one| one == FOREGROUND);
@@ -49,7 +49,7 @@ impl Object {
             return None;
         }
         Some(Object {
-            kind: Arc::clone(kind),
+            resource: Arc::clone(resource),
             namespace: meta.namespace.clone(),
             name: meta.name.clone().unwrap_or_default(),
             uid: meta.uid.clone().unwrap_or_default(),
@@ -110,11 +110,12 @@ pub struct Graph {
 
 impl Graph {
     /// Records an object as it is now.
-    pub fn observe(&mut self, kind: &Arc<Kind>, meta: &ObjectMeta) -> Observed {
+    pub fn observe(&mut self, resource: &Arc<ResourceType>, meta: &ObjectMeta) -> Observed {
         let Some(uid) = meta.uid.clone() else { return Observed::default() };
-        let new = Object::of(kind, meta).map(Box::new);
+        let new = Object::of(resource, meta).map(Box::new);
         let namespace = meta.namespace.as_deref().map(|name| self.intern_namespace(name));
-        let coordinates = coordinates(&kind.group, &kind.kind, meta.name.as_deref().unwrap_or_default());
+        let coordinates =
+            coordinates(&resource.group, &resource.kind, meta.name.as_deref().unwrap_or_default());
         let known = GraphNode { namespace, coordinates, object: new.clone() };
         let before = self.objects.insert(uid.clone(), known);
         let mut observed = Observed::default();

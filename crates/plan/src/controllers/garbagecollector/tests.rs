@@ -6,11 +6,11 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 
 use super::*;
-use crate::action::Kind;
+use crate::action::ResourceType;
 use crate::controllers::testing::{at, meta};
 
-fn kind() -> Arc<Kind> {
-    Arc::new(Kind::of::<Pod>())
+fn pods() -> Arc<ResourceType> {
+    Arc::new(ResourceType::of::<Pod>())
 }
 
 fn owned(name: &str, owners: &[(&str, bool)]) -> ObjectMeta {
@@ -47,14 +47,14 @@ fn gone(names: &[&str]) -> HashSet<AbsentOwner> {
 #[test]
 fn dependents_follow_their_last_owner() {
     let mut graph = Graph::default();
-    assert_eq!(graph.observe(&kind(), &meta("a")), Observed::default());
-    assert_eq!(graph.observe(&kind(), &meta("b")), Observed::default());
+    assert_eq!(graph.observe(&pods(), &meta("a")), Observed::default());
+    assert_eq!(graph.observe(&pods(), &meta("b")), Observed::default());
     let child = owned("child", &[("a", false), ("b", false)]);
-    assert_eq!(graph.observe(&kind(), &child), Observed::default());
+    assert_eq!(graph.observe(&pods(), &child), Observed::default());
     assert_eq!(graph.forget("uid-a"), ["uid-child"]);
     let first = decide(&graph, "uid-child", &gone(&["a"]));
     assert_eq!(writes(&first), ["patch child"]);
-    graph.observe(&kind(), &owned("child", &[("b", false)]));
+    graph.observe(&pods(), &owned("child", &[("b", false)]));
     assert_eq!(graph.forget("uid-b"), ["uid-child"]);
     let second = decide(&graph, "uid-child", &gone(&["a", "b"]));
     assert_eq!(writes(&second), ["delete child"]);
@@ -63,7 +63,7 @@ fn dependents_follow_their_last_owner() {
 #[test]
 fn an_unknown_owner_is_asked_for_before_anything_is_deleted() {
     let mut graph = Graph::default();
-    assert_eq!(graph.observe(&kind(), &owned("child", &[("late", false)])).enqueue, ["uid-child"]);
+    assert_eq!(graph.observe(&pods(), &owned("child", &[("late", false)])).enqueue, ["uid-child"]);
     let unknown = graph.unknown_owners("uid-child", &gone(&[]));
     assert_eq!(unknown.len(), 1);
     assert!(writes(&decide(&graph, "uid-child", &gone(&[]))).is_empty());
@@ -74,12 +74,12 @@ fn an_unknown_owner_is_asked_for_before_anything_is_deleted() {
 #[test]
 fn orphaning_cuts_references_and_then_lets_go() {
     let mut graph = Graph::default();
-    graph.observe(&kind(), &meta("owner"));
-    graph.observe(&kind(), &owned("child", &[("owner", true)]));
-    let Observed { enqueue, .. } = graph.observe(&kind(), &deleting(meta("owner"), ORPHAN));
+    graph.observe(&pods(), &meta("owner"));
+    graph.observe(&pods(), &owned("child", &[("owner", true)]));
+    let Observed { enqueue, .. } = graph.observe(&pods(), &deleting(meta("owner"), ORPHAN));
     assert!(enqueue.contains(&"uid-owner".to_owned()));
     assert_eq!(writes(&decide(&graph, "uid-owner", &gone(&[]))), ["patch child"]);
-    let Observed { enqueue, .. } = graph.observe(&kind(), &meta("child"));
+    let Observed { enqueue, .. } = graph.observe(&pods(), &meta("child"));
     assert_eq!(enqueue, ["uid-owner"]);
     assert_eq!(writes(&decide(&graph, "uid-owner", &gone(&[]))), ["patch owner"]);
 }
@@ -87,10 +87,10 @@ fn orphaning_cuts_references_and_then_lets_go() {
 #[test]
 fn foreground_deletion_waits_for_blocking_dependents() {
     let mut graph = Graph::default();
-    graph.observe(&kind(), &meta("owner"));
-    graph.observe(&kind(), &owned("child", &[("owner", true)]));
-    graph.observe(&kind(), &owned("loose", &[("owner", false)]));
-    let Observed { enqueue, .. } = graph.observe(&kind(), &deleting(meta("owner"), FOREGROUND));
+    graph.observe(&pods(), &meta("owner"));
+    graph.observe(&pods(), &owned("child", &[("owner", true)]));
+    graph.observe(&pods(), &owned("loose", &[("owner", false)]));
+    let Observed { enqueue, .. } = graph.observe(&pods(), &deleting(meta("owner"), FOREGROUND));
     assert_eq!(enqueue, ["uid-child", "uid-loose", "uid-owner"]);
     let waiting = decide(&graph, "uid-owner", &gone(&[]));
     assert!(waiting.plan.actions.is_empty());
@@ -103,9 +103,9 @@ fn foreground_deletion_waits_for_blocking_dependents() {
 #[test]
 fn foreground_deletion_goes_down_the_tree() {
     let mut graph = Graph::default();
-    graph.observe(&kind(), &deleting(meta("top"), FOREGROUND));
-    graph.observe(&kind(), &owned("middle", &[("top", true)]));
-    graph.observe(&kind(), &owned("leaf", &[("middle", true)]));
+    graph.observe(&pods(), &deleting(meta("top"), FOREGROUND));
+    graph.observe(&pods(), &owned("middle", &[("top", true)]));
+    graph.observe(&pods(), &owned("leaf", &[("middle", true)]));
     let decision = decide(&graph, "uid-middle", &gone(&[]));
     let Some(Write::Delete { propagation, .. }) = decision.plan.writes().next() else { panic!() };
     assert_eq!(*propagation, Some(Propagation::Foreground));
@@ -133,40 +133,40 @@ fn an_owner_of_another_namespace_is_none() {
         "ownerRef [v1/Pod, namespace: ns, name: owner, uid: uid-owner] does not exist in namespace \"ns\"";
     let child = owned("child", &[("owner", false)]);
     let mut graph = Graph::default();
-    graph.observe(&kind(), &elsewhere(meta("owner")));
-    let observed = graph.observe(&kind(), &child);
+    graph.observe(&pods(), &elsewhere(meta("owner")));
+    let observed = graph.observe(&pods(), &child);
     assert_eq!(
         (observed.enqueue.as_slice(), messages(&observed)),
         (&["uid-child".to_owned()][..], vec![said.into()])
     );
-    assert!(messages(&graph.observe(&kind(), &child)).is_empty(), "told once");
+    assert!(messages(&graph.observe(&pods(), &child)).is_empty(), "told once");
     assert_eq!(graph.unknown_owners("uid-child", &gone(&[])).len(), 1);
     assert!(writes(&decide(&graph, "uid-child", &gone(&[]))).is_empty());
     assert_eq!(writes(&decide(&graph, "uid-child", &gone(&["owner"]))), ["delete child"]);
 
     let mut graph = Graph::default();
-    graph.observe(&kind(), &child);
-    let observed = graph.observe(&kind(), &elsewhere(meta("owner")));
+    graph.observe(&pods(), &child);
+    let observed = graph.observe(&pods(), &elsewhere(meta("owner")));
     assert_eq!(messages(&observed), [said], "also when the owner is seen later");
 
     let mut graph = Graph::default();
-    graph.observe(&kind(), &of_cluster(meta("owner")));
-    assert_eq!(graph.observe(&kind(), &child), Observed::default(), "one of the cluster has no namespace");
+    graph.observe(&pods(), &of_cluster(meta("owner")));
+    assert_eq!(graph.observe(&pods(), &child), Observed::default(), "one of the cluster has no namespace");
 }
 
 #[test]
 fn an_object_of_the_cluster_outlives_an_owner_of_a_namespace() {
     for block in [false, true] {
         let mut graph = Graph::default();
-        graph.observe(&kind(), &meta("owner"));
-        let observed = graph.observe(&kind(), &of_cluster(owned("child", &[("owner", block)])));
+        graph.observe(&pods(), &meta("owner"));
+        let observed = graph.observe(&pods(), &of_cluster(owned("child", &[("owner", block)])));
         assert_eq!(
             messages(&observed),
             ["ownerRef [v1/Pod, namespace: , name: owner, uid: uid-owner] does not exist in namespace \"\""]
         );
-        graph.observe(&kind(), &deleting(meta("owner"), FOREGROUND));
+        graph.observe(&pods(), &deleting(meta("owner"), FOREGROUND));
         assert!(writes(&decide(&graph, "uid-child", &gone(&["owner"]))).is_empty());
-        graph.observe(&kind(), &deleting(meta("owner"), ORPHAN));
+        graph.observe(&pods(), &deleting(meta("owner"), ORPHAN));
         assert_eq!(writes(&decide(&graph, "uid-owner", &gone(&[]))), ["patch child"]);
         graph.forget("uid-owner");
         assert!(writes(&decide(&graph, "uid-child", &gone(&["owner"]))).is_empty());
@@ -184,8 +184,8 @@ fn a_reference_with_an_owners_uid_and_another_name_or_kind_is_asked_for() {
             let mut graph = Graph::default();
             let (first, second) =
                 if owner_first { (meta("owner"), child.clone()) } else { (child.clone(), meta("owner")) };
-            graph.observe(&kind(), &first);
-            assert_eq!(graph.observe(&kind(), &second).enqueue, ["uid-child"]);
+            graph.observe(&pods(), &first);
+            assert_eq!(graph.observe(&pods(), &second).enqueue, ["uid-child"]);
             assert_eq!(graph.unknown_owners("uid-child", &gone(&[])).len(), 1);
             assert_eq!(writes(&decide(&graph, "uid-child", &absent)), ["delete child"]);
         }
@@ -195,7 +195,7 @@ fn a_reference_with_an_owners_uid_and_another_name_or_kind_is_asked_for() {
 #[test]
 fn references_go_only_when_every_owner_is_known() {
     let mut graph = Graph::default();
-    graph.observe(&kind(), &owned("child", &[("gone", false), ("unseen", false)]));
+    graph.observe(&pods(), &owned("child", &[("gone", false), ("unseen", false)]));
     assert!(writes(&decide(&graph, "uid-child", &gone(&["gone"]))).is_empty());
     let (absent, present) = (gone(&["gone"]), HashSet::from(["uid-unseen".to_owned()]));
     let answers = OwnerLookups { absent: &absent, present: &present };
@@ -207,7 +207,7 @@ fn another_owner_with_the_uid_of_one_that_is_gone_is_asked_for() {
     let mut graph = Graph::default();
     let mut child = owned("child", &[("late", false)]);
     child.owner_references.as_mut().unwrap()[0].kind = "Widget".into();
-    graph.observe(&kind(), &child);
+    graph.observe(&pods(), &child);
     assert_eq!(graph.unknown_owners("uid-child", &gone(&["late"])).len(), 1);
     assert!(writes(&decide(&graph, "uid-child", &gone(&["late"]))).is_empty());
 }

@@ -49,7 +49,7 @@ fn snapshot(autoscaler: HorizontalPodAutoscaler, used: &[Option<i64>]) -> Snapsh
     Snapshot {
         autoscaler: Arc::new(autoscaler),
         workload: Ok(Workload {
-            kind: Kind::of::<Deployment>(),
+            resource: ResourceType::of::<Deployment>(),
             scale: serde_json::from_value(scale).unwrap(),
         }),
         pods: (0..size).map(pod).collect(),

@@ -14,7 +14,7 @@ use crate::storage::{BIND_COMPLETED, PROVISIONED_BY, SELECTED_NODE, local_path};
 /// What a plan does, in words: `update PersistentVolume v`, `event Reason`.
 fn summarize(plan: &Plan) -> Vec<String> {
     let one = |action: &Action| match action {
-        Action::Write(write) => format!("{} {} {}", write.verb(), write.kind().kind, write.name()),
+        Action::Write(write) => format!("{} {} {}", write.verb(), write.resource().kind, write.name()),
         Action::Event { reason, .. } => format!("event {reason}"),
         Action::Batch(_) => "batch".to_owned(),
     };

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Service;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::action::{Action, Kind, Patch, Severity};
+use crate::action::{Action, Patch, ResourceType, Severity};
 use crate::controllers::testing::{at, meta};
 use crate::scale_to_zero::{ACTIVATION, Activation};
 
@@ -152,9 +152,9 @@ fn a_custom_resource_is_read_by_its_paths() {
     let paths = json!({"specReplicasPath": ".spec.size", "labelSelectorPath": ".status.selector"});
     let meta = serde_json::from_value(deployment(0, &[], json!([]))["metadata"].clone()).unwrap();
     let fields = json!({"spec": {"size": 2}, "status": {"selector": "a=1,b==2,c!=3,d in (4)"}});
-    let kind = Kind::of::<Deployment>();
+    let resource = ResourceType::of::<Deployment>();
     let found =
-        Workload::from_custom(&kind, &serde_json::from_value(paths).unwrap(), &meta, &fields).unwrap();
+        Workload::from_custom(&resource, &serde_json::from_value(paths).unwrap(), &meta, &fields).unwrap();
     assert_eq!((found.replicas, json!(found.pod_labels)), (2, json!({"a": "1", "b": "2"})));
 }
 

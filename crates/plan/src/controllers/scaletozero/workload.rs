@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::settings::Settings;
-use crate::action::{Kind, Target};
+use crate::action::{ResourceType, Target};
 use crate::object::{self, Labels};
 
 /// The condition of a workload whose pods are refused, as by a quota.
@@ -45,8 +45,12 @@ impl Workload {
     #[must_use]
     pub fn from_deployment(deployment: &Deployment) -> Option<Self> {
         let spec = deployment.spec.as_ref()?;
-        let workload =
-            Self::new(Kind::of::<Deployment>(), &deployment.metadata, spec.replicas, Some(&spec.template))?;
+        let workload = Self::new(
+            ResourceType::of::<Deployment>(),
+            &deployment.metadata,
+            spec.replicas,
+            Some(&spec.template),
+        )?;
         let conditions = deployment.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let holding = |kind| conditions.clone().find(|it| it.type_ == kind && it.status == "True");
         let progress = holding("Progressing").filter(|_| spec.paused != Some(true));
@@ -61,15 +65,19 @@ impl Workload {
     #[must_use]
     pub fn from_stateful_set(set: &StatefulSet) -> Option<Self> {
         let spec = set.spec.as_ref()?;
-        Self::new(Kind::of::<StatefulSet>(), &set.metadata, spec.replicas, Some(&spec.template))
+        Self::new(ResourceType::of::<StatefulSet>(), &set.metadata, spec.replicas, Some(&spec.template))
     }
 
     /// Converts a ReplicaSet, unless it has a controller: Deployments copy their annotations to theirs.
     #[must_use]
     pub fn from_replica_set(set: &ReplicaSet) -> Option<Self> {
         let spec = set.spec.as_ref().filter(|_| object::controller_of(&set.metadata).is_none())?;
-        let workload =
-            Self::new(Kind::of::<ReplicaSet>(), &set.metadata, spec.replicas, spec.template.as_ref())?;
+        let workload = Self::new(
+            ResourceType::of::<ReplicaSet>(),
+            &set.metadata,
+            spec.replicas,
+            spec.template.as_ref(),
+        )?;
         let mut conditions = set.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let failure = conditions.find(|it| it.type_ == REPLICA_FAILURE && it.status == "True");
         Some(Self { failure: failure.and_then(|it| it.message.clone()), ..workload })
@@ -78,8 +86,8 @@ impl Workload {
     /// Converts a ReplicationController.
     #[must_use]
     pub fn from_replication_controller(controller: &ReplicationController) -> Option<Self> {
-        let (kind, spec) = (Kind::of::<ReplicationController>(), controller.spec.as_ref()?);
-        let workload = Self::new(kind, &controller.metadata, spec.replicas, spec.template.as_ref())?;
+        let (resource, spec) = (ResourceType::of::<ReplicationController>(), controller.spec.as_ref()?);
+        let workload = Self::new(resource, &controller.metadata, spec.replicas, spec.template.as_ref())?;
         let mut conditions = controller.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let failure = conditions.find(|it| it.type_ == REPLICA_FAILURE && it.status == "True");
         Some(Self { failure: failure.and_then(|it| it.message.clone()), ..workload })
@@ -88,8 +96,13 @@ impl Workload {
     /// Converts a custom resource; `fields` is everything but its metadata. Pod labels come from
     /// `spec.template.metadata` and the equality terms of its selector.
     #[must_use]
-    pub fn from_custom(kind: &Kind, paths: &ScalePaths, meta: &ObjectMeta, fields: &Value) -> Option<Self> {
-        let mut workload = Self::new(kind.clone(), meta, None, None)?;
+    pub fn from_custom(
+        resource: &ResourceType,
+        paths: &ScalePaths,
+        meta: &ObjectMeta,
+        fields: &Value,
+    ) -> Option<Self> {
+        let mut workload = Self::new(resource.clone(), meta, None, None)?;
         let at = |path: &str| fields.pointer(&path.replace('.', "/"));
         let replicas = at(&paths.spec_replicas_path).and_then(Value::as_i64).unwrap_or(0);
         workload.replicas = i32::try_from(replicas).ok()?;
@@ -105,14 +118,18 @@ impl Workload {
     }
 
     fn new(
-        kind: Kind,
+        resource: ResourceType,
         meta: &ObjectMeta,
         replicas: Option<i32>,
         template: Option<&PodTemplateSpec>,
     ) -> Option<Self> {
         let settings = Settings::of(meta).filter(|_| !object::is_deleting(meta))?;
         Some(Self {
-            target: Target { kind, namespace: meta.namespace.clone(), name: object::name(meta).to_owned() },
+            target: Target {
+                resource,
+                namespace: meta.namespace.clone(),
+                name: object::name(meta).to_owned(),
+            },
             uid: object::uid(meta).to_owned(),
             pod_labels: template.and_then(|it| it.metadata.as_ref()?.labels.clone()).unwrap_or_default(),
             replicas: replicas.unwrap_or(1),
@@ -126,8 +143,8 @@ impl Workload {
     /// The object reference for events.
     pub(super) fn reference(&self) -> ObjectReference {
         ObjectReference {
-            api_version: Some(self.target.kind.api_version()),
-            kind: Some(self.target.kind.kind.to_string()),
+            api_version: Some(self.target.resource.api_version()),
+            kind: Some(self.target.resource.kind.to_string()),
             namespace: self.target.namespace.clone(),
             name: Some(self.target.name.clone()),
             uid: Some(self.uid.clone()),

@@ -318,7 +318,7 @@ fn claims_go_with_what_the_policy_says() {
             claims: fixture.claims.clone(),
         };
         let plan = plan(&snapshot, at(fixture.now));
-        let of_claims = plan.writes().filter(|write| write.kind().kind == "PersistentVolumeClaim");
+        let of_claims = plan.writes().filter(|write| write.resource().kind == "PersistentVolumeClaim");
         let owner = |write: &Write| match write {
             Write::Update { target, object, .. } => {
                 let owner = &object["metadata"]["ownerReferences"][0];

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::objects::{GROUP, GatewayClass};
 use super::schema;
-use crate::action::{Kind, Target, Write, WrittenPart};
+use crate::action::{ResourceType, Target, Write, WrittenPart};
 use crate::gateway::{CLASS, CONTROLLER};
 use crate::object::{annotation, name};
 
@@ -67,12 +67,13 @@ pub fn install_or_upgrade(existing: &[ObjectMeta]) -> impl Iterator<Item = Write
             return None;
         }
         let schema = schema::parse(include_str!("definitions.txt"), definition.kind);
-        let (kind, mut object) = (Kind::of::<CustomResourceDefinition>(), definition.object(schema));
+        let (resource, mut object) =
+            (ResourceType::of::<CustomResourceDefinition>(), definition.object(schema));
         Some(match old {
-            None => Write::Create { kind, namespace: None, object, outcome_events: None },
+            None => Write::Create { resource, namespace: None, object, outcome_events: None },
             Some(old) => {
                 object["metadata"]["resourceVersion"] = json!(old.resource_version);
-                let target = Target { kind, namespace: None, name: definition.name() };
+                let target = Target { resource, namespace: None, name: definition.name() };
                 Write::Update { target, part: WrittenPart::Main, object }
             }
         })
@@ -82,12 +83,12 @@ pub fn install_or_upgrade(existing: &[ObjectMeta]) -> impl Iterator<Item = Write
 /// Creates the GatewayClass that comes with the gateway.
 #[must_use]
 pub fn create_class() -> Write {
-    let kind = Kind::of::<GatewayClass>();
+    let resource = ResourceType::of::<GatewayClass>();
     let object = json!({
-        "apiVersion": kind.api_version(), "kind": kind.kind, "metadata": { "name": CLASS },
+        "apiVersion": resource.api_version(), "kind": resource.kind, "metadata": { "name": CLASS },
         "spec": { "controllerName": CONTROLLER, "description": "The gateway that runs on each node" },
     });
-    Write::Create { kind, namespace: None, object, outcome_events: None }
+    Write::Create { resource, namespace: None, object, outcome_events: None }
 }
 
 fn is_ours_and_older(definition: &ObjectMeta) -> bool {

@@ -11,7 +11,7 @@ use super::objects::{FilterSpec, MatchSpec, Object, ObjectRef, Objects, RouteSpe
 use super::parents::Parent;
 use super::references::{Referrer, Resolver};
 use super::{filters, hosts};
-use crate::action::Kind;
+use crate::action::ResourceType;
 use crate::gateway::table::{Backend, Filter, Host, Matcher, Rule, ServicePort, Source};
 
 /// The response status for requests routed to an invalid backend.
@@ -19,7 +19,7 @@ const NO_BACKEND: u16 = 500;
 
 /// A route of any kind.
 pub(super) struct ResolvedRoute<'a> {
-    pub(super) kind: Kind,
+    pub(super) resource: ResourceType,
     pub(super) source: Source,
     pub(super) object: &'a Object<RouteSpec>,
     /// Its host names; [`Host::Any`] where it has none.
@@ -68,7 +68,7 @@ impl<'a> ResolvedRoute<'a> {
         if hosts.is_empty() {
             hosts.push(Host::Any);
         }
-        Self { kind: Kind::of::<K>(), source, object, hosts, attachments: Vec::new() }
+        Self { resource: ResourceType::of::<K>(), source, object, hosts, attachments: Vec::new() }
     }
 
     /// Resolves its `parentRefs`, skipping parents that are not ours.

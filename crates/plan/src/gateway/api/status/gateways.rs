@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use serde_json::{Value, json};
 
 use super::patch::StatusPatch;
-use crate::action::Kind;
+use crate::action::ResourceType;
 use crate::gateway::api::addresses::status_addresses;
 use crate::gateway::api::conditions::{Fault, condition, true_because, true_unless};
 use crate::gateway::api::hosts;
@@ -49,7 +49,7 @@ pub(super) fn parent_patch(
     if let Some(set) = parent.set {
         let conditions = [accepted, true_unless("Programmed", rejection.or(pending).as_ref())];
         let status = json!({ "conditions": conditions, "listeners": statuses });
-        return StatusPatch::for_whole_status(Kind::of::<ListenerSet>(), set, status);
+        return StatusPatch::for_whole_status(ResourceType::of::<ListenerSet>(), set, status);
     }
     let addresses = addresses(parent, nodes);
     let unprogrammed =
@@ -67,7 +67,7 @@ pub(super) fn parent_patch(
         "addresses": addresses.map(|it| json!({ "type": "IPAddress", "value": it })).collect::<Value>(),
         "attachedListenerSets": attached_sets(translation, parent),
     });
-    StatusPatch::for_whole_status(Kind::of::<Gateway>(), parent.gateway, status)
+    StatusPatch::for_whole_status(ResourceType::of::<Gateway>(), parent.gateway, status)
 }
 
 fn listener_status(translation: &Translation<'_>, index: usize, nodes: &[GatewayNode]) -> Value {

@@ -11,7 +11,7 @@ use super::objects::{BackendTlsPolicy, GROUP, GatewayClass};
 use super::parents::class_rejection;
 use super::routes::Attachment;
 use super::translation::Translation;
-use crate::action::Kind;
+use crate::action::ResourceType;
 use crate::gateway::CONTROLLER;
 use crate::gateway::nodes::GatewayNode;
 pub use patch::{StatusPatch, plan};
@@ -40,7 +40,8 @@ const ANCESTORS_MAX: usize = 16;
 pub fn class_patch(class: &GatewayClass) -> Option<StatusPatch> {
     let features: Vec<_> = FEATURES.split(' ').map(|name| json!({ "name": name })).collect();
     let status = json!({ "conditions": [true_unless("Accepted", class_rejection(class).as_ref())], "supportedFeatures": features });
-    StatusPatch::for_whole_status(Kind::of::<GatewayClass>(), class, status).filter(|_| class.is_ours())
+    StatusPatch::for_whole_status(ResourceType::of::<GatewayClass>(), class, status)
+        .filter(|_| class.is_ours())
 }
 
 /// The status patches needed for Gateways, ListenerSets, routes and policies.
@@ -50,7 +51,7 @@ pub fn object_patches(translation: &Translation<'_>, nodes: &[GatewayNode]) -> V
         (0..translation.parents.len()).map(|index| gateways::parent_patch(translation, index, nodes));
     let routes = translation.routes.iter().map(|route| {
         let entries = route.attachments.iter().map(parent_entry).collect();
-        StatusPatch::for_shared_list(route.kind.clone(), route.object, ("parents", PARENTS_MAX), entries)
+        StatusPatch::for_shared_list(route.resource.clone(), route.object, ("parents", PARENTS_MAX), entries)
     });
     let policies = translation.policies.all.iter().map(|policy| {
         let entries = policy.ancestors.iter().map(|((namespace, name), ancestor)| {
@@ -64,7 +65,12 @@ pub fn object_patches(translation: &Translation<'_>, nodes: &[GatewayNode]) -> V
             })
         });
         let list = ("ancestors", ANCESTORS_MAX);
-        StatusPatch::for_shared_list(Kind::of::<BackendTlsPolicy>(), policy.object, list, entries.collect())
+        StatusPatch::for_shared_list(
+            ResourceType::of::<BackendTlsPolicy>(),
+            policy.object,
+            list,
+            entries.collect(),
+        )
     });
     parents.chain(routes).chain(policies).flatten().collect()
 }

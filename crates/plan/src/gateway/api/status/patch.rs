@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
-use crate::action::{Action, Kind, Patch, Plan, Target, Write, WrittenPart};
+use crate::action::{Action, Patch, Plan, ResourceType, Target, Write, WrittenPart};
 use crate::gateway::CONTROLLER;
 use crate::gateway::api::objects::Object;
 
@@ -36,20 +36,24 @@ pub fn plan(patches: &[StatusPatch], now: Timestamp) -> Plan {
 
 impl StatusPatch {
     /// The patch for an object whose status only we write.
-    pub(super) fn for_whole_status<S>(kind: Kind, object: &Object<S>, mut status: Value) -> Option<Self> {
+    pub(super) fn for_whole_status<S>(
+        resource: ResourceType,
+        object: &Object<S>,
+        mut status: Value,
+    ) -> Option<Self> {
         let generation = object.metadata.generation;
         carry_over(&mut status, &object.status, generation);
         for listener in status.get_mut("listeners").and_then(Value::as_array_mut).into_iter().flatten() {
             let old = items(&object.status["listeners"]).iter().find(|old| is_same_entry(old, listener));
             carry_over(listener, old.unwrap_or(&Value::Null), generation);
         }
-        Self::if_changed(kind, object, status)
+        Self::if_changed(resource, object, status)
     }
 
     /// The patch for a status list shared between controllers. Entries keep their positions, or two
     /// controllers would reorder the list for ever.
     pub(super) fn for_shared_list<S>(
-        kind: Kind,
+        resource: ResourceType,
         object: &Object<S>,
         (list, entries_max): (&str, usize),
         mut ours: Vec<Value>,
@@ -70,10 +74,10 @@ impl StatusPatch {
         }
         entries.append(&mut ours);
         entries.truncate(entries_max);
-        Self::if_changed(kind, object, json!({ list: entries }))
+        Self::if_changed(resource, object, json!({ list: entries }))
     }
 
-    fn if_changed<S>(kind: Kind, object: &Object<S>, status: Value) -> Option<Self> {
+    fn if_changed<S>(resource: ResourceType, object: &Object<S>, status: Value) -> Option<Self> {
         // An absent field counts as an empty one, so objects of other controllers are never written.
         let is_current = |(field, value): (&String, &Value)| match object.status.get(field) {
             Some(old) => old == value,
@@ -83,7 +87,7 @@ impl StatusPatch {
             return None;
         }
         let target =
-            Target { kind, namespace: object.metadata.namespace.clone(), name: object.name().to_owned() };
+            Target { resource, namespace: object.metadata.namespace.clone(), name: object.name().to_owned() };
         Some(Self { target, resource_version: object.metadata.resource_version.clone(), status })
     }
 }
