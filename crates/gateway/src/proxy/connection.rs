@@ -27,7 +27,7 @@ const RECORDED_BYTES_MAX: usize = 128 << 10;
 
 /// What all connections of a gateway share.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct GatewayState {
     pub(crate) settings: Settings,
     pub(crate) network: Network,
     pub(crate) certificates: Certificates,
@@ -59,7 +59,7 @@ pub(crate) struct TlsSession {
 /// A client's connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) gateway: Arc<GatewayState>,
     pub(crate) port: Arc<Port>,
     /// The worker thread's connection pool.
     pub(crate) pool: Arc<Pool>,
@@ -94,16 +94,16 @@ pub(super) struct InFlight(Arc<Connection>);
 
 impl Connection {
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        gateway: Arc<GatewayState>,
         port: Arc<Port>,
         pool: Arc<Pool>,
         client: IpAddr,
         permit: OwnedSemaphorePermit,
     ) -> Self {
         Self {
-            is_trusted: shared.settings.trusts(client),
+            is_trusted: gateway.settings.trusts(client),
             client_text: client.to_string().parse().unwrap_or(HeaderValue::from_static("unknown")),
-            shared,
+            gateway,
             port,
             pool,
             client,
@@ -122,7 +122,7 @@ impl Connection {
     /// Maps `port` to the port that the client can reach, given the one in its `Host`. A client that used
     /// 8080 for 80 finds 443 at 8443; one that used 80 is behind a port mapping.
     pub(super) fn reachable_port(&self, port: u16, requested_port: Option<u16>) -> u16 {
-        let open = self.shared.open_ports.load().0.get(&port).copied().flatten();
+        let open = self.gateway.open_ports.load().0.get(&port).copied().flatten();
         open.filter(|_| requested_port == Some(self.port.bound_port)).unwrap_or(port)
     }
 }

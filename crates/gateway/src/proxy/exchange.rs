@@ -70,7 +70,7 @@ pub(crate) struct ResponseBody {
 
 impl Exchange {
     pub(super) fn begin(connection: Arc<Connection>, head: &mut Parts) -> Box<Self> {
-        let telemetry = &connection.shared.telemetry;
+        let telemetry = &connection.gateway.telemetry;
         let summary = telemetry.wants_summaries().then(|| {
             Box::new(RequestSummary {
                 time: SystemTime::now(),
@@ -205,7 +205,7 @@ impl Drop for Exchange {
         if let Some(lease) = &mut self.lease {
             lease.release(&self.connection.pool);
         }
-        let telemetry = &self.connection.shared.telemetry;
+        let telemetry = &self.connection.gateway.telemetry;
         let upstream = self.backend().and_then(|backend| backend.upstream().ok());
         let outcome = Outcome {
             source: self.rule.as_ref().map(|rule| &rule.source),

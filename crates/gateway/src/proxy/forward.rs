@@ -144,11 +144,11 @@ impl<'a> Forwarder<'a> {
 
     /// Takes a connection from the pool, or opens a new one.
     async fn lease(&self, attempts: &mut Attempts) -> Result<(Sender, Lease), Refusal> {
-        let Connection { shared, pool, .. } = self.connection;
+        let Connection { gateway, pool, .. } = self.connection;
         loop {
             let (endpoint, endpoints) = self.next_endpoint(attempts).await?;
             let mut pool_key =
-                (!endpoints.is_isolated).then(|| self.upstream.pool_key(&endpoint, &shared.certificates));
+                (!endpoints.is_isolated).then(|| self.upstream.pool_key(&endpoint, &gateway.certificates));
             let sender = match pool_key.and_then(|key| pool.take(key)) {
                 Some(sender) => sender,
                 None => {
@@ -217,7 +217,7 @@ impl<'a> Forwarder<'a> {
                 // The cause is only logged: it may name files and hosts that clients should not see.
                 let unreported = self
                     .connection
-                    .shared
+                    .gateway
                     .reporter
                     .is_failing()
                     .then_some("the API server takes no writes from this node");
@@ -246,9 +246,9 @@ impl<'a> Forwarder<'a> {
 
     /// Connects to `endpoint`. `None` means that it failed and another should be tried.
     async fn connect(&self, endpoint: &Endpoint, endpoints: &Endpoints) -> Result<Option<BoxIo>, Refusal> {
-        let (shared, started_at) = (&self.connection.shared, Instant::now());
+        let (gateway, started_at) = (&self.connection.gateway, Instant::now());
         let connect =
-            self.upstream.connect(endpoint, self.connection.client, &shared.network, &shared.certificates);
+            self.upstream.connect(endpoint, self.connection.client, &gateway.network, &gateway.certificates);
         let error = match timeout(self.timeouts.connect.unwrap_or(CONNECT_TIMEOUT), connect).await {
             Ok(Ok(io)) => {
                 endpoint.record_success();
@@ -289,7 +289,7 @@ pub(crate) async fn connect_stream(
     connection: &Connection,
     upstream: &Upstream,
 ) -> Result<(BoxIo, Option<InFlight>), Refusal> {
-    let load = upstream.track_request(&connection.shared.reporter, "", "");
+    let load = upstream.track_request(&connection.gateway.reporter, "", "");
     let forwarder = Forwarder::with_defaults(connection, upstream, load.is_some());
     let mut attempts = Attempts::default();
     loop {
@@ -308,7 +308,7 @@ pub(super) fn mirror(connection: &Arc<Connection>, upstream: Arc<Upstream>, requ
     tokio::spawn(timeout(MIRROR_TIMEOUT, async move {
         let _permit = permit;
         let load = upstream.track_request(
-            &connection.shared.reporter,
+            &connection.gateway.reporter,
             request.uri().path(),
             user_agent(request.headers()),
         );

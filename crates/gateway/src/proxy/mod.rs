@@ -16,7 +16,7 @@ use http::{Request, Response, StatusCode};
 use http_body::Body as _;
 use hyper::body::Incoming;
 
-pub(crate) use self::connection::{Connection, Port, Shared, TlsSession};
+pub(crate) use self::connection::{Connection, GatewayState, Port, TlsSession};
 use self::exchange::{Content, Exchange};
 pub(crate) use self::exchange::{ResponseBody, TUNNEL_IDLE_TIMEOUT};
 pub(crate) use self::forward::connect_stream;
@@ -53,7 +53,7 @@ async fn serve(
     let connection = Arc::clone(&exchange.connection);
     headers::check_framing(&head, &connection)?;
     let target = Target::from_request(&mut head)?;
-    if let Some(reply) = connection.shared.challenges.http01_response(target.host(), head.uri.path()) {
+    if let Some(reply) = connection.gateway.challenges.http01_response(target.host(), head.uri.path()) {
         return Ok(Response::new(Content::Local(reply)));
     }
     let router = connection.port.router.load_full();
@@ -80,7 +80,7 @@ async fn serve(
     drop(router);
 
     exchange.load = upstream.track_request(
-        &connection.shared.reporter,
+        &connection.gateway.reporter,
         original_uri.path(),
         headers::user_agent(&head.headers),
     );

@@ -14,7 +14,7 @@ use super::tls::{Handshake, Terminator};
 use super::workers::Worker;
 use super::{http, proxy_protocol};
 use crate::io::{BoxIo, rewind, splice};
-use crate::proxy::{Connection, Port, Shared, TUNNEL_IDLE_TIMEOUT, connect_stream};
+use crate::proxy::{Connection, GatewayState, Port, TUNNEL_IDLE_TIMEOUT, connect_stream};
 use crate::routing::Rule;
 use crate::upstream::Pool;
 
@@ -25,7 +25,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Serves one port.
 pub(super) struct Acceptor {
-    pub(super) shared: Arc<Shared>,
+    pub(super) gateway: Arc<GatewayState>,
     pub(super) port: Arc<Port>,
     pub(super) tls: Arc<Terminator>,
     pub(super) connections: Arc<Semaphore>,
@@ -88,12 +88,12 @@ impl Acceptor {
         permit: OwnedSemaphorePermit,
     ) -> io::Result<(Arc<Connection>, Handshake)> {
         let mut io: BoxIo = Box::new(TcpStream::from_std(socket)?);
-        if self.shared.settings.expects_proxy_protocol && self.shared.settings.trusts(client) {
+        if self.gateway.settings.expects_proxy_protocol && self.gateway.settings.trusts(client) {
             let (source, unread) = proxy_protocol::read(&mut io).await?;
             (client, io) = (source.unwrap_or(client), rewind(io, unread));
         }
         let mut connection =
-            Connection::new(Arc::clone(&self.shared), Arc::clone(&self.port), pool, client, permit);
+            Connection::new(Arc::clone(&self.gateway), Arc::clone(&self.port), pool, client, permit);
         let has_tls = self.port.router.load().has_tls;
         let handshake =
             if has_tls { self.tls.accept(io, &mut connection).await? } else { Handshake::Http(io) };

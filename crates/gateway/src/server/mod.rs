@@ -28,7 +28,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::accept::Acceptor;
 use self::workers::Workers;
-use crate::proxy::{Port, Shared};
+use crate::proxy::{GatewayState, Port};
 use crate::routing::{Bind, Router};
 
 /// Maximum concurrent client connections, capped at half the process's file descriptor limit. Further ones
@@ -42,7 +42,7 @@ const FALLBACK_PORTS: [(u16, u16); 2] = [(80, 8080), (443, 8443)];
 
 /// Opens and closes ports to match the routers.
 pub(crate) struct Server {
-    shared: Arc<Shared>,
+    gateway: Arc<GatewayState>,
     /// The default bind address.
     address: IpAddr,
     /// A port is closed, and its connections drain, when its guard is dropped.
@@ -65,12 +65,12 @@ pub(crate) struct PortProblem {
 }
 
 impl Server {
-    pub(crate) fn new(shared: Arc<Shared>, node_ip: IpAddr) -> Self {
+    pub(crate) fn new(gateway: Arc<GatewayState>, node_ip: IpAddr) -> Self {
         let files = getrlimit(Resource::Nofile).current.and_then(|files| u32::try_from(files / 2).ok());
         let connections_max = files.map_or(CONNECTIONS_MAX, |files| files.min(CONNECTIONS_MAX));
         Self {
-            address: shared.settings.bind_address.unwrap_or(node_ip),
-            shared,
+            address: gateway.settings.bind_address.unwrap_or(node_ip),
+            gateway,
             open: BTreeMap::new(),
             closed: BTreeMap::new(),
             acceptors: BTreeMap::new(),
@@ -123,7 +123,7 @@ impl Server {
             .filter(|bind| bind.0.is_none() && !self.acceptors.contains_key(bind))
             .map(|(_, number)| (*number, None));
         let open = self.open.values().rev().map(|(port, _)| (port.number, Some(port.bound_port)));
-        self.shared.open_ports.store(Arc::new(OpenPorts(open.chain(closed).collect())));
+        self.gateway.open_ports.store(Arc::new(OpenPorts(open.chain(closed).collect())));
         problems
     }
 
@@ -151,7 +151,7 @@ impl Server {
         // Another node on this machine serves the Gateway's address. Do not take the fallback port: one of
         // its listeners may need it.
         let is_served = |error: &io::Error| address.is_some() && error.kind() == io::ErrorKind::AddrInUse;
-        let (address, settings) = (address.unwrap_or(self.address), &self.shared.settings);
+        let (address, settings) = (address.unwrap_or(self.address), &self.gateway.settings);
         let bind = |port| workers.in_runtime(|| bind(SocketAddr::new(address, port)));
         let configured =
             [(80, settings.http_port), (443, settings.https_port)].into_iter().find(|it| it.0 == number);
@@ -184,9 +184,9 @@ impl Server {
         let port = Arc::new(Port { number: bind.1, bound_port, router: ArcSwap::from_pointee(router) });
         let stop = CancellationToken::new();
         self.open.insert(bind, (Arc::clone(&port), stop.clone().drop_guard()));
-        let (shared, tls, connections) =
-            (Arc::clone(&self.shared), Arc::clone(&self.tls), Arc::clone(&self.connections));
-        let acceptor = Acceptor { shared, port, tls, connections, workers: workers.handles(), stop };
+        let (gateway, tls, connections) =
+            (Arc::clone(&self.gateway), Arc::clone(&self.tls), Arc::clone(&self.connections));
+        let acceptor = Acceptor { gateway, port, tls, connections, workers: workers.handles(), stop };
         self.acceptors.insert(bind, workers.in_runtime(|| tokio::spawn(Arc::new(acceptor).run(listener))));
     }
 }

@@ -50,7 +50,7 @@ impl Terminator {
         let (hello, raw) = read_hello(&mut io).await?;
         let server_name = hello.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
         if let Some(config) =
-            connection.shared.challenges.tls_alpn01_config(&hello.client_hello(), &server_name)
+            connection.gateway.challenges.tls_alpn01_config(&hello.client_hello(), &server_name)
         {
             StartHandshake::from_parts(hello, io).into_stream(Arc::new(config)).await?.shutdown().await?;
             return Ok(Handshake::Challenge);
@@ -67,7 +67,7 @@ impl Terminator {
             }
             _ => {}
         }
-        let certificates = &connection.shared.certificates;
+        let certificates = &connection.gateway.certificates;
         let key = self
             .select_certificate(&router, tls, &server_name, certificates)
             .ok_or_else(|| io::Error::other("no certificate"))?;

@@ -30,7 +30,7 @@ use self::services::Services;
 use crate::Clients;
 use crate::certificates::Certificates;
 use crate::challenges::Challenges;
-use crate::proxy::Shared;
+use crate::proxy::GatewayState;
 use crate::routing::{self, Regexes, Router};
 use crate::server::Server;
 use crate::settings::Config;
@@ -60,7 +60,7 @@ pub(crate) async fn run(
         shutdown.run_until_cancelled(announce).await;
         return;
     }
-    let shared = Arc::new(Shared {
+    let gateway = Arc::new(GatewayState {
         settings: config.settings.clone(),
         network: config.network.clone(),
         certificates: Certificates::default(),
@@ -69,10 +69,10 @@ pub(crate) async fn run(
         reporter: Reporter::new(clients.client.clone(), COMPONENT, &config.node_name),
         open_ports: ArcSwap::default(),
     });
-    let mut server = Server::new(Arc::clone(&shared), config.node_ip);
+    let mut server = Server::new(Arc::clone(&gateway), config.node_ip);
     let follow = async {
         wait_for_first_route(&clients).await?;
-        Sync::new(&config, &clients, shared, ports).await.run(&mut server).await
+        Sync::new(&config, &clients, gateway, ports).await.run(&mut server).await
     };
     tokio::select! {
         () = shutdown.cancelled() => {}
@@ -97,7 +97,7 @@ struct Sync {
     node_ip: IpAddr,
     informers: Informers,
     recorder: Recorder,
-    shared: Arc<Shared>,
+    gateway: Arc<GatewayState>,
     ingresses: Informer<Ingress>,
     classes: Informer<IngressClass>,
     services: Services,
@@ -116,7 +116,7 @@ impl Sync {
     async fn new(
         config: &Config,
         clients: &Clients,
-        shared: Arc<Shared>,
+        gateway: Arc<GatewayState>,
         ports: watch::Sender<Option<OpenPorts>>,
     ) -> Self {
         let informers = clients.informers.clone();
@@ -133,7 +133,7 @@ impl Sync {
             gateway_api: None,
             gateway_api_changes: gateway_api::watch_when_used(clients.client.clone(), informers.clone()),
             informers,
-            shared,
+            gateway,
             ingresses,
             classes,
             services,
@@ -200,7 +200,7 @@ impl Sync {
     /// Applies a Secret change and returns whether the table may need a rebuild: listeners need their
     /// certificates, and challenges their ports.
     fn apply_secret(&self, change: Change<Secret>) -> bool {
-        let Shared { certificates, challenges, .. } = &*self.shared;
+        let GatewayState { certificates, challenges, .. } = &*self.gateway;
         let had_challenges = !challenges.is_empty();
         match change {
             Change::Deleted(secret) => {
@@ -216,7 +216,7 @@ impl Sync {
     }
 
     fn listeners(&self) -> Vec<Listener> {
-        let (Some(api), certificates) = (&self.gateway_api, &self.shared.certificates) else {
+        let (Some(api), certificates) = (&self.gateway_api, &self.gateway.certificates) else {
             return Vec::new();
         };
         let objects = api.objects();
@@ -234,7 +234,7 @@ impl Sync {
         table.listeners = self.listeners();
         let mut routers =
             routing::compile(&table, &mut self.regexes, &mut |port| self.services.upstream(port));
-        if !self.shared.challenges.is_empty() {
+        if !self.gateway.challenges.is_empty() {
             for (port, has_tls) in INGRESS_PORTS.into_iter().zip([false, true]) {
                 routers.entry((None, port)).or_insert_with(|| Router::empty(has_tls));
             }
@@ -245,7 +245,7 @@ impl Sync {
             Protocol::Http(routes) | Protocol::Https(_, routes) => &routes[..],
             Protocol::Tls(..) => &[],
         });
-        self.shared
+        self.gateway
             .telemetry
             .metrics
             .retain(&mut listener_routes.chain(&table.ingress_routes).map(|route| &route.rule.source));
@@ -267,7 +267,7 @@ impl Sync {
             self.recorder.event(&node, Type::Warning, problem.reason, &problem.message);
         }
         self.reported = problems.into_iter().map(|problem| problem.message).collect();
-        self.ports.send_replace(Some(OpenPorts::clone(&self.shared.open_ports.load())));
+        self.ports.send_replace(Some(OpenPorts::clone(&self.gateway.open_ports.load())));
     }
 }
 

@@ -6,7 +6,7 @@
 //! | concern | module |
 //! |---|---|
 //! | endpoints, TLS | `config`, `dial` |
-//! | shared cluster state | `shared` |
+//! | shared cluster state | `cluster` |
 //! | member selection and retries | `pool` |
 //! | error classification | `failure` |
 //! | messages that need more than plain conversion | `wire` |
@@ -16,12 +16,12 @@
 //! It must never retry a write whose outcome is unknown.
 
 mod assemble;
+mod cluster;
 mod config;
 mod dial;
 mod failure;
 mod outbox;
 mod pool;
-mod shared;
 mod version;
 mod watch;
 mod wire;
@@ -34,8 +34,8 @@ use tonic::{Response, Status};
 
 pub use self::config::{ExternalConfig, ExternalError};
 use self::{
+    cluster::{EtcdCluster, kv_client, lease_client, member_status},
     pool::{Pool, RetryPolicy, require_leader},
-    shared::{Shared, kv_client, lease_client, member_status},
 };
 use crate::{
     check,
@@ -51,7 +51,7 @@ use crate::{
 /// A watch that starts exactly at the compact revision is rejected as compacted, because older etcd versions
 /// lose the deletions of that revision.
 pub struct External {
-    shared: Arc<Shared>,
+    cluster: Arc<EtcdCluster>,
 }
 
 impl External {
@@ -67,8 +67,8 @@ impl External {
 
     async fn connect_inner(config: ExternalConfig) -> Result<Arc<Self>, ExternalError> {
         let pool = Pool::new(dial::channels(&config)?, config.request_timeout);
-        let shared = Shared::new(pool);
-        let members = shared.pool.members();
+        let cluster = EtcdCluster::new(pool);
+        let members = cluster.pool.members();
         let results = join_all(members.iter().map(|member| async {
             timeout(config.request_timeout, member_status(member.channel.clone())).await
         }));
@@ -78,7 +78,7 @@ impl External {
             let url = &members[index].url;
             match result {
                 Ok(Ok(status)) => {
-                    shared.check_status(
+                    cluster.check_status(
                         url,
                         &status,
                         reachable.first().map(|first| members[*first].url.as_str()),
@@ -96,17 +96,17 @@ impl External {
             tracing::warn!("an endpoint of etcd does not answer: {failure}");
         }
         // Pick a random member to spread clients over the cluster.
-        shared.pool.set_current(reachable[rand::random_range(0..reachable.len())]);
-        Ok(Arc::new(Self { shared: Arc::new(shared) }))
+        cluster.pool.set_current(reachable[rand::random_range(0..reachable.len())]);
+        Ok(Arc::new(Self { cluster: Arc::new(cluster) }))
     }
 
     /// Ends all watches with [`Error::Closed`] and rejects further requests.
     pub fn shutdown(&self) {
-        self.shared.stop.cancel();
+        self.cluster.stop.cancel();
     }
 
     fn check_open(&self) -> Result<(), Error> {
-        if self.shared.stop.is_cancelled() { Err(Error::Closed) } else { Ok(()) }
+        if self.cluster.stop.is_cancelled() { Err(Error::Closed) } else { Ok(()) }
     }
 }
 
@@ -122,9 +122,9 @@ impl Kv for External {
         Box::pin(async move {
             self.check_open()?;
             check::range(&request)?;
-            match self.shared.range(&request).await {
+            match self.cluster.range(&request).await {
                 Ok(response) => Ok(response),
-                Err(error) => Err(self.shared.fill_compact_revision(error).await),
+                Err(error) => Err(self.cluster.fill_compact_revision(error).await),
             }
         })
     }
@@ -136,13 +136,13 @@ impl Kv for External {
             let retry =
                 if check::is_read_only(&request) { RetryPolicy::Always } else { RetryPolicy::IfNotExecuted };
             let wire = convert::txn_to_pb(&request);
-            let result = self.shared.pool.call(retry, |channel| {
+            let result = self.cluster.pool.call(retry, |channel| {
                 let request = require_leader(wire.clone());
                 async move { kv_client(channel).txn(request).await }
             });
             match result.await {
                 Ok(response) => convert::txn_response_from_pb(response),
-                Err(error) => Err(self.shared.fill_compact_revision(error).await),
+                Err(error) => Err(self.cluster.fill_compact_revision(error).await),
             }
         })
     }
@@ -151,7 +151,7 @@ impl Kv for External {
         Box::pin(async move {
             self.check_open()?;
             check::key_range(&request.range)?;
-            watch::open(self.shared.clone(), request).await
+            watch::open(self.cluster.clone(), request).await
         })
     }
 
@@ -160,7 +160,7 @@ impl Kv for External {
         Box::pin(async move {
             self.check_open()?;
             if self.tracking() == RevisionTracking::Progress {
-                let groups = self.shared.groups.lock();
+                let groups = self.cluster.groups.lock();
                 let members = groups.iter().filter(|(of, _)| *of == group);
                 members.filter_map(|(_, member)| member.upgrade()).for_each(|member| member.notify_one());
             }
@@ -169,7 +169,7 @@ impl Kv for External {
     }
 
     fn tracking(&self) -> RevisionTracking {
-        if self.shared.unreliable_progress.load(Ordering::Relaxed) {
+        if self.cluster.unreliable_progress.load(Ordering::Relaxed) {
             RevisionTracking::Reads
         } else {
             RevisionTracking::Progress
@@ -182,7 +182,7 @@ impl Kv for External {
             if ttl_s > LEASE_TTL_S_MAX {
                 return Err(Error::LeaseTtlTooLarge);
             }
-            let result = self.shared.pool.call(RetryPolicy::IfNotExecuted, |channel| async move {
+            let result = self.cluster.pool.call(RetryPolicy::IfNotExecuted, |channel| async move {
                 let request = require_leader(pb::LeaseGrantRequest { ttl: ttl_s.max(1), id });
                 lease_client(channel).lease_grant(request).await
             });
@@ -194,7 +194,7 @@ impl Kv for External {
     fn lease_revoke(&self, id: i64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let result = self.shared.pool.call(RetryPolicy::IfNotExecuted, |channel| async move {
+            let result = self.cluster.pool.call(RetryPolicy::IfNotExecuted, |channel| async move {
                 lease_client(channel).lease_revoke(require_leader(pb::LeaseRevokeRequest { id })).await
             });
             result.await.map(drop)
@@ -204,7 +204,7 @@ impl Kv for External {
     fn lease_keep_alive(&self, id: i64) -> BoxFuture<'_, Result<Lease, Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let result = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
+            let result = self.cluster.pool.call(RetryPolicy::Always, |channel| async move {
                 let once = futures::stream::iter([pb::LeaseKeepAliveRequest { id }]);
                 let stream = lease_client(channel).lease_keep_alive(require_leader(once)).await?;
                 let first = stream.into_inner().message().await?;
@@ -218,7 +218,7 @@ impl Kv for External {
     fn lease_time_to_live(&self, id: i64, keys: bool) -> BoxFuture<'_, Result<LeaseInfo, Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let result = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
+            let result = self.cluster.pool.call(RetryPolicy::Always, |channel| async move {
                 let request = require_leader(pb::LeaseTimeToLiveRequest { id, keys });
                 lease_client(channel).lease_time_to_live(request).await
             });
@@ -229,7 +229,7 @@ impl Kv for External {
     fn lease_list(&self) -> BoxFuture<'_, Result<Vec<i64>, Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let result = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
+            let result = self.cluster.pool.call(RetryPolicy::Always, |channel| async move {
                 lease_client(channel).lease_leases(require_leader(pb::LeaseLeasesRequest {})).await
             });
             let mut ids: Vec<i64> = result.await?.leases.into_iter().map(|lease| lease.id).collect();
@@ -241,16 +241,16 @@ impl Kv for External {
     fn compact(&self, revision: i64) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let result = self.shared.pool.call(RetryPolicy::IfNotExecuted, |channel| async move {
+            let result = self.cluster.pool.call(RetryPolicy::IfNotExecuted, |channel| async move {
                 let request = require_leader(pb::CompactionRequest { revision, physical: false });
                 kv_client(channel).compact(request).await
             });
             match result.await {
                 Ok(_) => {
-                    self.shared.record_compaction(revision);
+                    self.cluster.record_compaction(revision);
                     Ok(())
                 }
-                Err(error) => Err(self.shared.fill_compact_revision(error).await),
+                Err(error) => Err(self.cluster.fill_compact_revision(error).await),
             }
         })
     }
@@ -258,11 +258,11 @@ impl Kv for External {
     fn status(&self) -> BoxFuture<'_, Result<StoreStatus, Error>> {
         Box::pin(async move {
             self.check_open()?;
-            let result = self.shared.pool.call(RetryPolicy::Always, |channel| async move {
+            let result = self.cluster.pool.call(RetryPolicy::Always, |channel| async move {
                 member_status(channel).await.map(Response::new)
             });
             let status = result.await?;
-            let compact_revision = self.shared.compact_revision().await?;
+            let compact_revision = self.cluster.compact_revision().await?;
             let header = status.header.unwrap_or_default();
             Ok(StoreStatus {
                 revision: header.revision,

@@ -16,10 +16,10 @@ use tonic::{Status, Streaming, transport::Channel};
 
 use super::{
     assemble::{Assembler, TooLarge},
+    cluster::{EtcdCluster, kv_client, watch_client},
     failure::{self, Failure},
     outbox::Outbox,
     pool::{Backoff, require_leader},
-    shared::{Shared, kv_client, watch_client},
     wire,
 };
 use crate::{
@@ -32,18 +32,18 @@ use crate::{
 const REQUESTS_MAX: usize = 4;
 
 /// Opens a watch and returns once etcd has created it.
-pub(super) async fn open(shared: Arc<Shared>, request: WatchRequest) -> Result<WatchStream, Error> {
+pub(super) async fn open(cluster: Arc<EtcdCluster>, request: WatchRequest) -> Result<WatchStream, Error> {
     let (outbox, stream) = Outbox::new();
     let progress_requested = Arc::new(Notify::new());
     if request.group != 0 {
-        shared.join_watch_group(request.group, &progress_requested);
+        cluster.join_watch_group(request.group, &progress_requested);
     }
     let mut watch = Watch {
         assembler: Assembler::new(request.start_revision),
         request,
         outbox,
         progress_requested,
-        shared,
+        cluster,
     };
     if wire::is_empty(&watch.request.range) {
         // etcd rejects an empty range; here it is a watch that never yields events.
@@ -56,7 +56,7 @@ pub(super) async fn open(shared: Arc<Shared>, request: WatchRequest) -> Result<W
 }
 
 struct Watch {
-    shared: Arc<Shared>,
+    cluster: Arc<EtcdCluster>,
     request: WatchRequest,
     assembler: Assembler,
     outbox: Outbox,
@@ -84,7 +84,7 @@ enum Step {
 impl Watch {
     /// Connects for the first time.
     async fn connect_first(&mut self) -> Result<Connection, Error> {
-        let deadline = Instant::now() + self.shared.pool.request_timeout();
+        let deadline = Instant::now() + self.cluster.pool.request_timeout();
         let mut backoff = Backoff::default();
         loop {
             match timeout_at(deadline, self.connect()).await {
@@ -103,16 +103,16 @@ impl Watch {
 
     /// Opens a stream on the current member, resuming after the last delivered revision.
     async fn connect(&mut self) -> Result<Connection, Failure> {
-        let (member, target) = self.shared.pool.current();
+        let (member, target) = self.cluster.pool.current();
         let connected = self.connect_to(member, target.channel.clone()).await;
         if connected.is_err() {
-            self.shared.pool.fail_over(member);
+            self.cluster.pool.fail_over(member);
         }
         connected
     }
 
     async fn connect_to(&mut self, member: usize, channel: Channel) -> Result<Connection, Failure> {
-        self.shared.verify_member(member).await?;
+        self.cluster.verify_member(member).await?;
         let from = self.assembler.resume();
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let lost = |_| Failure::Unknown(Error::LeaderChanged);
@@ -149,7 +149,7 @@ impl Watch {
         let response = kv_client(channel).range(convert::range_to_pb(&read)).await;
         match response.map_err(|status| failure::classify(&status)) {
             Err(Failure::Rejected(Error::Compacted { .. })) => {
-                let compact_revision = self.shared.compact_revision().await.map_err(Failure::Unknown)?;
+                let compact_revision = self.cluster.compact_revision().await.map_err(Failure::Unknown)?;
                 Err(Failure::Rejected(Error::Compacted { compact_revision }))
             }
             Err(failure @ (Failure::NotExecuted(_) | Failure::Unknown(_))) => Err(failure),
@@ -159,7 +159,7 @@ impl Watch {
     }
 
     async fn run(mut self, mut connection: Connection) {
-        let stop = self.shared.stop.clone();
+        let stop = self.cluster.stop.clone();
         loop {
             let step = tokio::select! {
                 () = self.outbox.closed() => return,
@@ -181,7 +181,7 @@ impl Watch {
                 }
                 Step::Reconnect(why) => {
                     tracing::debug!(range = ?self.request.range, %why, "a watch of etcd broke off");
-                    self.shared.pool.fail_over(connection.member);
+                    self.cluster.pool.fail_over(connection.member);
                     match self.reconnect().await {
                         Some(new) => connection = new,
                         None => return,
@@ -193,17 +193,17 @@ impl Watch {
 
     /// Reconnects with backoff and no deadline. Returns `None` if the watch has ended.
     async fn reconnect(&mut self) -> Option<Connection> {
-        let shared = self.shared.clone();
+        let cluster = self.cluster.clone();
         let mut backoff = Backoff::default();
         loop {
             let attempt = async {
                 backoff.sleep().await;
-                let limit = Instant::now() + shared.pool.request_timeout();
+                let limit = Instant::now() + cluster.pool.request_timeout();
                 timeout_at(limit, self.connect()).await.unwrap_or(Err(Failure::Unknown(Error::Timeout)))
             };
             let connected = tokio::select! {
                 connected = attempt => connected,
-                () = shared.stop.cancelled() => Err(Failure::Rejected(Error::Closed)),
+                () = cluster.stop.cancelled() => Err(Failure::Rejected(Error::Closed)),
             };
             match connected {
                 Ok(connection) => return Some(connection),
@@ -225,7 +225,7 @@ impl Watch {
     async fn idle(&mut self) {
         tokio::select! {
             () = self.outbox.closed() => {}
-            () = self.shared.stop.cancelled() => self.outbox.end(Error::Closed),
+            () = self.cluster.stop.cancelled() => self.outbox.end(Error::Closed),
         }
     }
 
@@ -235,7 +235,7 @@ impl Watch {
             Err(status) => return on_failure(failure::classify(&status)),
         };
         if response.compact_revision > 0 {
-            self.shared.record_compaction(response.compact_revision);
+            self.cluster.record_compaction(response.compact_revision);
             return Step::End(Some(Error::Compacted { compact_revision: response.compact_revision }));
         }
         if response.canceled {

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::session::{Health, Opener, Session, handshake};
-use super::{Config, Shared, State};
+use super::{Config, NodeEndpoint, State};
 use crate::error::Error;
 use crate::wire::ALPN;
 
@@ -45,28 +45,28 @@ const UNSUPPORTED_RETRY: Duration = Duration::from_secs(30);
 struct Keeper<'a> {
     config: Config,
     tls: TlsConnector,
-    shared: &'a Shared,
+    endpoint: &'a NodeEndpoint,
     /// Set while a new connection registers as the uplink. The master may already have closed the old one, so
     /// the attempt must not be cancelled.
     is_committed: AtomicBool,
 }
 
 /// Maintains the connection forever, reconnecting as needed.
-pub(super) async fn maintain_connection(config: Config, shared: &Shared) {
+pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint) {
     let mut tls = config.tls.clone();
     // Also offer HTTP/1.1: with no common protocol the server aborts the handshake, which would look like any
     // other failure.
     tls.alpn_protocols = vec![ALPN.to_vec(), b"http/1.1".to_vec()];
-    let keeper = Keeper { config, tls: Arc::new(tls).into(), shared, is_committed: AtomicBool::new(false) };
+    let keeper = Keeper { config, tls: Arc::new(tls).into(), endpoint, is_committed: AtomicBool::new(false) };
     let mut session = keeper.connect().await;
     loop {
         let (opener, uplinks) = (session.opener.clone(), session.uplinks);
         tracing::info!(master = %opener.master, "the uplink is connected");
-        shared.state.send_replace(State::Connected(opener.clone()));
+        endpoint.state.send_replace(State::Connected(opener.clone()));
         let (health, health_rx) = watch::channel(Health::Good);
         let mut replacement = Box::pin(keeper.replacement(&opener, health_rx));
         let next = tokio::select! {
-            reason = session.run(keeper.config.heartbeat, &shared.listeners, &health) => Err(reason),
+            reason = session.run(keeper.config.heartbeat, &endpoint.listeners, &health) => Err(reason),
             next = &mut replacement => Ok(next),
         };
         let next = match next {
@@ -84,7 +84,7 @@ pub(super) async fn maintain_connection(config: Config, shared: &Shared) {
             Err(reason) => reason,
         };
         tracing::info!(master = %opener.master, why = reason, "the uplink is lost");
-        shared.state.send_replace(State::Connecting);
+        endpoint.state.send_replace(State::Connecting);
         sleep((SPREAD_PER_UPLINK * uplinks).min(SPREAD_MAX).mul_f32(rand::random())).await;
         session = keeper.connect().await;
     }
@@ -105,7 +105,7 @@ impl Keeper<'_> {
                 Error::Offline { reason } => (State::Offline(reason.clone()), backoff),
                 other => (State::Offline(other.to_string()), backoff),
             };
-            self.shared.state.send_replace(state);
+            self.endpoint.state.send_replace(state);
             if logged.as_ref() != Some(&error) {
                 tracing::warn!(%error, "there is no uplink");
                 logged = Some(error);

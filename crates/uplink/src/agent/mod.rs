@@ -59,9 +59,10 @@ pub type Incoming = mpsc::Receiver<BoxIo>;
 
 /// A node's connection to the masters, and through them to other nodes. Cheap to clone.
 #[derive(Clone)]
-pub struct Uplink(Arc<Shared>);
+pub struct Uplink(Arc<NodeEndpoint>);
 
-struct Shared {
+/// This node's end of the uplink, which outlives each connection.
+struct NodeEndpoint {
     state: watch::Sender<State>,
     listeners: Listeners,
 }
@@ -105,10 +106,10 @@ impl Uplink {
     #[must_use]
     pub fn start(config: Config, stop: CancellationToken) -> Self {
         let uplink = Self::from_state(State::Connecting, Listeners::default());
-        let shared = Arc::clone(&uplink.0);
+        let endpoint = Arc::clone(&uplink.0);
         tokio::spawn(async move {
-            stop.run_until_cancelled(keeper::maintain_connection(config, &shared)).await;
-            shared.state.send_replace(State::Offline("this process is stopping".to_owned()));
+            stop.run_until_cancelled(keeper::maintain_connection(config, &endpoint)).await;
+            endpoint.state.send_replace(State::Offline("this process is stopping".to_owned()));
         });
         uplink
     }
@@ -118,7 +119,7 @@ impl Uplink {
     }
 
     fn from_state(state: State, listeners: Listeners) -> Self {
-        Self(Arc::new(Shared { state: watch::Sender::new(state), listeners }))
+        Self(Arc::new(NodeEndpoint { state: watch::Sender::new(state), listeners }))
     }
 
     /// Listens on one of [`Config::ports`], replacing any earlier listener.

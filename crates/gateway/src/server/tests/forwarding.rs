@@ -236,7 +236,7 @@ async fn requests_are_counted_logged_and_traced() {
         format!("00-{trace}-{}-01", span["spanId"].as_str().unwrap())
     );
     let mut metrics = String::new();
-    gateway.server.shared.telemetry.metrics.render(&mut metrics);
+    gateway.server.gateway.telemetry.metrics.render(&mut metrics);
     assert!(
         metrics.contains(r#"namespace="n",ingress="shop",service="web",status="200",le="+Inf"} 1"#),
         "{metrics}"

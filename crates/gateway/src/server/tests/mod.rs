@@ -29,7 +29,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::Server;
 use crate::certificates::Certificates;
 use crate::io::Io;
-use crate::proxy::Shared;
+use crate::proxy::GatewayState;
 use crate::routing::{self, Regexes};
 use crate::telemetry::{AccessLog, Telemetry};
 use crate::upstream::{Endpoints, Upstreams};
@@ -74,7 +74,7 @@ impl Gateway {
         let access_log = settings.access_log.as_deref().map(|path| AccessLog::open(path).unwrap());
         let config =
             Config { node_name: "node".into(), node_ip, network: Network::in_process(fabric), settings };
-        let shared = Arc::new(Shared {
+        let gateway = Arc::new(GatewayState {
             telemetry: Arc::new(Telemetry::new(&config, access_log)),
             reporter: Reporter::new(
                 coracle_fake_api::FakeApi::default().client("gateway"),
@@ -87,12 +87,12 @@ impl Gateway {
             challenges: crate::challenges::Challenges::default(),
             open_ports: ArcSwap::default(),
         });
-        let (mut server, mut upstreams) = (Server::new(Arc::clone(&shared), node_ip), Upstreams::default());
+        let (mut server, mut upstreams) = (Server::new(Arc::clone(&gateway), node_ip), Upstreams::default());
         let table = Table { ingress_routes, ..Table::default() };
         let mut upstream = |port: &ServicePort| upstreams.get(port, || endpoints(&port.name));
         server.set_routers(routing::compile(&table, &mut Regexes::default(), &mut upstream));
         assert!(server.open_ports().is_empty());
-        let at = |port| SocketAddr::new(node_ip, shared.open_ports.load().0[&port].unwrap());
+        let at = |port| SocketAddr::new(node_ip, gateway.open_ports.load().0[&port].unwrap());
         Self { http: at(80), https: at(443), server, seen }
     }
 

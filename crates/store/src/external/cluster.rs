@@ -37,8 +37,8 @@ const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 /// restricted to that prefix can read it.
 const PROBE_KEY: &[u8] = b"/coracle/none";
 
-/// State shared by requests and watches.
-pub(super) struct Shared {
+/// The client's view of the cluster, shared by requests and watches.
+pub(super) struct EtcdCluster {
     pub(super) pool: Pool,
     /// The cluster that all members must belong to.
     pub(super) cluster_id: AtomicU64,
@@ -51,7 +51,7 @@ pub(super) struct Shared {
     pub(super) stop: CancellationToken,
 }
 
-impl Shared {
+impl EtcdCluster {
     /// Creates the state before any member has been contacted.
     pub(super) fn new(pool: Pool) -> Self {
         Self {
