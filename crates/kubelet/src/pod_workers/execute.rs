@@ -8,8 +8,8 @@ use coracle_client::events::Type;
 use coracle_plan::kubelet::backoff::{CREATE, Failure, MOUNT, SANDBOX};
 use coracle_plan::kubelet::{Action, ApiDelete, Volumes, reason};
 use k8s_openapi::api::core::v1::Pod;
-use kube::Api;
 use kube::api::{DeleteParams, Preconditions};
+use kube::{Api, Client};
 use tokio::task::JoinError;
 
 use super::refresh::refresh_sandbox;
@@ -18,8 +18,10 @@ use super::stop::stop_containers;
 use super::worker::PodState;
 use super::{PodWorkers, image, mount, sandbox};
 use crate::api_call::{ApiError, with_timeout};
+use crate::config::Config;
 use crate::convert;
-use crate::cri::CallError;
+use crate::cri::{CallError, Runtime};
+use crate::events::EventRecorder;
 use crate::logs::files;
 use crate::pods::PodEntry;
 use crate::termination_message;
@@ -80,7 +82,7 @@ pub(super) async fn execute(
             }
         };
         if let (container, Err(error)) = started {
-            record_start_failure(workers, entry, state, container, error);
+            record_start_failure(&workers.events, entry, state, container, error);
             failed.insert(container);
         }
     }
@@ -171,7 +173,7 @@ async fn clean_up(
 ) -> Result<(), CleanUpError> {
     match action {
         Action::ResizeContainer { id, container } => {
-            resize(workers, entry, state, id, container).await;
+            resize(&workers.runtime, &workers.events, entry, state, id, container).await;
             Ok(())
         }
         Action::StopContainers(stops) => Ok(stop_containers(workers, entry, state, stops).await?),
@@ -180,13 +182,13 @@ async fn clean_up(
             let removed = state.containers.iter().position(|c| &c.id == id);
             if let Some(at) = removed {
                 let record = state.containers.remove(at);
-                remove_container_files(workers, entry, record.name, record.attempt).await;
+                remove_container_files(&workers.config, entry, record.name, record.attempt).await;
             }
             Ok(())
         }
         Action::StopSandbox { id } => {
             workers.runtime.stop_sandbox(id).await?;
-            Ok(refresh_sandbox(workers, state, id).await?)
+            Ok(refresh_sandbox(&workers.runtime, state, id).await?)
         }
         Action::RemoveSandbox { id } => {
             workers.runtime.remove_sandbox(id).await?;
@@ -203,17 +205,24 @@ async fn clean_up(
             state.refresh_at = None;
             Ok(())
         }
-        Action::DeletePod => Ok(delete_pod(workers, entry, state).await?),
+        Action::DeletePod => Ok(delete_pod(&workers.client, entry, state).await?),
         _ => Ok(()),
     }
 }
 
 /// Resizes a running container to its desired resources and records the outcome.
-async fn resize(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, id: &str, name: &str) {
+async fn resize(
+    runtime: &Runtime,
+    events: &EventRecorder,
+    entry: &PodEntry,
+    state: &mut PodState,
+    id: &str,
+    name: &str,
+) {
     let (Some(spec), Some(container)) = (state.pod.spec.as_ref(), state.container(name)) else { return };
     let (desired, pod_resources) = (container.resources.clone().unwrap_or_default(), spec.resources.clone());
     let (kind, reason, message) =
-        match workers.runtime.update_resources(id, convert::resources(spec, container)).await {
+        match runtime.update_resources(id, convert::resources(spec, container)).await {
             Ok(()) => {
                 state.memory.applied.insert(id.to_owned(), desired);
                 state.memory.pod_applied = pod_resources;
@@ -228,16 +237,16 @@ async fn resize(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, id
                 (Type::Warning, "ResizeError", format!("Container {name} cannot be resized: {error}"))
             }
         };
-    workers.events.pod_event(&entry.id, state.field_path(name), kind, reason, &message);
+    events.pod_event(&entry.id, state.field_path(name), kind, reason, &message);
 }
 
 /// Removes the log and termination message of a removed container. Leftovers are deleted with the pod.
-async fn remove_container_files(workers: &PodWorkers, entry: &PodEntry, container: String, attempt: u32) {
-    if !workers.config.is_real_node() {
+async fn remove_container_files(config: &Config, entry: &PodEntry, container: String, attempt: u32) {
+    if !config.is_real_node() {
         return;
     }
-    let dir = entry.id.log_dir(&workers.config.log_dir);
-    let message_file = termination_message::host_path(&workers.config, &entry.id.uid, &container, attempt);
+    let dir = entry.id.log_dir(&config.log_dir);
+    let message_file = termination_message::host_path(config, &entry.id.uid, &container, attempt);
     let task = coracle_task::spawn_blocking(move || {
         // Not every container has such a file.
         let _ = std::fs::remove_file(message_file);
@@ -248,8 +257,8 @@ async fn remove_container_files(workers: &PodWorkers, entry: &PodEntry, containe
     }
 }
 
-async fn delete_pod(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState) -> Result<(), ApiError> {
-    let api: Api<Pod> = Api::namespaced(workers.client.clone(), &entry.id.namespace);
+async fn delete_pod(client: &Client, entry: &PodEntry, state: &mut PodState) -> Result<(), ApiError> {
+    let api: Api<Pod> = Api::namespaced(client.clone(), &entry.id.namespace);
     let params = DeleteParams {
         grace_period_seconds: Some(0),
         preconditions: Some(Preconditions { uid: Some(entry.id.uid.clone()), resource_version: None }),
@@ -269,7 +278,7 @@ async fn delete_pod(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState
 }
 
 fn record_start_failure(
-    workers: &PodWorkers,
+    events: &EventRecorder,
     entry: &PodEntry,
     state: &mut PodState,
     container: &str,
@@ -283,9 +292,9 @@ fn record_start_failure(
         _ => format!("Error: {message}"),
     };
     if reason != reason::COMPILING {
-        workers.events.pod_event(&entry.id, path, Type::Warning, "Failed", &text);
+        events.pod_event(&entry.id, path, Type::Warning, "Failed", &text);
     } else if state.memory.failures.get(container).is_none_or(|last| last.reason != reason) {
-        workers.events.pod_event(&entry.id, path, Type::Normal, reason, &message);
+        events.pod_event(&entry.id, path, Type::Normal, reason, &message);
     }
     state.memory.record_start_failure(container, reason, message, state.clock.now());
     if let Some(failure) = state.memory.failures.get_mut(container) {

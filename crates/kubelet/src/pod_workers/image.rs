@@ -18,8 +18,12 @@ use super::PodWorkers;
 use super::execute::SyncContext;
 use super::start::{StartError, find_specs};
 use super::worker::PodState;
+use crate::config::Config;
 use crate::convert;
-use crate::cri::{CallError, image_spec};
+use crate::cri::{CallError, Runtime, image_spec};
+use crate::events::EventRecorder;
+use crate::node_state::NodeState;
+use crate::objects::ObjectFetcher;
 use crate::pods::PodEntry;
 
 /// Ensures that a container's image and its image volumes are present.
@@ -76,7 +80,7 @@ async fn ensure_one(
     if is_compiling && let Ok(Some(found)) = workers.runtime.image_status(image).await {
         return Ok(found.id);
     }
-    let policy = effective_policy(workers, state, name, policy);
+    let policy = effective_policy(&workers.config, &workers.node, state, name, policy);
     let present = match policy {
         // Pulled whether or not it is present.
         PullPolicy::Always => None,
@@ -114,9 +118,15 @@ async fn ensure_one(
 }
 
 /// A container that ran here must be able to restart offline, when the registry is unreachable.
-fn effective_policy(workers: &PodWorkers, state: &PodState, name: &str, policy: PullPolicy) -> PullPolicy {
+fn effective_policy(
+    config: &Config,
+    node: &NodeState,
+    state: &PodState,
+    name: &str,
+    policy: PullPolicy,
+) -> PullPolicy {
     let is_restart = state.containers.iter().any(|known| known.name == name);
-    let may_be_offline = workers.config.settings.autonomous || workers.node.is_standalone();
+    let may_be_offline = config.settings.autonomous || node.is_standalone();
     match policy {
         PullPolicy::Always if is_restart && may_be_offline => PullPolicy::IfNotPresent,
         other => other,
@@ -138,10 +148,12 @@ async fn pull_with_events(
     };
     event(Type::Normal, "Pulling", format!("Pulling image \"{image}\""));
     let started_at = Instant::now();
-    let secrets = fetch_pull_secrets(workers, entry, state, name).await;
-    match pull(workers, entry, state, spec, requested, secrets.logins(image)).await {
+    let secrets = fetch_pull_secrets(&workers.objects, &workers.events, entry, state, name).await;
+    let logins = secrets.logins(image);
+    match pull(&workers.config, &workers.runtime, entry, state, spec, requested, logins).await {
         Ok((found, took)) => {
-            event(Type::Normal, "Pulled", pulled_message(workers, image, took, started_at.elapsed()).await);
+            let message = pulled_message(&workers.runtime, image, took, started_at.elapsed()).await;
+            event(Type::Normal, "Pulled", message);
             Ok(found)
         }
         Err(error) => {
@@ -164,7 +176,7 @@ async fn may_use(
     if pulls.may_use_cached(id, image, &[]) {
         return true;
     }
-    let secrets = fetch_pull_secrets(workers, entry, state, container).await;
+    let secrets = fetch_pull_secrets(&workers.objects, &workers.events, entry, state, container).await;
     let mut presented = secrets.unavailable.clone();
     presented.extend(secrets.logins(image).iter().map(|(login, secret)| HashedCredential::of(secret, login)));
     pulls.may_use_cached(id, image, &presented)
@@ -172,14 +184,15 @@ async fn may_use(
 
 /// Tries each login in turn, or pulls anonymously if there are none. Records which one succeeded.
 async fn pull(
-    workers: &PodWorkers,
+    config: &Config,
+    runtime: &Runtime,
     entry: &PodEntry,
     state: &PodState,
     spec: &PodSpec,
     image: &cri::ImageSpec,
     logins: Vec<(Login, &Secret)>,
 ) -> Result<(String, Duration), CallError> {
-    let (pulls, name) = (&workers.config.image_pulls, image.image.as_str());
+    let (pulls, name) = (&config.image_pulls, image.image.as_str());
     if !logins.is_empty() {
         pulls.update(|pulls| pulls.record_intent(name));
     }
@@ -188,8 +201,8 @@ async fn pull(
         let login = logins.next();
         let credential = login.as_ref().map(|(login, secret)| HashedCredential::of(secret, login));
         let presented = login.map(|(login, _)| auth(login));
-        let config = convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, 0);
-        match workers.runtime.pull_image(image.clone(), presented, config).await {
+        let sandbox = convert::sandbox_config(config, &entry.id, &state.pod, spec, 0);
+        match runtime.pull_image(image.clone(), presented, sandbox).await {
             Ok((id, took)) => {
                 pulls.update(|pulls| pulls.record_success(name, &id, credential));
                 return Ok((id, took));
@@ -223,7 +236,8 @@ impl PullSecrets {
 /// Fetches the pod's pull secrets, to which admission has added its ServiceAccount's. Missing ones are
 /// reported in an event and skipped.
 async fn fetch_pull_secrets(
-    workers: &PodWorkers,
+    objects: &ObjectFetcher,
+    events: &EventRecorder,
     entry: &PodEntry,
     state: &PodState,
     container: &str,
@@ -236,7 +250,7 @@ async fn fetch_pull_secrets(
     let names = references.map(|secret| secret.name.as_str()).filter(|name| !name.is_empty());
     for name in names.collect::<Vec<_>>() {
         let requested = BTreeSet::from([SourceRef::Secret(name.to_owned())]);
-        let found = match workers.objects.fetch(&entry.id, &requested, since).await {
+        let found = match objects.fetch(&entry.id, &requested, since).await {
             Ok(sources) => sources.secrets.get(name).cloned().flatten(),
             Err(error) => {
                 if error.is_outage() {
@@ -255,7 +269,7 @@ async fn fetch_pull_secrets(
             "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
             missing.join(", ")
         );
-        workers.events.pod_event(&entry.id, None, Type::Warning, "FailedToRetrieveImagePullSecret", &message);
+        events.pod_event(&entry.id, None, Type::Warning, "FailedToRetrieveImagePullSecret", &message);
     }
     secrets
 }
@@ -270,8 +284,8 @@ fn auth(login: Login) -> cri::AuthConfig {
     }
 }
 
-async fn pulled_message(workers: &PodWorkers, image: &str, took: Duration, waited: Duration) -> String {
-    let size = workers.runtime.image_status(image).await.ok().flatten().map_or(0, |image| image.size);
+async fn pulled_message(runtime: &Runtime, image: &str, took: Duration, waited: Duration) -> String {
+    let size = runtime.image_status(image).await.ok().flatten().map_or(0, |image| image.size);
     format!(
         "Successfully pulled image \"{image}\" in {} ({} including waiting). Image size: {size} bytes.",
         go_duration(took),

@@ -10,7 +10,8 @@ use tokio::task::JoinError;
 
 use super::PodWorkers;
 use super::worker::PodState;
-use crate::objects::FetchError;
+use crate::config::Config;
+use crate::objects::{FetchError, ObjectFetcher};
 use crate::pods::PodEntry;
 use crate::volumes::{self, MountError};
 
@@ -37,7 +38,7 @@ pub(super) async fn set_up(
     }
     let fetched = match workers.node.is_standalone() {
         true => Ok(None),
-        false => volume_sources(workers, entry, state, spec).await.map(Some),
+        false => volume_sources(&workers.config, &workers.objects, entry, state, spec).await.map(Some),
     };
     let sources = match fetched {
         Ok(sources) => sources,
@@ -56,26 +57,27 @@ pub(super) async fn set_up(
 
 /// Fetches the ConfigMaps, Secrets, tokens and PersistentVolumes that the pod's volumes need.
 async fn volume_sources(
-    workers: &PodWorkers,
+    config: &Config,
+    objects: &ObjectFetcher,
     entry: &PodEntry,
     state: &PodState,
     spec: &PodSpec,
 ) -> Result<Sources, FetchError> {
-    let (objects, tokens) = volume_references(spec);
+    let (references, tokens) = volume_references(spec);
     let bypass_cache = state.refresh_at.is_some() || matches!(state.memory.volumes, Volumes::Failed(_));
     let since = if bypass_cache { tokio::time::Instant::now() } else { state.since };
-    let mut sources = workers.objects.fetch(&entry.id, &objects, since).await?;
+    let mut sources = objects.fetch(&entry.id, &references, since).await?;
     let account = spec.service_account_name.as_deref().filter(|n| !n.is_empty());
     for token in tokens {
-        let text = workers.objects.token(&entry.id, account.unwrap_or("default"), &token).await?;
+        let text = objects.token(&entry.id, account.unwrap_or("default"), &token).await?;
         sources.tokens.insert(token, text);
     }
     for volume in spec.volumes.iter().flatten() {
         let Some(claim) = volume_claim_name(&state.pod, volume) else { continue };
-        if volumes::is_claim_set_up(&workers.config, &entry.id.uid, volume) {
+        if volumes::is_claim_set_up(config, &entry.id.uid, volume) {
             continue;
         }
-        let found = workers.objects.bound_volume(&entry.id, &claim).await?;
+        let found = objects.bound_volume(&entry.id, &claim).await?;
         sources.volumes.insert(volume.name.clone(), Arc::new(found));
     }
     Ok(sources)

@@ -2,31 +2,32 @@
 
 use coracle_plan::kubelet::{ContainerPhase, ContainerRecord};
 
-use super::PodWorkers;
 use super::worker::PodState;
+use crate::config::Config;
 use crate::convert;
-use crate::cri::CallError;
+use crate::cri::{CallError, Runtime};
 use crate::identity::PodId;
 use crate::pods::{PodEntry, RuntimePod};
 use crate::termination_message;
 
 /// Fetches the statuses that are known to be stale.
 pub(super) async fn refresh(
-    workers: &PodWorkers,
+    config: &Config,
+    runtime: &Runtime,
     entry: &PodEntry,
     state: &mut PodState,
 ) -> Result<(), CallError> {
     loop {
         if !state.complete {
-            state.relisted = Some(list(workers, &entry.id.uid).await?);
+            state.relisted = Some(list(runtime, &entry.id.uid).await?);
             state.complete = true;
         }
         if let Some(found) = state.relisted.clone() {
-            reconcile(workers, state, &found).await?;
+            reconcile(config, runtime, state, &found).await?;
             state.relisted = None;
         }
         while let Some(id) = state.stale_containers.first().cloned() {
-            refresh_container(workers, state, &id, None).await?;
+            refresh_container(config, runtime, state, &id, None).await?;
             state.stale_containers.remove(&id);
         }
         // A container whose sandbox is unknown requires another relist.
@@ -38,7 +39,8 @@ pub(super) async fn refresh(
 
 /// Refreshes one container's status from the runtime.
 pub(super) async fn refresh_container(
-    workers: &PodWorkers,
+    config: &Config,
+    runtime: &Runtime,
     state: &mut PodState,
     id: &str,
     sandbox: Option<&str>,
@@ -53,14 +55,14 @@ pub(super) async fn refresh_container(
             return Ok(());
         }
     };
-    let record = match workers.runtime.container_status(id).await {
+    let record = match runtime.container_status(id).await {
         Ok(status) => {
             let mut record = convert::container_record(&status, &sandbox, &state.clock);
             let before = at.map(|at| &state.containers[at]);
             match before.filter(|before| before.state == ContainerPhase::Exited) {
                 // Keep the earlier message: the files of a terminated pod may be gone.
                 Some(before) => record.message.clone_from(&before.message),
-                None => add_termination_message(workers, state, &mut record).await,
+                None => add_termination_message(config, state, &mut record).await,
             }
             Some(record)
         }
@@ -77,12 +79,12 @@ pub(super) async fn refresh_container(
 }
 
 /// Appends an exited container's termination message to its record.
-async fn add_termination_message(workers: &PodWorkers, state: &PodState, record: &mut ContainerRecord) {
-    if record.state != ContainerPhase::Exited || !workers.config.is_real_node() {
+async fn add_termination_message(config: &Config, state: &PodState, record: &mut ContainerRecord) {
+    if record.state != ContainerPhase::Exited || !config.is_real_node() {
         return;
     }
     let Some((id, container)) = PodId::of(&state.pod).zip(state.container(&record.name)) else { return };
-    let message = termination_message::read(&workers.config, &id, container, record).await;
+    let message = termination_message::read(config, &id, container, record).await;
     if !message.is_empty() && !record.message.is_empty() {
         record.message.push_str(": ");
     }
@@ -91,11 +93,11 @@ async fn add_termination_message(workers: &PodWorkers, state: &PodState, record:
 
 /// Refreshes one sandbox's status from the runtime.
 pub(super) async fn refresh_sandbox(
-    workers: &PodWorkers,
+    runtime: &Runtime,
     state: &mut PodState,
     id: &str,
 ) -> Result<(), CallError> {
-    let mut sandbox = match workers.runtime.sandbox_status(id).await {
+    let mut sandbox = match runtime.sandbox_status(id).await {
         Ok(status) => Some(convert::sandbox(&status, &state.clock)),
         Err(error) if error.is_not_found() => None,
         Err(error) => return Err(error),
@@ -114,7 +116,12 @@ pub(super) async fn refresh_sandbox(
 
 /// Refreshes everything whose listed state differs from the cached one. Anything missing from the list is
 /// queried by ID, as it may be newer than the list.
-async fn reconcile(workers: &PodWorkers, state: &mut PodState, found: &RuntimePod) -> Result<(), CallError> {
+async fn reconcile(
+    config: &Config,
+    runtime: &Runtime,
+    state: &mut PodState,
+    found: &RuntimePod,
+) -> Result<(), CallError> {
     let mut sandboxes: Vec<String> = state
         .sandboxes
         .iter()
@@ -124,7 +131,7 @@ async fn reconcile(workers: &PodWorkers, state: &mut PodState, found: &RuntimePo
     let fresh = found.sandboxes.iter().filter(|(id, _)| state.sandboxes.iter().all(|s| s.id != *id));
     sandboxes.extend(fresh.map(|(id, _)| id.clone()));
     for id in sandboxes {
-        refresh_sandbox(workers, state, &id).await?;
+        refresh_sandbox(runtime, state, &id).await?;
     }
     let listed = |id: &str, state: ContainerPhase| {
         found.containers.iter().any(|(found_id, _, found)| found_id == id && *found == state)
@@ -132,19 +139,19 @@ async fn reconcile(workers: &PodWorkers, state: &mut PodState, found: &RuntimePo
     let outdated: Vec<String> =
         state.containers.iter().filter(|c| !listed(&c.id, c.state)).map(|c| c.id.clone()).collect();
     for id in outdated {
-        refresh_container(workers, state, &id, None).await?;
+        refresh_container(config, runtime, state, &id, None).await?;
     }
     for (id, sandbox, _) in &found.containers {
         if state.containers.iter().all(|c| c.id != *id) {
-            refresh_container(workers, state, id, Some(sandbox)).await?;
+            refresh_container(config, runtime, state, id, Some(sandbox)).await?;
         }
     }
     Ok(())
 }
 
-async fn list(workers: &PodWorkers, uid: &str) -> Result<RuntimePod, CallError> {
-    let sandboxes = workers.runtime.sandboxes(Some(uid)).await?;
-    let containers = workers.runtime.containers(Some(uid)).await?;
+async fn list(runtime: &Runtime, uid: &str) -> Result<RuntimePod, CallError> {
+    let sandboxes = runtime.sandboxes(Some(uid)).await?;
+    let containers = runtime.containers(Some(uid)).await?;
     let mut found = RuntimePod::default();
     for sandbox in &sandboxes {
         found.add_sandbox(sandbox);

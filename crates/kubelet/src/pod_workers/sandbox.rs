@@ -4,7 +4,7 @@ use coracle_client::api_message;
 use coracle_client::events::Type;
 use coracle_plan::kubelet::{Sandbox, reason, unsupported};
 use k8s_openapi::api::node::v1::RuntimeClass;
-use kube::Api;
+use kube::{Api, Client};
 
 use super::PodWorkers;
 use super::worker::PodState;
@@ -62,7 +62,7 @@ pub(super) async fn create(
             );
         }
     }
-    let handler = runtime_handler(workers, spec.runtime_class_name.as_deref()).await?;
+    let handler = runtime_handler(&workers.client, spec.runtime_class_name.as_deref()).await?;
     let config = convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, attempt);
     if config.hostname.len() > FQDN_BYTES_MAX {
         return Err(SandboxError::HostnameTooLong { name: config.hostname });
@@ -73,9 +73,9 @@ pub(super) async fn create(
 }
 
 /// The handler of a RuntimeClass; empty for the default.
-async fn runtime_handler(workers: &PodWorkers, class: Option<&str>) -> Result<String, SandboxError> {
+async fn runtime_handler(client: &Client, class: Option<&str>) -> Result<String, SandboxError> {
     let Some(class) = class.filter(|name| !name.is_empty()) else { return Ok(String::new()) };
-    let api: Api<RuntimeClass> = Api::all(workers.client.clone());
+    let api: Api<RuntimeClass> = Api::all(client.clone());
     match api.get(class).await {
         Ok(found) => Ok(found.handler),
         Err(source) => Err(SandboxError::RuntimeClass { name: class.to_owned(), source }),

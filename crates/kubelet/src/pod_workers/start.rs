@@ -18,6 +18,7 @@ use super::stop::stop_containers;
 use super::worker::PodState;
 use crate::checkpoint;
 use crate::convert::{self, ContainerInput};
+use crate::cri::Runtime;
 use crate::hooks;
 use crate::hosts_file;
 use crate::identity;
@@ -90,7 +91,7 @@ pub(super) async fn create(
     };
     let mut config = convert::container_config(&entry.id, spec, container, input);
     config.devices = crate::devices::for_container(&workers.config.settings.devices, container);
-    default_user(workers, &mut config).await?;
+    default_user(&workers.runtime, &mut config).await?;
     let sandbox_config =
         convert::sandbox_config(&workers.config, &entry.id, &state.pod, spec, sandbox.attempt);
     let sandbox_id = sandbox.id.clone();
@@ -105,14 +106,14 @@ pub(super) async fn create(
 }
 
 /// Defaults the user to the image's if the container sets only a group.
-async fn default_user(workers: &PodWorkers, config: &mut ContainerConfig) -> Result<(), StartError> {
+async fn default_user(runtime: &Runtime, config: &mut ContainerConfig) -> Result<(), StartError> {
     let context = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut());
     let (Some(context), Some(image)) =
         (context.filter(|context| security::lacks_user(context)), &config.image)
     else {
         return Ok(());
     };
-    let found = workers.runtime.image_status(&image.image).await.map_err(config_error)?;
+    let found = runtime.image_status(&image.image).await.map_err(config_error)?;
     let found = found.ok_or_else(|| config_error(format!("image {} is gone", image.image)))?;
     security::set_image_user(context, found);
     Ok(())
@@ -137,7 +138,7 @@ pub(super) async fn start(
     };
     let started = workers.runtime.start_container(&id).await;
     // The container exists whether or not it started.
-    let refreshed = refresh_container(workers, state, &id, Some(&sandbox_id)).await;
+    let refreshed = refresh_container(&workers.config, &workers.runtime, state, &id, Some(&sandbox_id)).await;
     started.map_err(|e| run_error(&e))?;
     refreshed.map_err(|e| run_error(&e))?;
     workers.events.pod_event(&entry.id, state.field_path(name), Type::Normal, "Started", "Container started");

@@ -10,9 +10,9 @@ use coracle_plan::kubelet::static_pod::is_static;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::Resource as _;
 use kube::api::{Patch, PatchParams};
 use kube::core::Request;
+use kube::{Client, Resource as _};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 
@@ -106,7 +106,7 @@ impl ReportedStatus {
             return Ok(());
         };
         let _permit = workers.status_writes.0.acquire().await;
-        let response = send_patch(workers, &entry.id, patch);
+        let response = send_patch(&workers.client, &entry.id, patch);
         let error = match with_timeout(WRITE_TIMEOUT, response).await {
             Ok((stored, json)) => {
                 let should_checkpoint = workers.config.is_real_node()
@@ -163,14 +163,14 @@ impl ReportedStatus {
 
 /// Patches a pod's status. Returns the stored pod's metadata and its full JSON.
 async fn send_patch(
-    workers: &PodWorkers,
+    client: &Client,
     id: &PodId,
     patch: StatusPatch,
 ) -> Result<(StoredMeta, String), kube::Error> {
     let pods = Request::new(Pod::url_path(&(), Some(&id.namespace)));
     let patch = Patch::Strategic(patch);
     let request = pods.patch_subresource("status", &id.name, &PatchParams::default(), &patch);
-    let json = workers.client.request_text(request.map_err(kube::Error::BuildRequest)?).await?;
+    let json = client.request_text(request.map_err(kube::Error::BuildRequest)?).await?;
     let stored = StoredMeta::parse(&json).map_err(kube::Error::SerdeError)?;
     Ok((stored, json))
 }

@@ -11,7 +11,8 @@ use tokio_util::sync::CancellationToken;
 use super::PodWorkers;
 use super::refresh::refresh_container;
 use super::worker::PodState;
-use crate::cri::CallError;
+use crate::cri::{CallError, Runtime};
+use crate::events::EventRecorder;
 use crate::hooks;
 use crate::pods::PodEntry;
 
@@ -38,7 +39,7 @@ pub(super) async fn stop_containers(
     let results = join_all(stops.iter().zip(fresh).map(async |(stop, fresh)| {
         let started_at = Instant::now();
         if fresh {
-            run_pre_stop(workers, entry, view, stop).await;
+            run_pre_stop(&workers.runtime, &workers.events, entry, view, stop).await;
         }
         let others = stop.after.iter().filter_map(|id| ended.get(id.as_str()));
         let predecessors = join_all(others.map(CancellationToken::cancelled));
@@ -53,7 +54,7 @@ pub(super) async fn stop_containers(
     }))
     .await;
     for stop in stops {
-        refresh_container(workers, state, &stop.id, None).await?;
+        refresh_container(&workers.config, &workers.runtime, state, &stop.id, None).await?;
     }
     match results.into_iter().find_map(Result::err) {
         Some(error) => Err(error),
@@ -72,17 +73,22 @@ fn grace_left_s(grace_s: i64, started_at: Instant) -> i64 {
 }
 
 /// Runs the container's `preStop` hook, if it has one and there is time for it.
-async fn run_pre_stop(workers: &PodWorkers, entry: &PodEntry, state: &PodState, stop: &Stop) {
+async fn run_pre_stop(
+    runtime: &Runtime,
+    events: &EventRecorder,
+    entry: &PodEntry,
+    state: &PodState,
+    stop: &Stop,
+) {
     let container = state.container(&stop.container);
     let hook = container.and_then(|c| Some((c, c.lifecycle.as_ref()?.pre_stop.as_ref()?)));
     let Some((container, hook)) = hook.filter(|_| stop.grace_s > 0) else { return };
     let ip = state.ip_of(&stop.id);
-    if let Err(why) =
-        hooks::run(&workers.runtime, &stop.id, container, ip.as_deref(), hook, grace(stop.grace_s)).await
+    if let Err(why) = hooks::run(runtime, &stop.id, container, ip.as_deref(), hook, grace(stop.grace_s)).await
     {
         // As with `postStart`, the hook's output stays out of the event.
         tracing::warn!(pod = %entry.id.name, container = %stop.container, %why, "a preStop hook failed");
         let path = state.field_path(&stop.container);
-        workers.events.pod_event(&entry.id, path, Type::Warning, "FailedPreStopHook", "PreStopHook failed");
+        events.pod_event(&entry.id, path, Type::Warning, "FailedPreStopHook", "PreStopHook failed");
     }
 }

@@ -22,9 +22,12 @@ use tokio::time::Instant;
 
 use super::status::ReportedStatus;
 use super::{PodWorkers, execute, refresh};
+use crate::config::Config;
+use crate::events::EventRecorder;
 use crate::logs::files;
-use crate::pods::{ObservedPod, PodEntry, PodUpdate, RuntimePod};
-use crate::probes::ProbeKey;
+use crate::node_state::NodeState;
+use crate::pods::{ObservedPod, PodEntry, PodManager, PodUpdate, RuntimePod};
+use crate::probes::{ProbeKey, Prober};
 
 /// Maximum consecutive plans in one sync: more than any pod needs, and few enough that a plan that never
 /// converges cannot spin.
@@ -106,7 +109,7 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
         publish(&entry, &worker.state);
         let until = match result {
             SyncResult::Finished => {
-                remove_logs(&workers, &entry).await;
+                remove_logs(&workers.config, &entry).await;
                 if is_static(&worker.state.pod) {
                     workers.mirrors.remove(&worker.state.pod).await;
                 }
@@ -115,17 +118,17 @@ pub(super) async fn run(workers: Arc<PodWorkers>, entry: Arc<PodEntry>) {
             }
             SyncResult::Idle(until) => until,
         };
-        schedule_probes(&workers, &entry, &worker.state);
+        schedule_probes(&workers.prober, &entry, &worker.state);
         workers.pods.wake_after(&entry.id.uid, until.map(|at| workers.config.clock.until(at)));
     }
 }
 
 /// Removes the logs of a deleted pod.
-async fn remove_logs(workers: &PodWorkers, entry: &PodEntry) {
-    if !workers.config.is_real_node() {
+async fn remove_logs(config: &Config, entry: &PodEntry) {
+    if !config.is_real_node() {
         return;
     }
-    let dir = entry.id.log_dir(&workers.config.log_dir);
+    let dir = entry.id.log_dir(&config.log_dir);
     let task = coracle_task::spawn_blocking(move || files::remove_pod(&dir));
     if let Ok(Err(error)) = task.await {
         tracing::warn!(pod = %entry.id.name, %error, "logs stay until the next start");
@@ -135,13 +138,13 @@ async fn remove_logs(workers: &PodWorkers, entry: &PodEntry) {
 async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> SyncResult {
     let Worker { state, written } = worker;
     for _ in 0..ROUNDS_MAX {
-        if let Err(error) = refresh::refresh(workers, entry, state).await {
+        if let Err(error) = refresh::refresh(&workers.config, &workers.runtime, entry, state).await {
             tracing::debug!(pod = %entry.id.name, %error, "the runtime cannot be asked");
             return SyncResult::Idle(Some(add_seconds(state.clock.now(), RETRY_DELAY_S)));
         }
         state.init_probes();
-        let next = next_plan(workers, state, written);
-        record_events(workers, entry, state, &next);
+        let next = next_plan(&workers.node, &workers.pods, state, written);
+        record_events(&workers.events, entry, state, &next);
         publish(entry, state);
         if next.finished {
             return SyncResult::Finished;
@@ -160,7 +163,7 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
     SyncResult::Idle(Some(add_seconds(state.clock.now(), RETRY_DELAY_S)))
 }
 
-fn next_plan(workers: &PodWorkers, state: &mut PodState, written: &ReportedStatus) -> Plan {
+fn next_plan(node: &NodeState, pods: &PodManager, state: &mut PodState, written: &ReportedStatus) -> Plan {
     let now = state.clock.now();
     let due = state.refresh_at.is_some_and(|at| at <= now);
     if due && !state.is_terminating() && state.memory.volumes == Volumes::Mounted {
@@ -169,7 +172,7 @@ fn next_plan(workers: &PodWorkers, state: &mut PodState, written: &ReportedStatu
     if let Some(spec) = &state.pod.spec {
         state.memory.observe_restart_all(spec, &state.containers, now);
     }
-    let (facts, nothing) = (workers.node.facts(), Resources::default());
+    let (facts, nothing) = (node.facts(), Resources::default());
     let status: Cow<'_, _> = written.newest(&state.pod);
     let view = PodView {
         pod: &state.pod,
@@ -184,7 +187,7 @@ fn next_plan(workers: &PodWorkers, state: &mut PodState, written: &ReportedStatu
         now,
     };
     let uid = state.pod.metadata.uid.as_deref().unwrap_or_default();
-    let others = resize::is_requested(&view).then(|| workers.pods.requests_of_others(uid));
+    let others = resize::is_requested(&view).then(|| pods.requests_of_others(uid));
     let mut next = plan(&PodView { others: others.as_ref().unwrap_or(&nothing), ..view });
     let mounted = state.memory.volumes == Volumes::Mounted && !state.is_terminating();
     let refresh = state.refresh_at.filter(|_| mounted);
@@ -263,11 +266,11 @@ async fn report_status(
     SyncResult::Idle(until)
 }
 
-fn record_events(workers: &PodWorkers, entry: &PodEntry, state: &mut PodState, next: &Plan) {
+fn record_events(events: &EventRecorder, entry: &PodEntry, state: &mut PodState, next: &Plan) {
     for event in &next.events {
         let path = state.field_path(&event.container);
         let kind = if event.is_warning { Type::Warning } else { Type::Normal };
-        workers.events.pod_event(&entry.id, path, kind, event.reason, &event.message);
+        events.pod_event(&entry.id, path, kind, event.reason, &event.message);
         state.memory.announced.insert(event.container.clone(), event.until);
     }
 }
@@ -287,7 +290,7 @@ fn publish(entry: &PodEntry, state: &PodState) {
 }
 
 /// Ensures that every active probe has its next run scheduled.
-fn schedule_probes(workers: &PodWorkers, entry: &PodEntry, state: &PodState) {
+fn schedule_probes(prober: &Prober, entry: &PodEntry, state: &PodState) {
     for record in state.containers.iter().filter(|c| c.state == ContainerPhase::Running) {
         let Some(probes) = state.memory.probes.get(&record.id) else { continue };
         let Some(container) = state.container(&record.name) else { continue };
@@ -295,7 +298,7 @@ fn schedule_probes(workers: &PodWorkers, entry: &PodEntry, state: &PodState) {
             let Some(probe) = kind.of(container) else { continue };
             let first = Timing::of(probe).next_run(record.started_at.unwrap_or(record.created_at), None);
             let key = ProbeKey { uid: entry.id.uid.clone(), container_id: record.id.clone(), kind };
-            workers.prober.ensure_scheduled(key, state.clock.until(first));
+            prober.ensure_scheduled(key, state.clock.until(first));
         }
     }
 }
