@@ -7,8 +7,8 @@
 
 use crate::registry::kind_settings::{DefaultObject, GarbageCollection, KindSettings, ResetPhase, kind};
 use crate::registry::{
-    addresses, binding, components, csr, custom, jobs, namespaces, pods, priority_classes, quotas,
-    resource_slices, secrets, services,
+    binding, components, csr, custom, jobs, namespaces, pods, priority_classes, quotas, resource_slices,
+    secrets, services,
 };
 
 const ADMISSION: &str = "admissionregistration.k8s.io";
@@ -64,7 +64,7 @@ pub(super) static KINDS: &[KindSettings] = &[
     kind("coordination.k8s.io", "leases").created_on_update().updated_conditionally().seldom_rewritten(),
     kind("discovery.k8s.io", "endpointslices").preserving(KUBERNETES_SERVICE),
     kind("networking.k8s.io", "ingressclasses").read_by_admission(),
-    kind("networking.k8s.io", "ipaddresses").with(&addresses::IpAddressStrategy),
+    kind("networking.k8s.io", "ipaddresses").with(&services::IpAddressStrategy),
     kind("node.k8s.io", "runtimeclasses").updated_conditionally().read_by_admission(),
     kind("policy", "poddisruptionbudgets").updated_conditionally(),
     kind(RBAC, "clusterrolebindings").created_on_update(),

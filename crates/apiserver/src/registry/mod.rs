@@ -5,7 +5,6 @@
 //! only writer below `/coracle/registry/` in the store. It is independent of HTTP: it takes a [`Call`] and
 //! returns a [`Reply`] or a `Status`. The caller must have authenticated and authorised the call.
 
-mod addresses;
 mod allocate;
 mod apply;
 mod binding;

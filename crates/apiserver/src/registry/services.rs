@@ -23,10 +23,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::registry::allocate::Bitmap;
 use crate::registry::strategy::{Reservation, Strategy};
-use crate::registry::{Registry, StartError, addresses};
+use crate::registry::{Registry, StartError};
 use crate::storage::{Codec as _, StorageError, Transaction};
 
+mod addresses;
 mod reserve;
+
+pub(super) use addresses::IpAddressStrategy;
 
 /// The prefix of claim keys, followed by `address/<ip>` or `port/<port>`. The value is the owner's key.
 const CLAIMS: &str = "/coracle/claims/";

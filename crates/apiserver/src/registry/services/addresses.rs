@@ -43,7 +43,7 @@ fn has_parent(object: &Value, service: &Value) -> bool {
         && parent("name") == Some(meta::name(service))
 }
 
-pub(super) struct IpAddressStrategy;
+pub(crate) struct IpAddressStrategy;
 
 #[async_trait]
 impl Strategy for IpAddressStrategy {
