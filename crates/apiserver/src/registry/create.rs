@@ -69,7 +69,7 @@ impl Registry {
         let prefix = meta::generate_name(&object).to_owned();
         let generated = meta::name(&object).is_empty() && !prefix.is_empty();
         let mut attempts = if generated { NAME_ATTEMPTS_MAX } else { 1 };
-        let strategy = self.settings(row).strategy;
+        let strategy = self.strategy(row);
         let may_conflict = strategy.may_conflict() || quotas::has_quotas(self, namespace).await?;
         let mut retries = if may_conflict { CONFLICT_RETRIES_MAX } else { 0 };
         loop {
@@ -133,7 +133,7 @@ impl Registry {
             attributes.name = &name;
         }
         init_server_fields(row, schema, namespace, &mut object);
-        let strategy = self.settings(row).strategy;
+        let strategy = self.strategy(row);
         strategy.prepare_for_create(&mut object, &call.user);
         let mut warnings = dedup_owner_references(&mut object);
         let reservation = strategy.reserve(self, None, Some(&mut object.0), call.dry_run).await?;
@@ -178,7 +178,7 @@ impl Registry {
     ) -> Result<CreateOutcome, Status> {
         let key = row.key(namespace, meta::name(&object))?;
         let stored = row.encode(&object)?;
-        let strategy = self.settings(row).strategy;
+        let strategy = self.strategy(row);
         let mut transaction = Transaction::default();
         if let Some(reservation) = &reservation {
             reservation.add_to(&mut transaction, &key.bytes());

@@ -4,7 +4,7 @@
 //! responding, so a new CRD is usable at once. Deleting a CRD first deletes its objects, then removes its
 //! finalizer.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,7 +44,19 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum attempts of a CRD status update under conflicts.
 const STATUS_ATTEMPTS_MAX: usize = 10;
 
-pub(super) struct DefinitionStrategy;
+#[derive(Default)]
+pub(super) struct DefinitionStrategy {
+    /// Serialises syncs, each of which reads the resource index and replaces it.
+    sync_lock: tokio::sync::Mutex<()>,
+    /// The last synced revision of each CRD.
+    revisions: parking_lot::Mutex<HashMap<String, i64>>,
+}
+
+impl DefinitionStrategy {
+    fn of(registry: &Registry) -> &Self {
+        registry.0.kinds.strategy_of_type()
+    }
+}
 
 #[async_trait]
 impl Strategy for DefinitionStrategy {
@@ -149,12 +161,13 @@ async fn load_custom_resources(registry: &Registry, shutdown: CancellationToken)
     let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(()) };
     let cache = registry.0.storage.caches.get_or_load(&row.stored).await;
     let cache = cache.map_err(|source| StartError::Store { what: "CustomResourceDefinitions", source })?;
+    let revisions = &DefinitionStrategy::of(registry).revisions;
     let (mut rows, mut pending) = (Vec::new(), Vec::new());
     for object in cache.snapshot(&KeyScope::All, None).objects {
         match object.value().filter(|definition| is_synced(definition, &index)) {
             Some(definition) => {
                 rows.extend(rows_of(&definition, false, &registry.0.encryption, &registry.0.outbound));
-                registry.0.synced_crds.lock().insert(object.name().to_owned(), object.revision);
+                revisions.lock().insert(object.name().to_owned(), object.revision);
             }
             None => pending.push(object),
         }
@@ -216,7 +229,8 @@ pub(crate) async fn catch_up_definitions(registry: &Registry) {
 async fn sync_all_crds(registry: &Registry, prefix: &str) {
     let request = RangeRequest { keys_only: true, ..RangeRequest::new(KeyRange::prefix(prefix.to_owned())) };
     let Ok(stored) = registry.0.storage.kv.range(request).await else { return };
-    let mut gone: BTreeSet<String> = registry.0.synced_crds.lock().keys().cloned().collect();
+    let mut gone: BTreeSet<String> =
+        DefinitionStrategy::of(registry).revisions.lock().keys().cloned().collect();
     for kv in stored.kvs {
         let name = std::str::from_utf8(&kv.key).ok().and_then(|key| key.strip_prefix(prefix));
         let Some(name) = name else { continue };
@@ -230,8 +244,8 @@ async fn sync_all_crds(registry: &Registry, prefix: &str) {
 
 /// Syncs a CRD unless it has already been synced at `revision` or later.
 async fn sync_crd_if_stale(registry: &Registry, name: &str, revision: i64) {
-    let _guard = registry.0.crd_writes.lock().await;
-    let synced = registry.0.synced_crds.lock().get(name).copied();
+    let _guard = DefinitionStrategy::of(registry).sync_lock.lock().await;
+    let synced = DefinitionStrategy::of(registry).revisions.lock().get(name).copied();
     if synced.is_none_or(|synced| synced < revision) {
         sync_crd_group(registry, name).await;
     }
@@ -240,7 +254,7 @@ async fn sync_crd_if_stale(registry: &Registry, name: &str, revision: i64) {
 /// Syncs the index, conditions and clean-up after a CRD was written or deleted. Failures are logged, and
 /// retried on the next write or restart.
 async fn definition_changed(registry: &Registry, name: &str) {
-    let _guard = registry.0.crd_writes.lock().await;
+    let _guard = DefinitionStrategy::of(registry).sync_lock.lock().await;
     // Boxed, or it would enlarge the future of every write.
     Box::pin(sync_crd_group(registry, name)).await;
 }
@@ -257,7 +271,7 @@ async fn sync_crd_group(registry: &Registry, name: &str) {
 fn unserved_siblings(registry: &Registry, name: &str) -> BTreeSet<String> {
     let group = |name: &str| name.split_once('.').map(|(_, group)| group.to_owned());
     let (index, own) = (registry.resources(), group(name));
-    let definitions = registry.0.synced_crds.lock();
+    let definitions = DefinitionStrategy::of(registry).revisions.lock();
     let others = definitions.keys().filter(|other| *other != name && group(other) == own);
     others.filter(|other| index.crd_rows(other).next().is_none()).cloned().collect()
 }
@@ -284,9 +298,10 @@ async fn try_sync_crd(registry: &Registry, name: &str) -> Result<bool, StorageEr
     let Some(row) = index.find(GROUP, "v1", PLURAL) else { return Ok(true) };
     let Ok(key) = row.key("", name) else { return Ok(true) };
     let stored = storage::get(&*registry.0.storage.kv, key.bytes()).await?;
+    let revisions = &DefinitionStrategy::of(registry).revisions;
     match &stored {
-        Some(kv) => drop(registry.0.synced_crds.lock().insert(name.to_owned(), kv.mod_revision)),
-        None => drop(registry.0.synced_crds.lock().remove(name)),
+        Some(kv) => drop(revisions.lock().insert(name.to_owned(), kv.mod_revision)),
+        None => drop(revisions.lock().remove(name)),
     }
     let Some((kv, mut definition)) =
         stored.and_then(|kv| Some((kv.mod_revision, row.stored.decode(&kv).ok()?.0.value().ok()?)))
@@ -318,7 +333,7 @@ async fn try_sync_crd(registry: &Registry, name: &str) -> Result<bool, StorageEr
         let value = value.map_err(|_| StorageError::Store(coracle_store::Error::RequestTooLarge))?;
         match storage::put(&*registry.0.storage.kv, key.bytes(), kv, value).await? {
             TxnOutcome::Committed(revision) => {
-                registry.0.synced_crds.lock().insert(name.to_owned(), revision);
+                revisions.lock().insert(name.to_owned(), revision);
             }
             TxnOutcome::Conflict(_) => return Ok(false),
         }
@@ -419,7 +434,7 @@ async fn finalize_crd(registry: &Registry, name: &str) -> Result<bool, Status> {
     };
     let done = matches!(outcome?, TxnOutcome::Committed(_));
     if done {
-        let _guard = registry.0.crd_writes.lock().await;
+        let _guard = DefinitionStrategy::of(registry).sync_lock.lock().await;
         replace_rows(registry, name, Vec::new());
     }
     Ok(done)

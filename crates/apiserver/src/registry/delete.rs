@@ -38,10 +38,10 @@ impl Registry {
     pub(super) async fn delete(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
         let key = object_key(row, call)?;
         let options = DeleteOptions::from_call(call)?;
-        let settings = self.settings(row);
-        settings.strategy.check_delete(key.name())?;
+        let (settings, strategy) = (self.settings(row), self.strategy(row));
+        strategy.check_delete(key.name())?;
         let deleted = self.delete_object(row, &key, &call.user, &options).await?;
-        let mut warnings = settings.strategy.warnings_on_delete(&options);
+        let mut warnings = strategy.warnings_on_delete(&options);
         warnings.extend(deleted.warnings);
         if deleted.is_removed && !settings.return_deleted_object {
             let details = Details {
@@ -75,7 +75,13 @@ impl Registry {
             let (stored, _) = row.stored.decode(&current)?;
             let mut before = stored.value()?;
             check_preconditions(row, key.name(), &before, current.mod_revision, options)?;
-            let next = plan_delete(self.settings(row), before.clone(), options, crate::clock::now());
+            let next = plan_delete(
+                self.settings(row),
+                self.strategy(row),
+                before.clone(),
+                options,
+                crate::clock::now(),
+            );
             // Skip admission if the object is already terminating and nothing changes.
             let warnings = if options.is_admitted || matches!(next, DeleteAction::Unchanged) {
                 Vec::new()
@@ -120,7 +126,7 @@ impl Registry {
             match outcome {
                 Ok(deleted) => {
                     if !deleted.is_removed {
-                        self.settings(row).strategy.after_write(self, key, None).await;
+                        self.strategy(row).after_write(self, key, None).await;
                     }
                     return Ok(Deleted { warnings, ..deleted });
                 }
@@ -142,7 +148,7 @@ impl Registry {
     ) -> Result<Result<Deleted, Option<coracle_store::KeyValue>>, Status> {
         let encoded = row.stored.encode(last);
         // Watchers must see the grace period drop to zero before the object is deleted.
-        let strategy = self.settings(row).strategy;
+        let strategy = self.strategy(row);
         let is_graceful = strategy.grace_period_s(before, &DeleteOptions::default()).is_some();
         let writes_last_state = is_graceful && last != before;
         if writes_last_state {
@@ -170,7 +176,7 @@ impl Registry {
         options: &DeleteOptions,
     ) -> Result<Vec<String>, Status> {
         let mut options_value = options.to_value();
-        if let Some(seconds) = self.settings(row).strategy.grace_period_s(stored, options) {
+        if let Some(seconds) = self.strategy(row).grace_period_s(stored, options) {
             options_value["gracePeriodSeconds"] = seconds.into();
         }
         meta::set(stored, "resourceVersion", revision.to_string());

@@ -183,7 +183,7 @@ impl Registry {
             UpdateAction::Unchanged => Ok(Ok(current.body.clone())),
             UpdateAction::Write(value, reservation) => {
                 let stored = row.encode(&value)?;
-                let strategy = self.settings(row).strategy;
+                let strategy = self.strategy(row);
                 let (old, key) = (&current.value.0, target.key.bytes());
                 let mut transaction = Transaction::default();
                 if let Some(reservation) = &reservation {
@@ -248,7 +248,7 @@ impl Registry {
         expected: i64,
         last: &Value,
     ) -> Result<TxnOutcome, Status> {
-        let strategy = self.settings(row).strategy;
+        let strategy = self.strategy(row);
         let mut transaction = Transaction::default();
         let reservation = strategy.reserve(self, Some(last), None, false).await?;
         if let Some(reservation) = &reservation {

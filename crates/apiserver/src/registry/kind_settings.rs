@@ -1,5 +1,8 @@
 //! How a kind configures the generic registry. The registry is given the table, which is in `kinds.rs`.
 
+use std::any::Any;
+
+use crate::registry::Config;
 use crate::registry::strategy::Strategy;
 use crate::resources::StoredKind;
 
@@ -54,8 +57,11 @@ pub(crate) struct KindSettings {
     pub(crate) is_read_by_admission: bool,
     pub(crate) reset_phase: ResetPhase,
     pub(crate) default_object: Option<DefaultObject>,
-    pub(crate) strategy: &'static dyn Strategy,
+    pub(crate) new_strategy: StrategyConstructor,
 }
+
+/// Creates a kind's strategy, once per registry.
+pub(crate) type StrategyConstructor = fn(&Config) -> Box<dyn Strategy>;
 
 /// The strategy of ordinary kinds.
 struct DefaultStrategy;
@@ -77,7 +83,7 @@ pub(super) const fn kind(group: &'static str, plural: &'static str) -> KindSetti
         is_read_by_admission: false,
         reset_phase: ResetPhase::Bulk,
         default_object: None,
-        strategy: &DefaultStrategy,
+        new_strategy: |_| Box::new(DefaultStrategy),
     }
 }
 
@@ -127,37 +133,69 @@ impl KindSettings {
         self
     }
 
-    pub(super) const fn with(mut self, strategy: &'static dyn Strategy) -> Self {
-        self.strategy = strategy;
+    pub(super) const fn with(mut self, new_strategy: StrategyConstructor) -> Self {
+        self.new_strategy = new_strategy;
         self
     }
 }
 
-/// Looks up settings. A kind that is not listed has the defaults.
-#[derive(Clone, Copy)]
-pub(super) struct KindTable(pub(super) &'static [KindSettings]);
+/// The settings and strategies of one registry. A kind that is not listed has the defaults.
+pub(super) struct KindTable {
+    settings: &'static [KindSettings],
+    /// One for each of `settings`, in the same order.
+    strategies: Vec<Box<dyn Strategy>>,
+}
 
 impl KindTable {
-    /// A kind's settings. Its position is cached, since each write looks it up several times.
-    pub(super) fn get(self, kind: &StoredKind) -> &'static KindSettings {
-        self.at(*kind.settings_index.get_or_init(|| self.position(&kind.group, &kind.plural)))
+    /// Constructs the strategy of each listed kind.
+    pub(super) fn new(settings: &'static [KindSettings], config: &Config) -> Self {
+        Self { settings, strategies: settings.iter().map(|kind| (kind.new_strategy)(config)).collect() }
     }
 
-    /// The settings of the kind with this resource.
-    pub(super) fn find(self, group: &str, plural: &str) -> &'static KindSettings {
-        self.at(self.position(group, plural))
+    /// A kind's settings.
+    pub(super) fn settings(&self, kind: &StoredKind) -> &'static KindSettings {
+        self.cached_position(kind).and_then(|at| self.settings.get(at)).unwrap_or(&DEFAULT_SETTINGS)
     }
 
-    /// The listed kinds, in order.
-    pub(super) fn all(self) -> &'static [KindSettings] {
-        self.0
+    /// A kind's strategy.
+    pub(super) fn strategy(&self, kind: &StoredKind) -> &dyn Strategy {
+        match self.cached_position(kind).and_then(|at| self.strategies.get(at)) {
+            Some(strategy) => &**strategy,
+            None => &DefaultStrategy,
+        }
     }
 
-    fn position(self, group: &str, plural: &str) -> Option<usize> {
-        self.0.iter().position(|one| one.plural == plural && one.group == group)
+    /// The strategy of type `S`, for a kind's code that runs outside its hooks, such as a background task.
+    /// Scans the table; hooks should use `self`.
+    ///
+    /// # Panics
+    /// If no listed kind has this strategy.
+    pub(super) fn strategy_of_type<S: Strategy>(&self) -> &S {
+        let found = self.strategies.iter().find_map(|strategy| (&**strategy as &dyn Any).downcast_ref::<S>());
+        found.expect("every strategy is listed in KINDS")
     }
 
-    fn at(self, position: Option<usize>) -> &'static KindSettings {
-        position.and_then(|at| self.0.get(at)).unwrap_or(&DEFAULT_SETTINGS)
+    /// The settings of the listed kinds, in order.
+    pub(super) fn all_settings(&self) -> &'static [KindSettings] {
+        self.settings
     }
+
+    /// The strategies of the listed kinds, in order.
+    pub(super) fn all_strategies(&self) -> &[Box<dyn Strategy>] {
+        &self.strategies
+    }
+
+    /// Cached, since each write looks its kind up several times.
+    fn cached_position(&self, kind: &StoredKind) -> Option<usize> {
+        *kind.settings_index.get_or_init(|| position(self.settings, &kind.group, &kind.plural))
+    }
+}
+
+/// The settings of the kind with this resource, for callers without a registry.
+pub(super) fn find(kinds: &'static [KindSettings], group: &str, plural: &str) -> &'static KindSettings {
+    position(kinds, group, plural).and_then(|at| kinds.get(at)).unwrap_or(&DEFAULT_SETTINGS)
+}
+
+fn position(kinds: &[KindSettings], group: &str, plural: &str) -> Option<usize> {
+    kinds.iter().position(|kind| kind.plural == plural && kind.group == group)
 }

@@ -2,8 +2,8 @@
 //!
 //! Rules that depend only on the object are in `coracle_machinery::kinds`. A kind is listed here if it has
 //! non-default [`KindSettings`], or if its writes need the user, the clock, server state or other store keys.
-//! In that case it has a [`Strategy`] in its own file. Settings are named as in
-//! `k8s.io/apiserver/pkg/registry`.
+//! In that case it has a [`Strategy`] in its own file, which owns that state, and its line here has the
+//! constructor. Settings are named as in `k8s.io/apiserver/pkg/registry`.
 
 use crate::registry::kind_settings::{DefaultObject, GarbageCollection, KindSettings, ResetPhase, kind};
 use crate::registry::{
@@ -26,21 +26,24 @@ pub(super) static KINDS: &[KindSettings] = &[
     kind("apiextensions.k8s.io", "customresourcedefinitions")
         .updated_conditionally()
         .seldom_rewritten()
-        .with(&custom::DefinitionStrategy),
-    kind("", "bindings").with(&binding::BindingStrategy),
-    kind("", "componentstatuses").with(&components::ComponentStatusStrategy),
+        .with(|_| Box::new(custom::DefinitionStrategy::default())),
+    kind("", "bindings").with(|_| Box::new(binding::BindingStrategy)),
+    kind("", "componentstatuses").with(|_| Box::new(components::ComponentStatusStrategy)),
     kind("", "configmaps").preserving(DefaultObject::InEveryNamespace("kube-root-ca.crt")),
     kind("", "endpoints").preserving(KUBERNETES_SERVICE).created_on_update(),
     kind("", "events").created_on_update().gc_policy(GarbageCollection::Unsupported).with_ttl(),
     kind("", "limitranges").created_on_update().read_by_admission(),
-    kind("", "namespaces").read_by_admission().with(&namespaces::NamespaceStrategy),
+    kind("", "namespaces").read_by_admission().with(|_| Box::new(namespaces::NamespaceStrategy)),
     kind("", "persistentvolumeclaims").returned_when_deleted(),
     kind("", "persistentvolumes").returned_when_deleted(),
-    kind("", "pods").reset(ResetPhase::Last).returned_when_deleted().with(&pods::PodStrategy),
+    kind("", "pods").reset(ResetPhase::Last).returned_when_deleted().with(|_| Box::new(pods::PodStrategy)),
     kind("", "podtemplates").returned_when_deleted(),
     kind("", "replicationcontrollers").gc_policy(GarbageCollection::OrphanDependents),
-    kind("", "resourcequotas").returned_when_deleted().read_by_admission().with(&quotas::QuotaStrategy),
-    kind("", "secrets").with(&secrets::SecretStrategy),
+    kind("", "resourcequotas")
+        .returned_when_deleted()
+        .read_by_admission()
+        .with(|_| Box::new(quotas::QuotaStrategy::default())),
+    kind("", "secrets").with(|_| Box::new(secrets::SecretStrategy)),
     kind("", "serviceaccounts")
         .preserving(DefaultObject::InEveryNamespace("default"))
         .returned_when_deleted()
@@ -50,7 +53,7 @@ pub(super) static KINDS: &[KindSettings] = &[
         .preserving(KUBERNETES_SERVICE)
         .created_on_update()
         .returned_when_deleted()
-        .with(&services::ServiceStrategy),
+        .with(|config| Box::new(services::ServiceStrategy::new(config))),
     kind("admission.coracle.dev", "wasmadmissionpolicies").read_by_admission(),
     kind(ADMISSION, "mutatingadmissionpolicies").updated_conditionally().read_by_admission(),
     kind(ADMISSION, "mutatingadmissionpolicybindings").updated_conditionally().read_by_admission(),
@@ -59,12 +62,15 @@ pub(super) static KINDS: &[KindSettings] = &[
     kind(ADMISSION, "validatingadmissionpolicybindings").updated_conditionally().read_by_admission(),
     kind(ADMISSION, "validatingwebhookconfigurations").updated_conditionally().read_by_admission(),
     kind("apiregistration.k8s.io", "apiservices").updated_conditionally(),
-    kind("batch", "jobs").gc_policy(GarbageCollection::OrphanDependents).with(&jobs::JobStrategy),
-    kind("certificates.k8s.io", "certificatesigningrequests").with(&csr::CertificateSigningRequestStrategy),
+    kind("batch", "jobs")
+        .gc_policy(GarbageCollection::OrphanDependents)
+        .with(|_| Box::new(jobs::JobStrategy)),
+    kind("certificates.k8s.io", "certificatesigningrequests")
+        .with(|_| Box::new(csr::CertificateSigningRequestStrategy)),
     kind("coordination.k8s.io", "leases").created_on_update().updated_conditionally().seldom_rewritten(),
     kind("discovery.k8s.io", "endpointslices").preserving(KUBERNETES_SERVICE),
     kind("networking.k8s.io", "ingressclasses").read_by_admission(),
-    kind("networking.k8s.io", "ipaddresses").with(&services::IpAddressStrategy),
+    kind("networking.k8s.io", "ipaddresses").with(|_| Box::new(services::IpAddressStrategy)),
     kind("node.k8s.io", "runtimeclasses").updated_conditionally().read_by_admission(),
     kind("policy", "poddisruptionbudgets").updated_conditionally(),
     kind(RBAC, "clusterrolebindings").created_on_update(),
@@ -74,10 +80,12 @@ pub(super) static KINDS: &[KindSettings] = &[
     kind(DEVICES, "deviceclasses").returned_when_deleted(),
     kind(DEVICES, "resourceclaims").returned_when_deleted(),
     kind(DEVICES, "resourceclaimtemplates").returned_when_deleted(),
-    kind(DEVICES, "resourceslices").returned_when_deleted().with(&resource_slices::ResourceSliceStrategy),
+    kind(DEVICES, "resourceslices")
+        .returned_when_deleted()
+        .with(|_| Box::new(resource_slices::ResourceSliceStrategy)),
     kind("scheduling.k8s.io", "priorityclasses")
         .read_by_admission()
-        .with(&priority_classes::PriorityClassStrategy),
+        .with(|_| Box::new(priority_classes::PriorityClassStrategy)),
     kind(STORAGE, "csidrivers").updated_conditionally().returned_when_deleted(),
     kind(STORAGE, "csinodes").updated_conditionally().returned_when_deleted(),
     kind(STORAGE, "csistoragecapacities").updated_conditionally(),

@@ -1,7 +1,7 @@
 //! The generic registry: one implementation of create, get, list, watch, update, patch and delete for all
 //! built-in kinds and established custom resources.
 //!
-//! A [`Registry`] owns the watch caches, the admission plugins and the IP and port allocators, and is the
+//! A [`Registry`] owns the watch caches, the admission plugins and the strategies of the kinds, and is the
 //! only writer below `/coracle/registry/` in the store. It is independent of HTTP: it takes a [`Call`] and
 //! returns a [`Reply`] or a `Status`. The caller must have authenticated and authorised the call.
 
@@ -50,7 +50,6 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -72,7 +71,7 @@ use crate::registry::kind_settings::{KindSettings, KindTable};
 use crate::request::{Call, Verb};
 use crate::resources::{Lister, ResourceIndex, ResourceRow, failure};
 use crate::storage::{Encryption, Storage, StorageError};
-use strategy::ObjectPart;
+use strategy::{ObjectPart, Strategy};
 
 pub(crate) use custom::catch_up_definitions;
 #[cfg(test)]
@@ -168,7 +167,7 @@ pub enum StartError {
 #[derive(Clone)]
 pub struct Registry(Arc<Inner>);
 
-/// The state behind every clone of a [`Registry`].
+/// The state behind every clone of a [`Registry`]. The state of a single kind belongs in its [`Strategy`].
 struct Inner {
     kinds: KindTable,
     storage: Storage,
@@ -181,15 +180,10 @@ struct Inner {
     outbound: Outbound,
     encryption: Encryption,
     faults: Option<Faults>,
-    quota_locks: quotas::NamespaceLocks,
     /// Whether writes are charged to quotas.
     charges_quotas: bool,
     recent_writes: recent_writes::RecentWrites,
-    services: services::Allocators,
     event_leases: event_ttl::EventLeases,
-    crd_writes: tokio::sync::Mutex<()>,
-    /// The last synced revision of each CRD.
-    synced_crds: parking_lot::Mutex<HashMap<String, i64>>,
 }
 
 impl Registry {
@@ -197,10 +191,10 @@ impl Registry {
     /// [`Registry::start`].
     #[must_use]
     pub fn new(kv: Arc<dyn Kv>, config: Config) -> Self {
+        let kinds = KindTable::new(kinds::KINDS, &config);
         let index = Arc::new(ArcSwap::from_pointee(ResourceIndex::with_builtins(&config.encryption)));
         let storage = Storage::new(kv, config.history_bytes_per_kind);
         let lister = Lister::new(storage.clone(), index.clone());
-        let services = services::Allocators::new(config.service_cidr, config.node_ports);
         let event_leases = event_ttl::EventLeases::new(config.event_ttl_s);
         let outbound =
             Outbound::new(ServiceResolver::new(lister.clone(), config.kubelets, config.front_proxy));
@@ -217,7 +211,7 @@ impl Registry {
         };
         let admission = Admission::standard(handles, &config.disabled_admission_plugins);
         Self(Arc::new(Inner {
-            kinds: KindTable(kinds::KINDS),
+            kinds,
             storage,
             lister,
             index,
@@ -227,13 +221,9 @@ impl Registry {
             faults: config.faults,
             admission,
             authorizer,
-            quota_locks: quotas::NamespaceLocks::default(),
             charges_quotas: !config.disabled_admission_plugins.iter().any(|name| name == RESOURCE_QUOTA),
             recent_writes: recent_writes::RecentWrites::default(),
-            services,
             event_leases,
-            crd_writes: tokio::sync::Mutex::new(()),
-            synced_crds: parking_lot::Mutex::default(),
         }))
     }
 
@@ -247,13 +237,13 @@ impl Registry {
         let started = self.0.storage.caches.start(shutdown.clone()).await;
         started
             .map_err(|source| StartError::Store { what: "the start of the watch", source: source.into() })?;
-        for settings in self.0.kinds.all() {
-            settings.strategy.start(self, shutdown.clone()).await?;
+        for strategy in self.0.kinds.all_strategies() {
+            strategy.start(self, shutdown.clone()).await?;
         }
         let registry = self.clone();
         coracle_task::spawn(async move {
-            for settings in registry.0.kinds.all() {
-                settings.strategy.post_start(&registry).await;
+            for strategy in registry.0.kinds.all_strategies() {
+                strategy.post_start(&registry).await;
             }
             registry.reencrypt_all().await;
         });
@@ -261,7 +251,11 @@ impl Registry {
     }
 
     fn settings(&self, row: &ResourceRow) -> &'static KindSettings {
-        self.0.kinds.get(&row.stored)
+        self.0.kinds.settings(&row.stored)
+    }
+
+    fn strategy(&self, row: &ResourceRow) -> &dyn Strategy {
+        self.0.kinds.strategy(&row.stored)
     }
 
     /// The authorization and admission latency metrics.
@@ -389,11 +383,11 @@ impl Registry {
         subresource: Option<&'a Subresource>,
         call: &'a Call,
     ) -> Option<BoxFuture<'a, Result<Reply, Status>>> {
-        self.settings(row).strategy.handle_virtual(self, row, subresource, call)
+        self.strategy(row).handle_virtual(self, row, subresource, call)
     }
 }
 
 /// Whether an immediate deletion returns the object instead of a Status.
 pub(crate) fn returns_deleted_object(resource: &Resource) -> bool {
-    KindTable(kinds::KINDS).find(&resource.group, &resource.plural).return_deleted_object
+    kind_settings::find(kinds::KINDS, &resource.group, &resource.plural).return_deleted_object
 }

@@ -31,7 +31,7 @@ const ATTEMPTS_MAX: usize = 10;
 const RESYNC_DELAY: Duration = Duration::from_secs(10);
 
 /// Serialises quota-charging writes per namespace, so that one master's writes never conflict in the store.
-pub(super) struct NamespaceLocks([Mutex<()>; LOCK_STRIPES]);
+struct NamespaceLocks([Mutex<()>; LOCK_STRIPES]);
 
 impl Default for NamespaceLocks {
     fn default() -> Self {
@@ -46,7 +46,16 @@ impl NamespaceLocks {
     }
 }
 
-pub(super) struct QuotaStrategy;
+#[derive(Default)]
+pub(super) struct QuotaStrategy {
+    locks: NamespaceLocks,
+}
+
+impl QuotaStrategy {
+    fn of(registry: &Registry) -> &Self {
+        registry.0.kinds.strategy_of_type()
+    }
+}
 
 #[async_trait]
 impl Strategy for QuotaStrategy {
@@ -108,7 +117,7 @@ pub(super) async fn charge_quotas<'a>(
     if affected.is_empty() {
         return Ok(None);
     }
-    let guard = registry.0.quota_locks.lock(namespace).await;
+    let guard = QuotaStrategy::of(registry).locks.lock(namespace).await;
     for name in affected {
         let Some((revision, mut quota)) = stored_quota(registry, namespace, &name).await? else { continue };
         let status = match quota::status_after_change(&quota, kind, old, new, now) {
@@ -214,7 +223,7 @@ pub(super) async fn sync_quota(
     name: &str,
     force: bool,
 ) -> Result<(), Status> {
-    let _guard = registry.0.quota_locks.lock(namespace).await;
+    let _guard = QuotaStrategy::of(registry).locks.lock(namespace).await;
     for _ in 0..ATTEMPTS_MAX {
         let Some((revision, quota)) = stored_quota(registry, namespace, name).await? else { return Ok(()) };
         if quota::is_status_current(&quota) && !force {

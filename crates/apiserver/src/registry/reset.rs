@@ -21,14 +21,14 @@ impl Registry {
             return Err(Status::bad_request(format!("namespace {namespace} is the cluster's own")));
         }
         self.0.lister.get_latest("", "namespaces", "", namespace).await?;
-        for settings in self.0.kinds.all() {
+        for settings in self.0.kinds.all_settings() {
             if settings.reset_phase == ResetPhase::OneByOne {
                 self.delete_one_by_one(settings, namespace).await?;
             }
         }
         let index = self.resources();
-        let bulk = range_deletes(&index, self.0.kinds, ResetPhase::Bulk, namespace);
-        let last = range_deletes(&index, self.0.kinds, ResetPhase::Last, namespace);
+        let bulk = range_deletes(&index, &self.0.kinds, ResetPhase::Bulk, namespace);
+        let last = range_deletes(&index, &self.0.kinds, ResetPhase::Last, namespace);
         for batch in bulk.chunks(TXN_OPS_MAX).chain([&*last]) {
             let request = TxnRequest { success: batch.to_vec(), ..TxnRequest::default() };
             let done = self.0.storage.kv.txn(request).await.map_err(StorageError::from)?;
@@ -63,11 +63,11 @@ impl Registry {
 }
 
 /// Builds the deletes of the kinds of one phase, in key order.
-fn range_deletes(index: &ResourceIndex, table: KindTable, phase: ResetPhase, namespace: &str) -> Vec<Op> {
+fn range_deletes(index: &ResourceIndex, table: &KindTable, phase: ResetPhase, namespace: &str) -> Vec<Op> {
     let kinds: BTreeMap<_, _> = index
         .rows()
         .filter(|row| row.resource.is_namespaced() && row.resource.is_stored())
-        .map(|row| (prefix(&row.stored.group, &row.stored.plural), table.get(&row.stored)))
+        .map(|row| (prefix(&row.stored.group, &row.stored.plural), table.settings(&row.stored)))
         .filter(|(_, kind)| kind.reset_phase == phase)
         .collect();
     let deletes = kinds.into_iter().flat_map(|(prefix, kind)| {

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::registry::allocate::Bitmap;
 use crate::registry::strategy::{Reservation, Strategy};
-use crate::registry::{Registry, StartError};
+use crate::registry::{Config, Registry, StartError};
 use crate::storage::{Codec as _, StorageError, Transaction};
 
 mod addresses;
@@ -61,12 +61,24 @@ struct Shared {
     taken: Mutex<Allocated>,
 }
 
-pub(super) struct ServiceStrategy;
+pub(super) struct ServiceStrategy {
+    allocators: Allocators,
+}
+
+impl ServiceStrategy {
+    pub(super) fn new(config: &Config) -> Self {
+        Self { allocators: Allocators::new(config.service_cidr, config.node_ports.clone()) }
+    }
+
+    fn of(registry: &Registry) -> &Self {
+        registry.0.kinds.strategy_of_type()
+    }
+}
 
 #[async_trait]
 impl Strategy for ServiceStrategy {
     async fn start(&self, registry: &Registry, shutdown: CancellationToken) -> Result<(), StartError> {
-        start_service_allocators(registry, shutdown).await
+        start_service_allocators(registry, &self.allocators, shutdown).await
     }
 
     fn may_conflict(&self) -> bool {
@@ -75,12 +87,12 @@ impl Strategy for ServiceStrategy {
 
     async fn reserve(
         &self,
-        registry: &Registry,
+        _: &Registry,
         old: Option<&Value>,
         new: Option<&mut Value>,
         dry_run: bool,
     ) -> Result<Option<Box<dyn Reservation>>, Status> {
-        let allocators = &registry.0.services;
+        let allocators = &self.allocators;
         let reservation: Box<dyn Reservation> = match (old, new) {
             (old, Some(new)) => Box::new(allocators.reserve(new, old, dry_run)?),
             (Some(old), None) => allocators.free(allocators.allocation_of(old)),
@@ -96,7 +108,7 @@ impl Strategy for ServiceStrategy {
         new: Option<&Value>,
         transaction: &mut Transaction,
     ) -> Result<(), Status> {
-        addresses::add_ip_address_writes(registry, old, new, transaction)
+        addresses::add_ip_address_writes(registry, &self.allocators, old, new, transaction)
     }
 }
 
@@ -316,10 +328,11 @@ fn number(object: &Value, name: &str) -> Option<u16> {
 /// Loads the claims, backfills those of Services stored before claims existed, and starts watching them.
 async fn start_service_allocators(
     registry: &Registry,
+    allocators: &Allocators,
     shutdown: CancellationToken,
 ) -> Result<(), StartError> {
     let store_error = |source| StartError::Store { what: "claims of addresses and ports", source };
-    let claimed = registry.0.services.refresh(&*registry.0.storage.kv).await.map_err(store_error)?;
+    let claimed = allocators.refresh(&*registry.0.storage.kv).await.map_err(store_error)?;
     let index = registry.resources();
     let Some(row) = index.find("", "v1", "services") else { return Ok(()) };
     let cache = registry.0.storage.caches.get_or_load(&row.stored).await;
@@ -330,17 +343,17 @@ async fn start_service_allocators(
             what: "Service",
             message: object.key_suffix().to_string(),
         })?;
-        let allocation = registry.0.services.allocation_of(&service);
+        let allocation = allocators.allocation_of(&service);
         let owner = format!("{}{}", row.stored.prefix(), object.key_suffix());
         let unclaimed = allocation.claims().filter(|claim| !claimed.contains(claim));
         missing.extend(unclaimed.map(|claim| Op::Put(PutRequest::new(claim, owner.clone()))));
-        registry.0.services.mark_allocated(&allocation);
+        allocators.mark_allocated(&allocation);
     }
     for writes in missing.chunks(CLAIMS_PER_TXN) {
         let request = coracle_store::TxnRequest { success: writes.to_vec(), ..Default::default() };
         registry.0.storage.kv.txn(request).await.map_err(|error| store_error(error.into()))?;
     }
-    coracle_task::spawn(registry.0.services.clone().watch_claims(registry.0.storage.kv.clone(), shutdown));
+    coracle_task::spawn(allocators.clone().watch_claims(registry.0.storage.kv.clone(), shutdown));
     Ok(())
 }
 

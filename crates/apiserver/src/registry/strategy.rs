@@ -3,6 +3,7 @@
 //! This module imports neither a kind nor a verb, so both can depend on it. The table that gives each kind its
 //! strategy is in `kinds.rs`.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -23,8 +24,10 @@ use crate::resources::ResourceRow;
 use crate::storage::{ObjectKey, StorageError, Transaction};
 
 /// Per-kind hooks into writes. The defaults suit ordinary kinds.
+///
+/// Each registry constructs its own strategies, so a kind keeps its state in its strategy's fields.
 #[async_trait]
-pub(crate) trait Strategy: Send + Sync {
+pub(crate) trait Strategy: Any + Send + Sync {
     /// Loads the kind's state before the registry serves. Tasks that it spawns end with `shutdown`.
     ///
     /// # Errors

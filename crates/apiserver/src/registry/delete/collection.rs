@@ -44,7 +44,7 @@ impl Registry {
                 result?;
             }
         }
-        let warnings = self.settings(row).strategy.warnings_on_delete(&options);
+        let warnings = self.strategy(row).warnings_on_delete(&options);
         Ok(render::list(row, &objects, &meta, call.format)?.with_warnings(warnings))
     }
 

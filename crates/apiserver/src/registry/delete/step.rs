@@ -18,14 +18,15 @@ const FOREGROUND: &str = "foregroundDeletion";
 /// Decides how to delete `object` at `now`.
 pub(super) fn plan_delete(
     settings: &KindSettings,
+    strategy: &dyn Strategy,
     mut object: Value,
     options: &DeleteOptions,
     now: Timestamp,
 ) -> DeleteAction {
-    if let Some(action) = settings.strategy.begin_delete(&mut object, now) {
+    if let Some(action) = strategy.begin_delete(&mut object, now) {
         return action;
     }
-    let grace = match apply_grace_period(settings.strategy, &mut object, options, now) {
+    let grace = match apply_grace_period(strategy, &mut object, options, now) {
         Grace::Pending => return DeleteAction::Unchanged,
         Grace::None => None,
         Grace::Seconds(seconds) => Some(seconds),
@@ -114,11 +115,16 @@ fn set_propagation(collection: GarbageCollection, object: &mut Value, options: &
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::kind_settings::KindTable;
     use crate::registry::kinds::KINDS;
+    use crate::registry::{Config, kind_settings};
 
     fn settings(group: &str, plural: &str) -> &'static KindSettings {
-        KindTable(KINDS).find(group, plural)
+        kind_settings::find(KINDS, group, plural)
+    }
+
+    fn plan(kind: &KindSettings, object: Value, options: &DeleteOptions, now: Timestamp) -> DeleteAction {
+        let strategy = (kind.new_strategy)(&Config::default());
+        plan_delete(kind, &*strategy, object, options, now)
     }
 
     fn pod(extra: Value) -> Value {
@@ -133,8 +139,7 @@ mod tests {
     #[test]
     fn pods_on_a_node_are_marked_and_their_grace_only_shrinks() {
         let (pods, now) = (settings("", "pods"), Timestamp::UNIX_EPOCH);
-        let DeleteAction::Mark(marked) = plan_delete(pods, pod(json!({})), &DeleteOptions::default(), now)
-        else {
+        let DeleteAction::Mark(marked) = plan(pods, pod(json!({})), &DeleteOptions::default(), now) else {
             panic!()
         };
         assert_eq!(meta::deletion_grace_period_seconds(&marked), Some(45));
@@ -143,22 +148,21 @@ mod tests {
             (2, Some("1970-01-01T00:00:45Z"))
         );
         let longer = DeleteOptions { grace_period_s: Some(60), ..DeleteOptions::default() };
-        assert!(matches!(plan_delete(pods, marked.clone(), &longer, now), DeleteAction::Unchanged));
+        assert!(matches!(plan(pods, marked.clone(), &longer, now), DeleteAction::Unchanged));
         let shorter = DeleteOptions { grace_period_s: Some(5), ..DeleteOptions::default() };
-        let DeleteAction::Mark(shortened) = plan_delete(pods, marked, &shorter, now) else { panic!() };
+        let DeleteAction::Mark(shortened) = plan(pods, marked, &shorter, now) else { panic!() };
         assert_eq!(meta::deletion_timestamp(&shortened), Some("1970-01-01T00:00:05Z"));
         assert_eq!(meta::generation(&shortened), 2);
         let at_once = DeleteOptions { grace_period_s: Some(0), ..DeleteOptions::default() };
-        let DeleteAction::Remove(last) = plan_delete(pods, shortened, &at_once, now) else { panic!() };
-        assert!(matches!(plan_delete(pods, last, &DeleteOptions::default(), now), DeleteAction::Remove(_)));
+        let DeleteAction::Remove(last) = plan(pods, shortened, &at_once, now) else { panic!() };
+        assert!(matches!(plan(pods, last, &DeleteOptions::default(), now), DeleteAction::Remove(_)));
     }
 
     #[test]
     fn pods_without_a_node_or_finished_go_at_once() {
         let (pods, now) = (settings("", "pods"), Timestamp::UNIX_EPOCH);
         for extra in [json!({"/spec/nodeName": ""}), json!({"/status/phase": "Succeeded"})] {
-            let DeleteAction::Remove(last) = plan_delete(pods, pod(extra), &DeleteOptions::default(), now)
-            else {
+            let DeleteAction::Remove(last) = plan(pods, pod(extra), &DeleteOptions::default(), now) else {
                 panic!()
             };
             assert_eq!(meta::deletion_grace_period_seconds(&last), Some(0));
@@ -170,22 +174,21 @@ mod tests {
         let now = Timestamp::UNIX_EPOCH;
         let object = json!({"metadata": {"name": "j"}});
         let DeleteAction::Mark(job) =
-            plan_delete(settings("batch", "jobs"), object.clone(), &DeleteOptions::default(), now)
+            plan(settings("batch", "jobs"), object.clone(), &DeleteOptions::default(), now)
         else {
             panic!()
         };
         assert_eq!(meta::finalizers(&job), [ORPHAN]);
         let foreground =
             DeleteOptions { propagation: Some(Propagation::Foreground), ..DeleteOptions::default() };
-        let DeleteAction::Mark(map) =
-            plan_delete(settings("", "configmaps"), object.clone(), &foreground, now)
+        let DeleteAction::Mark(map) = plan(settings("", "configmaps"), object.clone(), &foreground, now)
         else {
             panic!()
         };
         assert_eq!(meta::finalizers(&map), [FOREGROUND]);
         assert_eq!(meta::deletion_grace_period_seconds(&map), Some(0));
         assert!(matches!(
-            plan_delete(settings("", "configmaps"), object, &DeleteOptions::default(), now),
+            plan(settings("", "configmaps"), object, &DeleteOptions::default(), now),
             DeleteAction::Remove(_)
         ));
     }
@@ -194,14 +197,10 @@ mod tests {
     fn namespaces_wait_for_their_finalizers() {
         let (namespaces, now) = (settings("", "namespaces"), Timestamp::UNIX_EPOCH);
         let object = json!({"metadata": {"name": "n"}, "spec": {"finalizers": ["kubernetes"]}, "status": {"phase": "Active"}});
-        let DeleteAction::Mark(marked) = plan_delete(namespaces, object, &DeleteOptions::default(), now)
-        else {
+        let DeleteAction::Mark(marked) = plan(namespaces, object, &DeleteOptions::default(), now) else {
             panic!()
         };
         assert_eq!(marked["status"]["phase"], "Terminating");
-        assert!(matches!(
-            plan_delete(namespaces, marked, &DeleteOptions::default(), now),
-            DeleteAction::Unchanged
-        ));
+        assert!(matches!(plan(namespaces, marked, &DeleteOptions::default(), now), DeleteAction::Unchanged));
     }
 }

@@ -12,7 +12,7 @@ use crate::registry::kind_settings::KindSettings;
 use crate::registry::managed_fields;
 use crate::registry::rights::WriteRequest;
 use crate::registry::scale_conversion::{scale_of, set_scale};
-use crate::registry::strategy::{ObjectPart, Reservation};
+use crate::registry::strategy::{ObjectPart, Reservation, Strategy};
 use crate::registry::{Registry, create, custom, metadata};
 use crate::resources::{InternalObject, ResourceRow, failure};
 
@@ -25,14 +25,13 @@ impl Registry {
         current: &ExistingObject,
     ) -> Result<(UpdateAction, Vec<String>), Status> {
         let (row, old) = (target.row, &current.value);
-        let settings = self.settings(row);
-        let strategy = settings.strategy;
+        let strategy = self.strategy(row);
         let requested = update.apply(&*row.served_view(old)?)?;
         let (mut new, mut warnings) = (row.to_internal(requested.object)?, requested.warnings);
-        check_preconditions(target, settings, &new, old)?;
+        check_preconditions(target, self.settings(row), &new, old)?;
         if target.part == ObjectPart::Server {
             metadata::preserve_system_fields(&mut new, old);
-            return Ok((update_action(new, current, row, settings, None), warnings));
+            return Ok((update_action(new, current, row, strategy, None), warnings));
         }
         let managed_fields = managed_fields::default_and_track(
             row,
@@ -66,7 +65,7 @@ impl Registry {
         }
         // Only now: mutating admission sees the metadata as sent, but cannot override system fields either.
         metadata::preserve_system_fields(&mut new, old);
-        prepare(target, settings, &mut new, old)?;
+        prepare(target, strategy, &mut new, old)?;
         let scale = scale.map(|_| scale_of(row, &new));
         warnings.extend(create::dedup_owner_references(&mut new));
         let reservation = if target.part == ObjectPart::Object {
@@ -93,7 +92,7 @@ impl Registry {
             warnings.extend(row.rules.warnings_on_status(&new));
         }
         managed_fields::put(&mut new, managed_fields);
-        Ok((update_action(new, current, row, settings, reservation), warnings))
+        Ok((update_action(new, current, row, strategy, reservation), warnings))
     }
 }
 
@@ -142,7 +141,7 @@ fn parse_resource_version(object: &Value) -> Result<u64, Status> {
 /// Resets the fields that the targeted subresource may not change (upstream's `PrepareForUpdate`).
 fn prepare(
     target: &UpdateTarget<'_>,
-    settings: &KindSettings,
+    strategy: &dyn Strategy,
     new: &mut Value,
     old: &Value,
 ) -> Result<(), Status> {
@@ -168,7 +167,7 @@ fn prepare(
         ObjectPart::Approval | ObjectPart::Finalize => {}
         ObjectPart::Server => return Ok(()),
     }
-    settings.strategy.prepare_for_update(target.part, new, old);
+    strategy.prepare_for_update(target.part, new, old);
     Ok(())
 }
 
@@ -193,10 +192,10 @@ fn update_action(
     new: InternalObject,
     current: &ExistingObject,
     row: &ResourceRow,
-    settings: &KindSettings,
+    strategy: &dyn Strategy,
     reservation: Option<Box<dyn Reservation>>,
 ) -> UpdateAction {
-    if metadata::is_finalized(&new) && settings.strategy.is_finalized(&new) {
+    if metadata::is_finalized(&new) && strategy.is_finalized(&new) {
         UpdateAction::Remove(new)
     } else if row.stored.is_in_storage_version(&current.body)
         && managed::equal_ignoring_times(&new, &current.value)

@@ -14,6 +14,7 @@ use coracle_machinery::kinds;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use super::{Allocators, ServiceStrategy};
 use crate::registry::strategy::{Reservation, Strategy};
 use crate::registry::{Registry, StartError, managed_fields, metadata};
 use crate::request;
@@ -43,12 +44,13 @@ fn has_parent(object: &Value, service: &Value) -> bool {
         && parent("name") == Some(meta::name(service))
 }
 
+/// Has no state of its own: it claims and frees addresses in the allocators of Services.
 pub(crate) struct IpAddressStrategy;
 
 #[async_trait]
 impl Strategy for IpAddressStrategy {
     async fn start(&self, registry: &Registry, _: CancellationToken) -> Result<(), StartError> {
-        repair_ip_addresses(registry).await
+        repair_ip_addresses(registry, &ServiceStrategy::of(registry).allocators).await
     }
 
     /// Deleting an IPAddress frees its address, unless a Service still uses it.
@@ -59,16 +61,16 @@ impl Strategy for IpAddressStrategy {
         new: Option<&mut Value>,
         _: bool,
     ) -> Result<Option<Box<dyn Reservation>>, Status> {
+        let allocators = &ServiceStrategy::of(registry).allocators;
         let address = old.filter(|_| new.is_none()).and_then(|old| meta::name(old).parse::<Ipv4Addr>().ok());
-        let Some(address) = address.filter(|address| registry.0.services.claim_key(*address).is_some())
-        else {
+        let Some(address) = address.filter(|address| allocators.claim_key(*address).is_some()) else {
             return Ok(None);
         };
         // Keep the claim if Services cannot be listed.
         let Ok(services) = registry.0.lister.list("", "services").await else { return Ok(None) };
         let mut all = services.iter().filter_map(|object| object.value());
-        let is_taken = all.any(|service| registry.0.services.addresses_of(&service).contains(&address));
-        Ok((!is_taken).then(|| registry.0.services.release_on_commit(address)))
+        let is_taken = all.any(|service| allocators.addresses_of(&service).contains(&address));
+        Ok((!is_taken).then(|| allocators.release_on_commit(address)))
     }
 
     /// A new object claims its address, so that no Service gets it.
@@ -81,7 +83,7 @@ impl Strategy for IpAddressStrategy {
     ) -> Result<(), Status> {
         if old.is_none()
             && let Some(address) = new.and_then(|new| meta::name(new).parse::<Ipv4Addr>().ok())
-            && let Some(claim) = registry.0.services.claim_key(address)
+            && let Some(claim) = ServiceStrategy::of(registry).allocators.claim_key(address)
         {
             transaction.add_put_if_absent(claim, key_of(address).bytes());
         }
@@ -95,12 +97,13 @@ impl Strategy for IpAddressStrategy {
 /// 500 if an IPAddress cannot be built, which should not happen.
 pub(super) fn add_ip_address_writes(
     registry: &Registry,
+    allocators: &Allocators,
     old: Option<&Value>,
     new: Option<&Value>,
     transaction: &mut Transaction,
 ) -> Result<(), Status> {
     let of = |service: Option<&Value>| -> BTreeSet<Ipv4Addr> {
-        service.map(|service| registry.0.services.addresses_of(service)).unwrap_or_default()
+        service.map(|service| allocators.addresses_of(service)).unwrap_or_default()
     };
     let (held, desired) = (of(old), of(new));
     for gone in held.difference(&desired) {
@@ -143,10 +146,10 @@ fn address_object(registry: &Registry, address: Ipv4Addr, service: &Value) -> Re
 ///
 /// # Errors
 /// [`StartError`] if the store fails.
-async fn repair_ip_addresses(registry: &Registry) -> Result<(), StartError> {
+async fn repair_ip_addresses(registry: &Registry, allocators: &Allocators) -> Result<(), StartError> {
     let mut owners: BTreeMap<Ipv4Addr, Value> = BTreeMap::new();
     for service in load_cached(registry, "", "services").await?.iter().filter_map(|object| object.value()) {
-        for address in registry.0.services.addresses_of(&service) {
+        for address in allocators.addresses_of(&service) {
             owners.entry(address).or_insert_with(|| service.clone());
         }
     }
@@ -165,7 +168,7 @@ async fn repair_ip_addresses(registry: &Registry) -> Result<(), StartError> {
         if manager.and_then(Value::as_str) == Some(MANAGER) {
             let key = key_of(address).bytes();
             Transaction::default().commit_delete(kv, key, object.revision).await.map_err(store_error)?;
-        } else if let Some(claim) = registry.0.services.claim_key(address) {
+        } else if let Some(claim) = allocators.claim_key(address) {
             let owner = key_of(address).bytes();
             storage::put(kv, claim, 0, owner).await.map_err(store_error)?;
         }
