@@ -93,3 +93,22 @@ pub(super) static KINDS: &[KindSettings] = &[
     kind(STORAGE, "volumeattachments").updated_conditionally().returned_when_deleted(),
     kind(STORAGE, "volumeattributesclasses").returned_when_deleted(),
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn start_position(plural: &str) -> usize {
+        KINDS.iter().position(|kind| kind.plural == plural).unwrap()
+    }
+
+    #[test]
+    fn definitions_complete_the_index_before_other_strategies_start() {
+        assert_eq!(start_position("customresourcedefinitions"), 0);
+    }
+
+    #[test]
+    fn services_claim_their_addresses_before_ip_addresses_are_repaired() {
+        assert!(start_position("services") < start_position("ipaddresses"));
+    }
+}
