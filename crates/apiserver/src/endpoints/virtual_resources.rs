@@ -27,7 +27,7 @@ use serde_json::Value;
 use crate::authentication::Authenticator;
 use crate::authorization::Authorizer;
 use crate::endpoints::respond;
-use crate::registry::Registry;
+use crate::registry::{Registry, admit_posted};
 use crate::request::{Call, RequestInfo, Verb, body_format};
 
 pub(crate) use log::resolve_container as container_of;
@@ -160,7 +160,7 @@ impl VirtualResources {
         *sent = decode_body(call, group, kind)?;
         let mut object = sent.value.clone();
         decode::check_type(&mut object, &Gvk::new(group, "v1", kind))?;
-        sent.warnings.append(&mut self.registry.admit_posted(call, &mut object).await?);
+        sent.warnings.append(&mut admit_posted(&self.registry, call, &mut object).await?);
         Ok(object)
     }
 }

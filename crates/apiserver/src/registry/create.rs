@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::managed_fields::{self, FieldTracking};
-use crate::registry::rights::WriteRequest;
+use crate::registry::rights::{WriteRequest, authorize_fields};
 use crate::registry::strategy::{ObjectPart, Reservation};
 use crate::registry::{Registry, Reply, bodies, custom, metadata, quotas, render};
 use crate::request::Call;
@@ -148,7 +148,7 @@ impl Registry {
             new: &object,
             old: None,
         };
-        errors = self.authorize_fields(&write, errors).await?;
+        errors = authorize_fields(self, &write, errors).await?;
         if !errors.is_empty() {
             return Err(Status::invalid(&row.stored.group, &row.stored.kind, &name, errors));
         }

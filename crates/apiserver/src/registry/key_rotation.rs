@@ -20,90 +20,91 @@ const PAGE_KEYS: usize = 500;
 const STARTUP_ATTEMPTS_MAX: usize = 30;
 const STARTUP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-impl Registry {
-    /// Fetches the KMS keys, then refreshes them in the background until `shutdown`.
-    ///
-    /// # Errors
-    /// [`StartError::Keys`] if a plugin is still unhealthy after all attempts.
-    pub(super) async fn start_key_refresh(&self, shutdown: CancellationToken) -> Result<(), StartError> {
-        if !self.0.encryption.has_kms() {
-            return Ok(());
-        }
-        let mut tries = 1;
-        self.refresh_keys(Timestamp::now()).await;
-        while let Some(why) = self.0.encryption.health_error() {
-            if tries == STARTUP_ATTEMPTS_MAX {
-                return Err(StartError::Keys { message: why });
-            }
-            tracing::warn!(why, "waiting for the keys of encryption at rest");
-            tries += 1;
-            tokio::time::sleep(STARTUP_RETRY_DELAY).await;
-            self.refresh_keys(Timestamp::now()).await;
-        }
-        let registry = self.clone();
-        let refreshing = async move {
-            loop {
-                tokio::time::sleep(REFRESH_INTERVAL).await;
-                if registry.refresh_keys(Timestamp::now()).await {
-                    registry.reencrypt_all().await;
-                }
-                if let Some(why) = registry.0.encryption.health_error() {
-                    tracing::warn!(why, "the keys of encryption at rest may be out of date");
-                }
-            }
-        };
-        coracle_task::spawn(async move {
-            shutdown.run_until_cancelled(refreshing).await;
-        });
-        Ok(())
+/// Fetches the KMS keys, then refreshes them in the background until `shutdown`.
+///
+/// # Errors
+/// [`StartError::Keys`] if a plugin is still unhealthy after all attempts.
+pub(super) async fn start_key_refresh(
+    registry: &Registry,
+    shutdown: CancellationToken,
+) -> Result<(), StartError> {
+    if !registry.0.encryption.has_kms() {
+        return Ok(());
     }
-
-    /// Refreshes the KMS keys once and returns whether the write key changed.
-    pub(super) async fn refresh_keys(&self, now: Timestamp) -> bool {
-        self.0.encryption.refresh(&*self.0.storage.kv, now).await
-    }
-
-    /// Rewrites every value that is not under its kind's current write key. Conflicts are ignored, since a
-    /// concurrent write already uses that key.
-    pub(super) async fn reencrypt_all(&self) {
-        let index = self.resources();
-        let kinds: BTreeMap<&str, &Arc<StoredKind>> = index
-            .rows()
-            .filter(|row| row.stored.is_encryptable())
-            .map(|row| (row.stored.path(), &row.stored))
-            .collect();
-        for kind in kinds.into_values() {
-            match self.reencrypt_kind(kind).await {
-                Ok(0) => {}
-                Ok(count) => tracing::info!(kind = kind.path(), count, "objects are encrypted anew"),
-                Err(status) => {
-                    tracing::error!(kind = kind.path(), %status, "objects could not be encrypted anew")
-                }
-            }
+    let mut tries = 1;
+    refresh_keys(registry, Timestamp::now()).await;
+    while let Some(why) = registry.0.encryption.health_error() {
+        if tries == STARTUP_ATTEMPTS_MAX {
+            return Err(StartError::Keys { message: why });
         }
+        tracing::warn!(why, "waiting for the keys of encryption at rest");
+        tries += 1;
+        tokio::time::sleep(STARTUP_RETRY_DELAY).await;
+        refresh_keys(registry, Timestamp::now()).await;
     }
-
-    async fn reencrypt_kind(&self, kind: &StoredKind) -> Result<usize, Status> {
-        let KeyRange::Range(mut from, end) = KeyRange::prefix(kind.prefix().to_owned()) else { return Ok(0) };
-        let mut count = 0;
+    let registry = registry.clone();
+    let refreshing = async move {
         loop {
-            let mut request = RangeRequest::new(KeyRange::Range(from.clone(), end.clone()));
-            request.limit = PAGE_KEYS;
-            let page = self.0.storage.kv.range(request).await.map_err(StorageError::from)?.kvs;
-            let Some(last) = page.last() else { return Ok(count) };
-            from = [&last.key[..], &[0]].concat().into();
-            for kv in page {
-                if Stored::key_id(&kv.value) == kind.write_key_id() {
-                    continue;
-                }
-                let (stored, _) = kind.decode(&kv)?;
-                let value = kind.seal(&kv.key, &stored)?;
-                // Keep the lease. If it has expired, the key is deleted too, so the write is a conflict.
-                let outcome = Transaction::default()
-                    .commit_put(&*self.0.storage.kv, kv.key, kv.mod_revision, value, kv.lease)
-                    .await?;
-                count += usize::from(matches!(outcome, TxnOutcome::Committed(_)));
+            tokio::time::sleep(REFRESH_INTERVAL).await;
+            if refresh_keys(&registry, Timestamp::now()).await {
+                reencrypt_all(&registry).await;
             }
+            if let Some(why) = registry.0.encryption.health_error() {
+                tracing::warn!(why, "the keys of encryption at rest may be out of date");
+            }
+        }
+    };
+    coracle_task::spawn(async move {
+        shutdown.run_until_cancelled(refreshing).await;
+    });
+    Ok(())
+}
+
+/// Refreshes the KMS keys once and returns whether the write key changed.
+pub(super) async fn refresh_keys(registry: &Registry, now: Timestamp) -> bool {
+    registry.0.encryption.refresh(&*registry.0.storage.kv, now).await
+}
+
+/// Rewrites every value that is not under its kind's current write key. Conflicts are ignored, since a
+/// concurrent write already uses that key.
+pub(super) async fn reencrypt_all(registry: &Registry) {
+    let index = registry.resources();
+    let kinds: BTreeMap<&str, &Arc<StoredKind>> = index
+        .rows()
+        .filter(|row| row.stored.is_encryptable())
+        .map(|row| (row.stored.path(), &row.stored))
+        .collect();
+    for kind in kinds.into_values() {
+        match reencrypt_kind(registry, kind).await {
+            Ok(0) => {}
+            Ok(count) => tracing::info!(kind = kind.path(), count, "objects are encrypted anew"),
+            Err(status) => {
+                tracing::error!(kind = kind.path(), %status, "objects could not be encrypted anew")
+            }
+        }
+    }
+}
+
+async fn reencrypt_kind(registry: &Registry, kind: &StoredKind) -> Result<usize, Status> {
+    let KeyRange::Range(mut from, end) = KeyRange::prefix(kind.prefix().to_owned()) else { return Ok(0) };
+    let mut count = 0;
+    loop {
+        let mut request = RangeRequest::new(KeyRange::Range(from.clone(), end.clone()));
+        request.limit = PAGE_KEYS;
+        let page = registry.0.storage.kv.range(request).await.map_err(StorageError::from)?.kvs;
+        let Some(last) = page.last() else { return Ok(count) };
+        from = [&last.key[..], &[0]].concat().into();
+        for kv in page {
+            if Stored::key_id(&kv.value) == kind.write_key_id() {
+                continue;
+            }
+            let (stored, _) = kind.decode(&kv)?;
+            let value = kind.seal(&kv.key, &stored)?;
+            // Keep the lease. If it has expired, the key is deleted too, so the write is a conflict.
+            let outcome = Transaction::default()
+                .commit_put(&*registry.0.storage.kv, kv.key, kv.mod_revision, value, kv.lease)
+                .await?;
+            count += usize::from(matches!(outcome, TxnOutcome::Committed(_)));
         }
     }
 }

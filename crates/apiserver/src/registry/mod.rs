@@ -77,6 +77,8 @@ pub(crate) use custom::catch_up_definitions;
 #[cfg(test)]
 pub(crate) use reply::ChunkedDocument;
 pub use reply::{Frames, Reply};
+pub(crate) use reset::reset_namespace;
+pub(crate) use unstored::{admit_connection, admit_posted};
 
 /// The registry's configuration.
 #[derive(Clone)]
@@ -233,7 +235,7 @@ impl Registry {
     /// # Errors
     /// [`StartError`] if the store fails or holds undecodable objects.
     pub async fn start(&self, shutdown: CancellationToken) -> Result<(), StartError> {
-        self.start_key_refresh(shutdown.clone()).await?;
+        key_rotation::start_key_refresh(self, shutdown.clone()).await?;
         let started = self.0.storage.caches.start(shutdown.clone()).await;
         started
             .map_err(|source| StartError::Store { what: "the start of the watch", source: source.into() })?;
@@ -245,7 +247,7 @@ impl Registry {
             for strategy in registry.0.kinds.all_strategies() {
                 strategy.post_start(&registry).await;
             }
-            registry.reencrypt_all().await;
+            key_rotation::reencrypt_all(&registry).await;
         });
         Ok(())
     }
@@ -356,7 +358,7 @@ impl Registry {
         call: &Call,
     ) -> Result<Reply, Status> {
         let scope = match &*subresource.name {
-            "scale" => return Box::pin(self.scale(row, call)).await,
+            "scale" => return Box::pin(scale::handle(self, row, call)).await,
             "status" => ObjectPart::Status,
             "approval" => ObjectPart::Approval,
             "finalize" => ObjectPart::Finalize,

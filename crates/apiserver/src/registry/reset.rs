@@ -14,52 +14,50 @@ use crate::resources::ResourceIndex;
 use crate::storage::key::prefix;
 use crate::storage::{self, Codec as _, StorageError, TxnOutcome};
 
-impl Registry {
-    /// Empties a namespace.
-    pub(crate) async fn reset_namespace(&self, namespace: &str) -> Result<(), Status> {
-        if namespace.starts_with("kube-") || namespace.starts_with("coracle-") {
-            return Err(Status::bad_request(format!("namespace {namespace} is the cluster's own")));
-        }
-        self.0.lister.get_latest("", "namespaces", "", namespace).await?;
-        for settings in self.0.kinds.all_settings() {
-            if settings.reset_phase == ResetPhase::OneByOne {
-                self.delete_one_by_one(settings, namespace).await?;
-            }
-        }
-        let index = self.resources();
-        let bulk = range_deletes(&index, &self.0.kinds, ResetPhase::Bulk, namespace);
-        let last = range_deletes(&index, &self.0.kinds, ResetPhase::Last, namespace);
-        for batch in bulk.chunks(TXN_OPS_MAX).chain([&*last]) {
-            let request = TxnRequest { success: batch.to_vec(), ..TxnRequest::default() };
-            let done = self.0.storage.kv.txn(request).await.map_err(StorageError::from)?;
-            self.0.storage.wait_for_cache(done.revision).await;
-        }
-        Ok(())
+/// Empties a namespace.
+pub(crate) async fn reset_namespace(registry: &Registry, namespace: &str) -> Result<(), Status> {
+    if namespace.starts_with("kube-") || namespace.starts_with("coracle-") {
+        return Err(Status::bad_request(format!("namespace {namespace} is the cluster's own")));
     }
+    registry.0.lister.get_latest("", "namespaces", "", namespace).await?;
+    for settings in registry.0.kinds.all_settings() {
+        if settings.reset_phase == ResetPhase::OneByOne {
+            delete_one_by_one(registry, settings, namespace).await?;
+        }
+    }
+    let index = registry.resources();
+    let bulk = range_deletes(&index, &registry.0.kinds, ResetPhase::Bulk, namespace);
+    let last = range_deletes(&index, &registry.0.kinds, ResetPhase::Last, namespace);
+    for batch in bulk.chunks(TXN_OPS_MAX).chain([&*last]) {
+        let request = TxnRequest { success: batch.to_vec(), ..TxnRequest::default() };
+        let done = registry.0.storage.kv.txn(request).await.map_err(StorageError::from)?;
+        registry.0.storage.wait_for_cache(done.revision).await;
+    }
+    Ok(())
+}
 
-    /// Deletes a kind's objects through its strategy, to release their allocations.
-    async fn delete_one_by_one(&self, kind: &KindSettings, namespace: &str) -> Result<(), Status> {
-        let index = self.resources();
-        let Some(row) = index.find_storage_version(kind.group, kind.plural) else { return Ok(()) };
-        let objects = self.0.lister.list_latest_in(kind.group, kind.plural, namespace).await?;
-        for object in objects.iter().filter(|it| preserved_name(kind, namespace) != Some(it.name())) {
-            let key = row.key(namespace, object.name())?;
-            let mut found = storage::get(&*self.0.storage.kv, key.bytes()).await?;
-            for _ in 0..ATTEMPTS_MAX {
-                let Some(current) = found.take() else { break };
-                let before = row.stored.decode(&current)?.0.value()?;
-                if let TxnOutcome::Conflict(newer) =
-                    self.delete_if_unchanged(row, &key, current.mod_revision, &before).await?
-                {
-                    found = newer;
-                }
-            }
-            if found.is_some() {
-                return Err(Status::modified(kind.group, kind.plural, object.name()));
+/// Deletes a kind's objects through its strategy, to release their allocations.
+async fn delete_one_by_one(registry: &Registry, kind: &KindSettings, namespace: &str) -> Result<(), Status> {
+    let index = registry.resources();
+    let Some(row) = index.find_storage_version(kind.group, kind.plural) else { return Ok(()) };
+    let objects = registry.0.lister.list_latest_in(kind.group, kind.plural, namespace).await?;
+    for object in objects.iter().filter(|it| preserved_name(kind, namespace) != Some(it.name())) {
+        let key = row.key(namespace, object.name())?;
+        let mut found = storage::get(&*registry.0.storage.kv, key.bytes()).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            let Some(current) = found.take() else { break };
+            let before = row.stored.decode(&current)?.0.value()?;
+            if let TxnOutcome::Conflict(newer) =
+                registry.delete_if_unchanged(row, &key, current.mod_revision, &before).await?
+            {
+                found = newer;
             }
         }
-        Ok(())
+        if found.is_some() {
+            return Err(Status::modified(kind.group, kind.plural, object.name()));
+        }
     }
+    Ok(())
 }
 
 /// Builds the deletes of the kinds of one phase, in key order.

@@ -42,22 +42,20 @@ impl WriteRequest<'_> {
     }
 }
 
-impl Registry {
-    /// Returns `validation_errors` together with errors for fields that the user may not set.
-    ///
-    /// # Errors
-    /// If the write would escalate privileges, which takes precedence over validation, or if a lookup fails.
-    pub(super) async fn authorize_fields(
-        &self,
-        write: &WriteRequest<'_>,
-        validation_errors: FieldErrors,
-    ) -> Result<FieldErrors, Status> {
-        grants::confirm_no_escalation(self, write).await?;
-        let mut errors = devices::forbidden_fields(self, write).await?;
-        errors.extend(validation_errors);
-        if errors.is_empty() {
-            errors = parameters::forbidden_fields(self, write).await?;
-        }
-        Ok(errors)
+/// Returns `validation_errors` together with errors for fields that the user may not set.
+///
+/// # Errors
+/// If the write would escalate privileges, which takes precedence over validation, or if a lookup fails.
+pub(super) async fn authorize_fields(
+    registry: &Registry,
+    write: &WriteRequest<'_>,
+    validation_errors: FieldErrors,
+) -> Result<FieldErrors, Status> {
+    grants::confirm_no_escalation(registry, write).await?;
+    let mut errors = devices::forbidden_fields(registry, write).await?;
+    errors.extend(validation_errors);
+    if errors.is_empty() {
+        errors = parameters::forbidden_fields(registry, write).await?;
     }
+    Ok(errors)
 }

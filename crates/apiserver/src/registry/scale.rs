@@ -118,51 +118,50 @@ impl ObjectUpdate for SetScale<'_> {
     }
 }
 
-impl Registry {
-    /// GET, PUT or PATCH of a scale subresource.
-    pub(super) async fn scale(&self, row: &Arc<ResourceRow>, call: &Call) -> Result<Reply, Status> {
-        let key = object_key(row, call)?;
-        if call.info.verb == Verb::Get {
-            let object = self.0.storage.get(&row.stored, &key, VersionMatch::MostRecent).await?;
-            let object = object.ok_or_else(|| failure::object_not_found(row, key.name()))?;
-            let object = row.decode(object.json())?;
-            if let Some(paths) = paths(row).filter(|paths| value_at(&object, &paths.spec_replicas).is_none())
-            {
-                let path = json_path(&paths.spec_replicas);
-                return Err(Status::internal(format!("the spec replicas field {path:?} does not exist")));
-            }
-            return render::scale(row, &scale_of(row, &object), call.format.shape);
+/// GET, PUT or PATCH of a scale subresource.
+pub(super) async fn handle(
+    registry: &Registry,
+    row: &Arc<ResourceRow>,
+    call: &Call,
+) -> Result<Reply, Status> {
+    let key = object_key(row, call)?;
+    if call.info.verb == Verb::Get {
+        let object = registry.0.storage.get(&row.stored, &key, VersionMatch::MostRecent).await?;
+        let object = object.ok_or_else(|| failure::object_not_found(row, key.name()))?;
+        let object = row.decode(object.json())?;
+        if let Some(paths) = paths(row).filter(|paths| value_at(&object, &paths.spec_replicas).is_none()) {
+            let path = json_path(&paths.spec_replicas);
+            return Err(Status::internal(format!("the spec replicas field {path:?} does not exist")));
         }
-        let subresource = row.resource.subresource("scale").ok_or_else(failure::resource_not_found)?;
-        let namespace = namespace_of(row, call).unwrap_or_default();
-        let mut warnings = Vec::new();
-        let request = if is_apply(call) && call.info.verb == Verb::Patch {
-            let mut configuration = ApplyConfiguration::from_call(call)?;
-            warnings = std::mem::take(&mut configuration.warnings);
-            ScaleWrite::Apply(configuration, apply::is_forced(call))
-        } else if call.info.verb == Verb::Patch {
-            ScaleWrite::Patch(PatchType::from_call(row, call)?, call.body.clone())
-        } else {
-            let mut decoded = bodies::decode_subresource(row, subresource, call, None)?;
-            warnings = decoded.warnings;
-            bodies::ensure_namespace(&mut decoded.value, namespace)?;
-            bodies::check_name(&decoded.value, key.name())?;
-            ScaleWrite::Replace(decoded.value)
-        };
-        let schema = schema::builtin(SCALE)
-            .ok_or_else(|| Status::internal(format!("there is no schema called {}", SCALE)))?;
-        let (validation, manager) = (call.field_validation, call.field_manager.as_str());
-        let update = SetScale { row, request, schema, validation, manager, namespace, name: key.name() };
-        let (options, tracking) = (call.write_options(), FieldTracking::Done);
-        let target = UpdateTarget {
-            tracking,
-            ..UpdateTarget::from_call(row, &key, ObjectPart::Scale, call, &options)
-        };
-        let updated = self.guaranteed_update(&target, &update).await?;
-        let object = row.decode(&updated.body)?;
-        warnings.extend(updated.warnings);
-        Ok(render::scale(row, &scale_of(row, &object), call.format.shape)?.with_warnings(warnings))
+        return render::scale(row, &scale_of(row, &object), call.format.shape);
     }
+    let subresource = row.resource.subresource("scale").ok_or_else(failure::resource_not_found)?;
+    let namespace = namespace_of(row, call).unwrap_or_default();
+    let mut warnings = Vec::new();
+    let request = if is_apply(call) && call.info.verb == Verb::Patch {
+        let mut configuration = ApplyConfiguration::from_call(call)?;
+        warnings = std::mem::take(&mut configuration.warnings);
+        ScaleWrite::Apply(configuration, apply::is_forced(call))
+    } else if call.info.verb == Verb::Patch {
+        ScaleWrite::Patch(PatchType::from_call(row, call)?, call.body.clone())
+    } else {
+        let mut decoded = bodies::decode_subresource(row, subresource, call, None)?;
+        warnings = decoded.warnings;
+        bodies::ensure_namespace(&mut decoded.value, namespace)?;
+        bodies::check_name(&decoded.value, key.name())?;
+        ScaleWrite::Replace(decoded.value)
+    };
+    let schema = schema::builtin(SCALE)
+        .ok_or_else(|| Status::internal(format!("there is no schema called {}", SCALE)))?;
+    let (validation, manager) = (call.field_validation, call.field_manager.as_str());
+    let update = SetScale { row, request, schema, validation, manager, namespace, name: key.name() };
+    let (options, tracking) = (call.write_options(), FieldTracking::Done);
+    let target =
+        UpdateTarget { tracking, ..UpdateTarget::from_call(row, &key, ObjectPart::Scale, call, &options) };
+    let updated = registry.guaranteed_update(&target, &update).await?;
+    let object = row.decode(&updated.body)?;
+    warnings.extend(updated.warnings);
+    Ok(render::scale(row, &scale_of(row, &object), call.format.shape)?.with_warnings(warnings))
 }
 
 /// The subresource's kind.

@@ -10,53 +10,55 @@ use crate::registry::{Registry, bodies};
 use crate::request::{Call, RequestInfo};
 use crate::resources::{ResourceRow, failure};
 
-impl Registry {
-    /// Runs admission on a `CONNECT` to a pod, Service or node. Plugins cannot change `options`.
-    ///
-    /// # Errors
-    /// The admission rejection.
-    pub(crate) async fn admit_connection(
-        &self,
-        info: &RequestInfo,
-        user: &UserInfo,
-        options: &Value,
-    ) -> Result<(), Status> {
-        let index = self.resources();
-        let attributes = Attributes {
-            operation: Operation::Connect,
-            row: index.find("", "v1", &info.plural).ok_or_else(failure::resource_not_found)?,
-            subresource: info.subresource.as_deref().unwrap_or_default(),
-            namespace: info.namespace.as_deref().unwrap_or_default(),
-            name: info.name.as_deref().unwrap_or_default(),
-            generate_name: "",
-            user,
-            dry_run: false,
-            options: &Value::Null,
-            managed_fields: &Value::Null,
-            old: None,
-            output: AdmissionOutput::default(),
-        };
-        self.0.admission.admit(&attributes, &mut options.clone()).await?;
-        self.0.admission.validate(&attributes, options).await
-    }
+/// Runs admission on a `CONNECT` to a pod, Service or node. Plugins cannot change `options`.
+///
+/// # Errors
+/// The admission rejection.
+pub(crate) async fn admit_connection(
+    registry: &Registry,
+    info: &RequestInfo,
+    user: &UserInfo,
+    options: &Value,
+) -> Result<(), Status> {
+    let index = registry.resources();
+    let attributes = Attributes {
+        operation: Operation::Connect,
+        row: index.find("", "v1", &info.plural).ok_or_else(failure::resource_not_found)?,
+        subresource: info.subresource.as_deref().unwrap_or_default(),
+        namespace: info.namespace.as_deref().unwrap_or_default(),
+        name: info.name.as_deref().unwrap_or_default(),
+        generate_name: "",
+        user,
+        dry_run: false,
+        options: &Value::Null,
+        managed_fields: &Value::Null,
+        old: None,
+        output: AdmissionOutput::default(),
+    };
+    registry.0.admission.admit(&attributes, &mut options.clone()).await?;
+    registry.0.admission.validate(&attributes, options).await
+}
 
-    /// Runs mutating and validating admission on a posted object, such as a review. Returns the warnings.
-    ///
-    /// # Errors
-    /// 400 on a namespace mismatch, or the admission rejection.
-    pub(crate) async fn admit_posted(&self, call: &Call, object: &mut Value) -> Result<Vec<String>, Status> {
-        let (info, options) = (&call.info, call.write_options());
-        bodies::ensure_namespace(object, info.namespace.as_deref().unwrap_or_default())?;
-        let index = self.resources();
-        let row = index.find(&info.group, &info.version, &info.plural);
-        let row = row.ok_or_else(failure::resource_not_found)?;
-        let name = info.name.clone().unwrap_or_else(|| meta::name(object).to_owned());
-        let subresource = info.subresource.as_deref().unwrap_or_default();
-        let attributes = posted_attributes(row, subresource, &name, call, &options);
-        self.0.admission.admit(&attributes, object).await?;
-        self.0.admission.validate(&attributes, object).await?;
-        Ok(attributes.output.into_warnings())
-    }
+/// Runs mutating and validating admission on a posted object, such as a review. Returns the warnings.
+///
+/// # Errors
+/// 400 on a namespace mismatch, or the admission rejection.
+pub(crate) async fn admit_posted(
+    registry: &Registry,
+    call: &Call,
+    object: &mut Value,
+) -> Result<Vec<String>, Status> {
+    let (info, options) = (&call.info, call.write_options());
+    bodies::ensure_namespace(object, info.namespace.as_deref().unwrap_or_default())?;
+    let index = registry.resources();
+    let row = index.find(&info.group, &info.version, &info.plural);
+    let row = row.ok_or_else(failure::resource_not_found)?;
+    let name = info.name.clone().unwrap_or_else(|| meta::name(object).to_owned());
+    let subresource = info.subresource.as_deref().unwrap_or_default();
+    let attributes = posted_attributes(row, subresource, &name, call, &options);
+    registry.0.admission.admit(&attributes, object).await?;
+    registry.0.admission.validate(&attributes, object).await?;
+    Ok(attributes.output.into_warnings())
 }
 
 /// Builds the admission attributes of a POST to a subresource.

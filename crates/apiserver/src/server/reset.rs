@@ -8,7 +8,7 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::Extension;
-use crate::registry::Registry;
+use crate::registry::{Registry, reset_namespace};
 
 /// Handles `POST {"namespace": NAME}`.
 pub(super) struct NamespaceReset(pub(super) Registry);
@@ -28,7 +28,7 @@ impl Extension for NamespaceReset {
             if method != Method::POST {
                 return Err(Status::method_unknown());
             }
-            self.0.reset_namespace(meta::text(&body, "namespace")).await?;
+            reset_namespace(&self.0, meta::text(&body, "namespace")).await?;
             Ok((StatusCode::OK, json!({})))
         })
     }

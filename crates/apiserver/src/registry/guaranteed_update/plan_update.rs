@@ -10,7 +10,7 @@ use super::{ExistingObject, ObjectUpdate, UpdateAction, UpdateTarget};
 use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::kind_settings::KindSettings;
 use crate::registry::managed_fields;
-use crate::registry::rights::WriteRequest;
+use crate::registry::rights::{WriteRequest, authorize_fields};
 use crate::registry::scale_conversion::{scale_of, set_scale};
 use crate::registry::strategy::{ObjectPart, Reservation, Strategy};
 use crate::registry::{Registry, create, custom, metadata};
@@ -78,7 +78,7 @@ impl Registry {
         errors.extend(row.validate_custom(&new, Some(&old.0), &mut warnings)?);
         let (part, verb, user) = (target.part, target.verb, target.user);
         let write = WriteRequest { row, part, verb, user, namespace, new: &new, old: Some(&old.0) };
-        errors = self.authorize_fields(&write, errors).await?;
+        errors = authorize_fields(self, &write, errors).await?;
         if !errors.is_empty() {
             return Err(Status::invalid(&row.stored.group, &row.stored.kind, target.key.name(), errors));
         }

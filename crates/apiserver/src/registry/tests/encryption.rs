@@ -143,19 +143,19 @@ async fn a_key_service_guards_the_keys() {
     let now = Timestamp::now();
     let later = now + SignedDuration::from_mins(3);
     for (registry, at, changes) in [(&first, now, false), (&second, now, false), (&first, later, true)] {
-        assert_eq!(registry.refresh_keys(at).await, changes);
+        assert_eq!(key_rotation::refresh_keys(registry, at).await, changes);
     }
-    first.reencrypt_all().await;
+    key_rotation::reencrypt_all(&first).await;
     let after = stored(&kv).await;
     assert!(id(&after) != 0 && id(&after) != id(&before));
     assert_eq!(get(&second, &format!("{uri}/s")).await.unwrap()["data"]["k"], "dg==");
 
     // An unhealthy plugin is reported, and its cached keys keep working.
     *key_id.lock() = "";
-    second.refresh_keys(later).await;
+    key_rotation::refresh_keys(&second, later).await;
     assert_eq!(second.0.encryption.health_error().unwrap(), "kms provider \"guard\": it is not well: no key");
     server.abort();
-    first.refresh_keys(later).await;
+    key_rotation::refresh_keys(&first, later).await;
     assert!(first.0.encryption.health_error().is_some());
     let patch = json!({"data": {"k": "dw=="}});
     assert_eq!(send(&first, Method::PATCH, &format!("{uri}/s"), patch).await.unwrap()["data"]["k"], "dw==");
@@ -180,7 +180,7 @@ async fn reencrypted_events_keep_their_lease() {
     let config = json!({"kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1",
         "resources": [{"resources": ["events"], "providers": [{"aesgcm": {"keys": [key]}}]}]});
     let (registry, _shutdown) = start(&kv, Encryption::parse(&config.to_string()).unwrap()).await;
-    registry.reencrypt_all().await;
+    key_rotation::reencrypt_all(&registry).await;
     let after = stored_event().await;
     assert_ne!(Stored::key_id(&after.value), 0);
     assert_eq!(after.lease, before.lease);

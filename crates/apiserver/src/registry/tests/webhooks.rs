@@ -168,7 +168,7 @@ async fn webhooks_are_told_what_was_asked() {
     }
     let mut request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
     let call = call(Method::POST, "/api/v1/namespaces/ns/serviceaccounts/default/token", &request);
-    let refused = said(registry.admit_posted(&call, &mut request).await.unwrap_err());
+    let refused = said(admit_posted(&registry, &call, &mut request).await.unwrap_err());
     assert_eq!((&refused["name"], &refused["kind"]), (&json!("default"), &json!("TokenRequest")));
 }
 

@@ -27,7 +27,7 @@ use crate::aggregator::Extension;
 use crate::endpoints::respond;
 use crate::loopback::{self, ResourcePath};
 use crate::outbound::{Io, ServerLocation, http1_client};
-use crate::registry::Registry;
+use crate::registry::{Registry, admit_connection};
 use crate::request::{Peer, RequestInfo, Verb};
 use links::Links;
 
@@ -93,7 +93,7 @@ pub(super) async fn serve(
     if shares_origin {
         sandbox::reject_same_origin_code(parts)?;
     }
-    registry.admit_connection(info, user, &connect_options(info)).await?;
+    admit_connection(registry, info, user, &connect_options(info)).await?;
     let named = info.name.as_deref().unwrap_or_default();
     let (scheme, name, port) = parse_target(named).ok_or_else(|| {
         Status::bad_request(format!("invalid {} request {named:?}", info.plural.trim_end_matches('s')))

@@ -15,7 +15,7 @@ use super::proxy::{forwarded_headers, relay_response};
 use crate::endpoints::virtual_resources;
 use crate::loopback::{self, ResourcePath};
 use crate::outbound::kubelet;
-use crate::registry::Registry;
+use crate::registry::{Registry, admit_connection};
 use crate::request::{Query, RequestInfo, Verb};
 use crate::server::config::Config;
 
@@ -80,8 +80,7 @@ pub(super) async fn open(
     let namespace = info.namespace.as_deref().unwrap_or_default();
     let name = info.name.as_deref().unwrap_or_default();
     let pod = loopback::get(registry, ResourcePath::core("pods").in_namespace(namespace).named(name)).await?;
-    registry
-        .admit_connection(info, user, &connect_options(info, parts.uri.query().unwrap_or_default()))
+    admit_connection(registry, info, user, &connect_options(info, parts.uri.query().unwrap_or_default()))
         .await?;
     let path = kubelet_path(&pod, info, parts.uri.query().unwrap_or_default())?;
     let node = pod.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default();
