@@ -9,7 +9,8 @@ use coracle_plan::storage::local_path;
 use memchr::memmem;
 use serde_json::Value;
 
-use crate::storage::{Caches, INDEXED_FIELD, KeyScope, Object, key};
+use crate::resources::NODE_NAME_FIELD;
+use crate::storage::{Caches, KeyScope, Object, key};
 
 /// A view of the watch caches; cheap to clone.
 #[derive(Clone)]
@@ -30,7 +31,7 @@ impl NodeRelations {
     fn is_referred_to(&self, node: &str, namespace: &str, plural: &str, name: &str) -> bool {
         let Some(pods) = self.0.get_if_ready(&key::kind_path("", "pods")) else { return false };
         let pods = pods.snapshot(&KeyScope::Namespace(namespace.to_owned()), None).objects;
-        let mut own = pods.iter().filter(|pod| pod.attributes.field(INDEXED_FIELD) == Some(node));
+        let mut own = pods.iter().filter(|pod| pod.attributes.field(NODE_NAME_FIELD) == Some(node));
         own.any(|pod| {
             // Avoid parsing most pods, since every pod start requests a token. Claims skip this filter: an
             // ephemeral volume's claim name is derived and does not appear in the pod.
@@ -52,7 +53,7 @@ impl NodeRelations {
     pub(crate) fn has_image(&self, node: &str, is_match: &dyn Fn(&str) -> bool) -> bool {
         let Some(pods) = self.0.get_if_ready(&key::kind_path("", "pods")) else { return false };
         let pods = pods.snapshot(&KeyScope::All, None).objects;
-        let own = pods.iter().filter(|pod| pod.attributes.field(INDEXED_FIELD) == Some(node));
+        let own = pods.iter().filter(|pod| pod.attributes.field(NODE_NAME_FIELD) == Some(node));
         own.filter_map(|pod| pod.value()).any(|pod| scheduled_images(&pod).any(is_match))
     }
 

@@ -50,6 +50,30 @@ pub(crate) enum VirtualResource {
     PodLog,
 }
 
+impl VirtualResource {
+    /// The virtual resource that a request targets, if any.
+    pub(crate) fn find(info: &RequestInfo) -> Option<Self> {
+        let at = (info.group.as_str(), info.plural.as_str(), info.subresource.as_deref());
+        let resource = match at {
+            (AUTHORIZATION, "selfsubjectaccessreviews", None) => Self::SelfSubjectAccessReview,
+            (AUTHORIZATION, "subjectaccessreviews", None) => Self::SubjectAccessReview,
+            (AUTHORIZATION, "localsubjectaccessreviews", None) => Self::LocalSubjectAccessReview,
+            (AUTHORIZATION, "selfsubjectrulesreviews", None) => Self::SelfSubjectRulesReview,
+            (AUTHENTICATION, "selfsubjectreviews", None) => Self::SelfSubjectReview,
+            (AUTHENTICATION, "tokenreviews", None) => Self::TokenReview,
+            ("", "serviceaccounts", Some("token")) => Self::TokenRequest,
+            ("", "pods", Some("log")) => Self::PodLog,
+            _ => return None,
+        };
+        Some(resource)
+    }
+
+    /// Whether the response is a stream of bytes instead of an object.
+    pub(crate) fn is_byte_stream(self) -> bool {
+        self == Self::PodLog
+    }
+}
+
 /// The handlers of virtual resources.
 pub(crate) struct VirtualResources {
     registry: Registry,
@@ -61,23 +85,6 @@ impl VirtualResources {
     pub(crate) fn new(registry: Registry, authenticator: Arc<Authenticator>) -> Self {
         let authorizer = registry.authorizer().clone();
         Self { registry, authenticator, authorizer }
-    }
-
-    /// The virtual resource that a request targets, if any.
-    pub(crate) fn find(&self, info: &RequestInfo) -> Option<VirtualResource> {
-        let at = (info.group.as_str(), info.plural.as_str(), info.subresource.as_deref());
-        let resource = match at {
-            (AUTHORIZATION, "selfsubjectaccessreviews", None) => VirtualResource::SelfSubjectAccessReview,
-            (AUTHORIZATION, "subjectaccessreviews", None) => VirtualResource::SubjectAccessReview,
-            (AUTHORIZATION, "localsubjectaccessreviews", None) => VirtualResource::LocalSubjectAccessReview,
-            (AUTHORIZATION, "selfsubjectrulesreviews", None) => VirtualResource::SelfSubjectRulesReview,
-            (AUTHENTICATION, "selfsubjectreviews", None) => VirtualResource::SelfSubjectReview,
-            (AUTHENTICATION, "tokenreviews", None) => VirtualResource::TokenReview,
-            ("", "serviceaccounts", Some("token")) => VirtualResource::TokenRequest,
-            ("", "pods", Some("log")) => VirtualResource::PodLog,
-            _ => return None,
-        };
-        Some(resource)
     }
 
     /// Handles a request.

@@ -349,7 +349,8 @@ impl Watch {
     }
 
     fn attach(&mut self) {
-        match self.cache.attach(&self.selection.stored.watcher_scope(), self.resume) {
+        let scope = self.selection.stored.watcher_scope(self.cache.indexed_field());
+        match self.cache.attach(&scope, self.resume) {
             Attached::Closed => self.ended = true,
             Attached::TooOld { floor } => {
                 let from = match self.resume {

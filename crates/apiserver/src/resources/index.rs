@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use crate::resources::recent::RecentAttributes;
 use crate::resources::schema::{CustomSchema, SchemaRef};
-use crate::resources::{ResourceRow, SelectableFields, outline};
+use crate::resources::{NODE_NAME_FIELD, ResourceRow, SelectableFields, outline};
 use crate::storage::envelope::{Stored, write_type_meta};
 use crate::storage::{Codec, Encryption, EnvelopeError, Keyring, SelectionAttributes, key};
 
@@ -182,6 +182,10 @@ impl Codec for StoredKind {
 
     fn prefix(&self) -> &str {
         &self.prefix
+    }
+
+    fn indexed_field(&self) -> &'static str {
+        NODE_NAME_FIELD
     }
 
     /// Decodes a stored value into the defaulted object and its selection attributes. Objects at the current

@@ -19,11 +19,8 @@ use crate::resources::custom::finalizer_warnings;
 use crate::resources::forms::{InternalObject, ServedObject, ServedView};
 use crate::resources::schema::{CustomSchema, SchemaRef};
 use crate::resources::version::VersionConverter;
-use crate::resources::{CrdInfo, SelectableFields, StoredKind, failure};
+use crate::resources::{CrdInfo, SelectableFields, StoredKind, failure, well_known};
 use crate::storage::{Codec as _, Event, EventType, Object, ObjectKey, Stored, frame_of, protobuf_frame_of};
-
-/// The schema of a Scale.
-pub(crate) const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
 
 /// One row of the resource index: a served resource version, with its schema, rules and storage.
 pub struct ResourceRow {
@@ -142,13 +139,7 @@ impl ResourceRow {
 
     /// Schema and kind of what is posted to a subresource; `None` where that is the object itself.
     pub(crate) fn subresource_type(&self, subresource: &Subresource) -> Option<(&'static Schema, Gvk)> {
-        let definition = match &*subresource.name {
-            "binding" => "io.k8s.api.core.v1.Binding",
-            "eviction" => "io.k8s.api.policy.v1.Eviction",
-            "scale" => SCALE,
-            "token" => "io.k8s.api.authentication.v1.TokenRequest",
-            _ => return None,
-        };
+        let definition = well_known::subresource_schema(&subresource.name)?;
         let gvk = if subresource.version.is_empty() {
             Gvk { kind: subresource.kind.clone(), ..self.resource.gvk() }
         } else {

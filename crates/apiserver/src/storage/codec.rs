@@ -1,4 +1,4 @@
-//! Storage's interface to a kind: its key prefix and its decoder.
+//! Storage's interface to a kind: its key prefix, its indexed field and its decoder.
 
 use std::borrow::Cow;
 
@@ -14,6 +14,9 @@ pub(crate) trait Codec: Send + Sync + 'static {
 
     /// The kind's key prefix.
     fn prefix(&self) -> &str;
+
+    /// The selectable field that watchers are indexed by. Objects need not have it.
+    fn indexed_field(&self) -> &'static str;
 
     /// Decodes a stored value into the object, upgraded to the current schema, and its selection attributes.
     ///

@@ -24,8 +24,8 @@ mod predicate;
 mod transaction;
 
 pub(crate) use cache::{
-    Attached, Caches, Event, EventType, INDEXED_FIELD, KeyScope, KindCache, Object, Resume, Subscription,
-    frame_of, protobuf_frame_of,
+    Attached, Caches, Event, EventType, KeyScope, KindCache, Object, Resume, Subscription, frame_of,
+    protobuf_frame_of,
 };
 pub(crate) use codec::{Codec, SelectionAttributes};
 pub(crate) use encryption::Keyring;

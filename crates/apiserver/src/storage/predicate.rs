@@ -2,7 +2,7 @@
 
 use coracle_api::selector::{FieldSelector, LabelSelector};
 
-use crate::storage::cache::{INDEXED_FIELD, KeyScope, Object, WatcherScope};
+use crate::storage::cache::{KeyScope, Object, WatcherScope};
 
 /// A key scope with label and field selectors: `SelectionPredicate` of `k8s.io/apiserver/pkg/storage`.
 #[derive(Debug, Clone)]
@@ -41,8 +41,8 @@ impl SelectionPredicate {
     }
 
     /// The narrowest watcher scope that covers this predicate.
-    pub(crate) fn watcher_scope(&self) -> WatcherScope {
-        match (&self.scope, self.fields.required_value(INDEXED_FIELD)) {
+    pub(crate) fn watcher_scope(&self, indexed_field: &str) -> WatcherScope {
+        match (&self.scope, self.fields.required_value(indexed_field)) {
             (KeyScope::Object(tail), _) => WatcherScope::Object(tail.as_str().into()),
             (_, Some(value)) => WatcherScope::Field(value.into()),
             (KeyScope::Namespace(namespace), None) => WatcherScope::Namespace(namespace.as_str().into()),

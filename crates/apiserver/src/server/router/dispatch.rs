@@ -17,6 +17,7 @@ use crate::audit::{AuditContext, Level};
 use crate::endpoints::discovery::{self, Catalog};
 use crate::endpoints::negotiate::{self, Representations};
 use crate::endpoints::respond;
+use crate::endpoints::virtual_resources::VirtualResource;
 use crate::registry::{Reply, catch_up_definitions};
 use crate::request::{Call, Encoding, RequestInfo, Verb};
 use crate::resources::{ResourceIndex, ResourceRow};
@@ -74,7 +75,7 @@ impl HandlerChain {
         if info.method == Method::HEAD && row.is_some_and(|row| !row.is_custom()) {
             return Err(Status::method_unknown());
         }
-        if let Some(resource) = self.virtual_resources.find(info) {
+        if let Some(resource) = VirtualResource::find(info) {
             let body = read_body(parts, body).await?;
             let call =
                 build_call(parts, info, user, body, negotiate::plain_format(&parts.headers, &info.query)?)?;

@@ -16,6 +16,7 @@ use http::request::Parts;
 use http::{Response, StatusCode};
 use tokio::time::Instant;
 
+use crate::endpoints::virtual_resources::VirtualResource;
 use crate::request::{RequestInfo, Verb};
 
 const BINARY: &str = "binary.k8s.io";
@@ -65,8 +66,8 @@ pub(super) async fn upgrade_if_requested(
     let content_type =
         response.headers().get(CONTENT_TYPE).map(|content_type| content_type.as_bytes()).unwrap_or_default();
     let is_watch = info.verb == Verb::Watch && content_type.starts_with(b"application/json");
-    let is_log = info.group.is_empty() && info.plural == "pods" && info.subresource.as_deref() == Some("log");
-    if !is_requested || response.status() != StatusCode::OK || !(is_watch || is_log) {
+    let is_byte_stream = || VirtualResource::find(info).is_some_and(VirtualResource::is_byte_stream);
+    if !is_requested || response.status() != StatusCode::OK || !(is_watch || is_byte_stream()) {
         return response;
     }
     match WebSocketUpgrade::from_request_parts(&mut parts.clone(), &()).await {

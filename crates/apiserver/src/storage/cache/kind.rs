@@ -11,7 +11,7 @@ use tokio::sync::{OnceCell, mpsc};
 use crate::storage::cache::event::{Event, EventType};
 use crate::storage::cache::object::Object;
 use crate::storage::cache::ring::{Resume, Ring};
-use crate::storage::cache::watchers::{INDEXED_FIELD, WatcherScope, Watchers};
+use crate::storage::cache::watchers::{WatcherScope, Watchers};
 use crate::storage::codec::Codec;
 use crate::storage::key;
 
@@ -124,7 +124,7 @@ impl KindCache {
             phase: Phase::Cold,
             objects: BTreeMap::new(),
             ring: Ring::new(0, history_bytes_max),
-            watchers: Watchers::default(),
+            watchers: Watchers::new(kind.indexed_field()),
             sequence: 0,
             changed_at: 0,
             loaded_at: 0,
@@ -135,6 +135,11 @@ impl KindCache {
     /// The kind's key prefix.
     pub(crate) fn prefix(&self) -> &str {
         self.kind.prefix()
+    }
+
+    /// The field that watchers are indexed by.
+    pub(crate) fn indexed_field(&self) -> &'static str {
+        self.kind.indexed_field()
     }
 
     /// Whether it serves reads now.
@@ -188,7 +193,8 @@ impl KindCache {
         };
         let mut backlog: Vec<Arc<Event>> = Vec::new();
         let mut behind = false;
-        for event in history.filter(|event| is_in_scope(event, scope)) {
+        let indexed_field = self.indexed_field();
+        for event in history.filter(|event| is_in_scope(event, scope, indexed_field)) {
             if backlog.len() == BACKLOG_EVENTS_MAX {
                 behind = true;
                 break;
@@ -387,7 +393,7 @@ fn collect(
         .collect()
 }
 
-fn is_in_scope(event: &Event, scope: &WatcherScope) -> bool {
+fn is_in_scope(event: &Event, scope: &WatcherScope, indexed_field: &str) -> bool {
     let Some(object) = event.new.as_deref().or(event.old.as_deref()) else { return false };
     match scope {
         WatcherScope::All => true,
@@ -396,6 +402,6 @@ fn is_in_scope(event: &Event, scope: &WatcherScope) -> bool {
         WatcherScope::Field(value) => [&event.new, &event.old]
             .into_iter()
             .flatten()
-            .any(|object| object.attributes.field(INDEXED_FIELD) == Some(&**value)),
+            .any(|object| object.attributes.field(indexed_field) == Some(&**value)),
     }
 }

@@ -30,4 +30,4 @@ pub(crate) use feed::Caches;
 pub(crate) use kind::{Attached, KeyScope, KindCache, Subscription};
 pub(crate) use object::{Object, frame_of, protobuf_frame_of};
 pub(crate) use ring::Resume;
-pub(crate) use watchers::{INDEXED_FIELD, WatcherScope};
+pub(crate) use watchers::WatcherScope;

@@ -13,7 +13,7 @@ fn object(name: &str, revision: i64, color: &str) -> Arc<Object> {
         "metadata": {"name": name, "namespace": "ns", "uid": format!("uid-{name}"), "labels": {"color": color},
             "ownerReferences": [{"uid": "another's"}]}, "data": {"uid": "none"}});
     let labels = value["metadata"]["labels"].as_object();
-    let attributes = SelectionAttributes::new(labels, vec![("spec.nodeName".into(), color.to_owned())]);
+    let attributes = SelectionAttributes::new(labels, vec![("spec.color".into(), color.to_owned())]);
     let stored = Stored::from_value(&value, 1);
     Arc::new(Object::new(Arc::from(format!("ns/{name}")), EventType::Added, &stored, revision, attributes))
 }
@@ -51,14 +51,14 @@ fn events_follow_what_a_selector_saw_before_and_sees_now() {
 
 #[test]
 fn only_those_concerned_hear_and_the_slow_are_unhooked() {
-    let mut watchers = Watchers::default();
+    let mut watchers = Watchers::new("spec.color");
     let (_, mut all) = watchers.add(&WatcherScope::All);
     let (_, mut other) = watchers.add(&WatcherScope::Namespace("elsewhere".into()));
-    let (_, mut node) = watchers.add(&WatcherScope::Field("red".into()));
+    let (_, mut red) = watchers.add(&WatcherScope::Field("red".into()));
     let (id, mut one) = watchers.add(&WatcherScope::Object("ns/a".into()));
     let event = Arc::new(Event::new(1, 2, Some(object("a", 2, "blue")), Some(object("a", 1, "red"))));
     watchers.deliver(&event);
-    assert!(all.try_recv().is_ok() && node.try_recv().is_ok() && one.try_recv().is_ok());
+    assert!(all.try_recv().is_ok() && red.try_recv().is_ok() && one.try_recv().is_ok());
     assert!(other.try_recv().is_err());
     watchers.remove(&WatcherScope::Object("ns/a".into()), id);
     assert_eq!(watchers.len(), 3);

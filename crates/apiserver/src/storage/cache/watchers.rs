@@ -1,4 +1,4 @@
-//! An index of watchers, so that an event costs nothing for those of other objects, namespaces or nodes.
+//! An index of watchers, so that an event costs nothing for those of other objects, namespaces or field values.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,9 +13,6 @@ use crate::storage::cache::object::Object;
 /// ends if those events were evicted.
 pub(crate) const QUEUE_EVENTS_MAX: usize = 256;
 
-/// The field that watchers are indexed by, since every kubelet watches its node's pods.
-pub(crate) const INDEXED_FIELD: &str = "spec.nodeName";
-
 /// The events delivered to a watcher. A superset is fine, since the watcher applies its own selectors.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum WatcherScope {
@@ -25,7 +22,7 @@ pub(crate) enum WatcherScope {
     Namespace(Box<str>),
     /// Those of one object, by its tail.
     Object(Box<str>),
-    /// Those of objects whose [`INDEXED_FIELD`] has, or had, this value.
+    /// Those of objects whose indexed field has, or had, this value.
     Field(Box<str>),
 }
 
@@ -36,8 +33,10 @@ struct Watcher {
 }
 
 /// The watchers of one kind.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Watchers {
+    /// The field whose values are the keys of `fields`.
+    indexed_field: &'static str,
     next_id: u64,
     all: Vec<Watcher>,
     namespaces: HashMap<Box<str>, Vec<Watcher>>,
@@ -46,6 +45,18 @@ pub(crate) struct Watchers {
 }
 
 impl Watchers {
+    /// An empty index in which [`WatcherScope::Field`] refers to `indexed_field`.
+    pub(crate) fn new(indexed_field: &'static str) -> Self {
+        Self {
+            indexed_field,
+            next_id: 0,
+            all: Vec::new(),
+            namespaces: HashMap::new(),
+            objects: HashMap::new(),
+            fields: HashMap::new(),
+        }
+    }
+
     /// Registers a watcher and returns its ID and queue.
     pub(crate) fn add(&mut self, scope: &WatcherScope) -> (u64, mpsc::Receiver<Arc<Event>>) {
         let (events, queue) = mpsc::channel(QUEUE_EVENTS_MAX);
@@ -78,7 +89,7 @@ impl Watchers {
 
     /// Removes all watchers, closing their queues.
     pub(crate) fn clear(&mut self) {
-        *self = Self { next_id: self.next_id, ..Self::default() };
+        *self = Self { next_id: self.next_id, ..Self::new(self.indexed_field) };
     }
 
     /// The number of watchers.
@@ -98,7 +109,7 @@ impl Watchers {
             return;
         }
         let value = |object: &Option<Arc<Object>>| {
-            object.as_ref().and_then(|object| object.attributes.field(INDEXED_FIELD)).map(str::to_owned)
+            object.as_ref().and_then(|object| object.attributes.field(self.indexed_field)).map(str::to_owned)
         };
         let (new, old) = (value(&event.new), value(&event.old));
         if let Some(new) = &new {
