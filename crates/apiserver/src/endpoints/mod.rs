@@ -7,6 +7,8 @@
 //! | `/api`, `/apis` | [`discovery`] |
 //! | `/openapi/v2`, `/openapi/v3` | [`openapi`] |
 //! | resources without storage: reviews, tokens, logs | [`virtual_resources`] |
+//!
+//! Tables and watch frames are rendered in `registry/render.rs`.
 
 pub(crate) mod discovery;
 pub(crate) mod negotiate;

@@ -1,5 +1,8 @@
 //! Renders replies in the negotiated shape (object, Table or partial metadata), and lists and watch events in
 //! the negotiated encoding.
+//!
+//! `k8s.io/apiserver` does this in `endpoints`. Here a [`Reply`] is already bytes, most often the watch cache's
+//! own, so the verbs call this module, and they cannot depend on `endpoints`.
 
 use std::borrow::Cow;
 use std::sync::Arc;
