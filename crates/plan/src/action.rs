@@ -23,6 +23,17 @@ pub struct Plan {
     pub requeue_at: Option<Timestamp>,
     /// Why it acts or waits, for logs and tests.
     pub report: Vec<Reason>,
+    /// The first thing that it waits for. If the wait lasts, an Event tells the user.
+    pub wait: Option<Box<Wait>>,
+}
+
+/// Why a controller makes no progress with an object.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Wait {
+    /// The object that makes no progress.
+    pub regarding: ObjectReference,
+    /// What it waits for.
+    pub reason: Reason,
 }
 
 impl Plan {
@@ -51,6 +62,12 @@ impl Plan {
     /// Adds a reason to the report.
     pub fn add_reason(&mut self, reason: Reason) {
         self.report.push(reason);
+    }
+
+    /// Adds a reason for which `regarding` makes no progress.
+    pub fn add_wait(&mut self, regarding: ObjectReference, reason: Reason) {
+        self.wait.get_or_insert_with(|| Box::new(Wait { regarding, reason: reason.clone() }));
+        self.add_reason(reason);
     }
 
     /// Every write, those of batches included, in order.

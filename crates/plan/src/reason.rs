@@ -53,27 +53,6 @@ pub enum Reason {
     WaitsForOldPods,
 }
 
-impl Reason {
-    /// Whether the controller is only waiting.
-    #[must_use]
-    pub fn is_waiting(&self) -> bool {
-        matches!(
-            self,
-            Self::WaitsForVolume(_)
-                | Self::BacksOffUntil(_)
-                | Self::WaitsForEnd(_)
-                | Self::WaitsForAvailable(_)
-                | Self::WaitsForPodsBefore(_)
-                | Self::WaitsWithUpdate(_)
-                | Self::WaitsForClaimOf(_)
-                | Self::WaitsForOwners
-                | Self::WaitsForDependents
-                | Self::WaitsForNewPods
-                | Self::WaitsForOldPods
-        )
-    }
-}
-
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -101,7 +80,7 @@ impl fmt::Display for Reason {
             Self::BacksOffUntil(time) => write!(f, "waits until {time} after failures"),
             Self::ReturnsToRevision(revision) => write!(f, "returns to revision {revision}"),
             Self::JobStillRuns => f.write_str("a Job still runs: this time is skipped"),
-            Self::NodeExists => f.write_str("there is a Node of that name"),
+            Self::NodeExists => f.write_str("waits for approval by hand: there is a Node of that name"),
             Self::AllowsDisruptions(count) => write!(f, "allows {count} disruptions"),
             Self::TimeToLiveIsOver => f.write_str("its time to live is over"),
             Self::EndsPodsFirst { condition, pods } => write!(f, "{condition}: ends {pods} pods first"),
@@ -110,9 +89,9 @@ impl fmt::Display for Reason {
             Self::WaitsForEnd(pod) => write!(f, "waits for {pod} to be gone"),
             Self::ReplacesBrokenPod(pod) => write!(f, "{pod} cannot start and is outdated: replaced"),
             Self::WaitsForAvailable(pod) => write!(f, "waits for {pod} to be available"),
-            Self::WaitsForPodsBefore(pod) => write!(f, "waits with {pod} for those before it"),
+            Self::WaitsForPodsBefore(pod) => write!(f, "waits for the pods before {pod} to be available"),
             Self::UpdatesPod(pod) => write!(f, "updates {pod}"),
-            Self::WaitsWithUpdate(pod) => write!(f, "waits with the update for {pod}"),
+            Self::WaitsWithUpdate(pod) => write!(f, "waits for {pod} to be available before the next update"),
             Self::WaitsForClaimOf(pod) => write!(f, "waits for the claim of the last {pod} to be gone"),
             Self::ForgetsRevision(set) => write!(f, "forgets revision {set}"),
             Self::SelectorMatchesEverything => f.write_str("the selector matches everything: left alone"),

@@ -10,6 +10,7 @@ mod metrics;
 mod queue;
 #[cfg(test)]
 mod tests;
+mod waits;
 
 use std::any::Any;
 use std::fmt;
@@ -31,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 pub use execute::{Executor, Failure, Outcome, path};
 pub use metrics::{Metrics, render};
 pub use queue::{BACKOFF_MAX, BACKOFF_MIN, Queue};
+use waits::Waits;
 
 use crate::events::Recorder;
 use crate::informer::{Change, Informer, Object};
@@ -193,7 +195,8 @@ impl<C: Controller> Driver<C> {
     pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
         let Driver { controller, executor, queue, workers, clock, synced, sources } = self;
         let (name, backoff_max) = (controller.name(), controller.backoff_max());
-        let worker = Worker::<C::Key> { name, backoff_max, controller, executor, queue, clock, shutdown };
+        let waits = Arc::default();
+        let worker = Worker { name, backoff_max, controller, executor, queue, waits, clock, shutdown };
         worker.run_pool(workers, synced, sources)
     }
 }
@@ -321,6 +324,7 @@ struct Worker<Key> {
     controller: Arc<dyn Planner<Key>>,
     executor: Executor,
     queue: Queue<Key>,
+    waits: Arc<Waits>,
     clock: Clock,
     shutdown: CancellationToken,
 }
@@ -357,9 +361,12 @@ impl<Key: QueueKey> Worker<Key> {
     }
 
     async fn reconcile(&self, key: &Key, attempt: &Attempt<'_>) -> ReconcileResult {
-        let (plan, now) = match self.controller.snapshot_and_plan(key, &self.clock).await {
+        let (mut plan, now) = match self.controller.snapshot_and_plan(key, &self.clock).await {
             Ok(Planned::Ready(plan, now)) => (plan, now),
-            Ok(Planned::Nothing) => return ReconcileResult { is_done: true, requeue_after: None },
+            Ok(Planned::Nothing) => {
+                self.waits.remove(key);
+                return ReconcileResult { is_done: true, requeue_after: None };
+            }
             Ok(Planned::Stale) => {
                 return ReconcileResult { is_done: true, requeue_after: Some(Duration::ZERO) };
             }
@@ -369,6 +376,7 @@ impl<Key: QueueKey> Worker<Key> {
             true => at.duration_since(now).unsigned_abs(),
             false => BACKOFF_MIN,
         });
+        let requeue_after = requeue_after.into_iter().chain(self.waits.observe(key, &mut plan)).min();
         let outcome = attempt.apply(plan).await;
         self.controller.report_outcome(key, &outcome);
         let is_done = attempt.finish(outcome, &self.shutdown).await;

@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use coracle_plan::action::Write;
+use coracle_plan::object;
+use coracle_plan::reason::Reason;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::json;
 
@@ -40,7 +42,9 @@ impl Controller for Copier {
         let name = map.metadata.name.clone().unwrap_or_default();
         assert_ne!(name, "poison", "this object is too much for the controller");
         let mut plan = Plan::default();
-        if !copied {
+        if name == "stuck" {
+            plan.add_wait(object::reference(&**map), Reason::WaitsForOldPods);
+        } else if !copied {
             let mut copy = ConfigMap::default();
             copy.metadata.namespace.clone_from(&map.metadata.namespace);
             copy.metadata.generate_name = Some(format!("{name}-"));
@@ -118,5 +122,17 @@ async fn a_refused_write_is_tried_again() {
     assert!(metrics.reconciles() > 2 && metrics.writes() == 0);
     api.set_unavailable("controller", false);
     copies(&api, "a", 1).await;
+    stop.cancel();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_becomes_an_event_although_nothing_changes() {
+    let api = FakeApi::default();
+    api.put("configmaps", map("stuck"));
+    let (stop, _) = run(&api);
+    for expected in [0, 1] {
+        tokio::time::sleep(Duration::from_secs(25)).await;
+        assert_eq!(api.names("events").len(), expected);
+    }
     stop.cancel();
 }

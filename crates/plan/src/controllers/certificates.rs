@@ -263,7 +263,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
         }
         // A join token is for new nodes: it must not let its bearer impersonate an existing one.
         (None, Some("nodeclient")) if snapshot.node.as_deref().is_some_and(is_registered) => {
-            plan.add_reason(Reason::NodeExists)
+            plan.add_wait(object::reference(&**request), Reason::NodeExists)
         }
         (None, Some(subresource)) if snapshot.is_allowed => {
             let message = format!("its author may create certificatesigningrequests/{subresource}");

@@ -25,6 +25,7 @@ pub(super) struct Rollout<'a> {
     /// `status.collisionCount`: how often a generated name was already taken.
     pub(super) collisions: i32,
     pub(super) report: Vec<Reason>,
+    wait: Option<Reason>,
 }
 
 impl<'a> Rollout<'a> {
@@ -49,7 +50,7 @@ impl<'a> Rollout<'a> {
         let status = snapshot.deployment.status.as_ref();
         let collisions = status.and_then(|status| status.collision_count).unwrap_or(0);
         let limits = Limits::of(spec);
-        Rollout { snapshot, spec, limits, now, new, old, collisions, report: Vec::new() }
+        Rollout { snapshot, spec, limits, now, new, old, collisions, report: Vec::new(), wait: None }
     }
 
     /// Plans the next scaling or rollout step.
@@ -164,7 +165,7 @@ impl<'a> Rollout<'a> {
         let new_unavailable = self.new.as_ref().map_or(0, |new| new.size() - new.available());
         let spare = self.total() - limits.min_available() - new_unavailable;
         if spare <= 0 {
-            self.report.push(Reason::WaitsForNewPods);
+            self.wait = Some(Reason::WaitsForNewPods);
             return;
         }
         let mut cleaned = 0;
@@ -196,7 +197,7 @@ impl<'a> Rollout<'a> {
             return;
         }
         if self.old_pods_run() {
-            self.report.push(Reason::WaitsForOldPods);
+            self.wait = Some(Reason::WaitsForOldPods);
             return;
         }
         self.ensure_new();
@@ -287,6 +288,9 @@ impl<'a> Rollout<'a> {
         history::trim(&self, &mut plan);
         status::update(&self, &mut plan);
         plan.report.extend(self.report);
+        if let Some(reason) = self.wait {
+            plan.add_wait(regarding, reason);
+        }
         plan
     }
 }

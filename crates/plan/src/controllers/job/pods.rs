@@ -69,7 +69,7 @@ pub(super) fn reconcile_active(
         return create_per_index(job, spec, tally, missing, now, plan);
     }
     if let Some(at) = backoff_until(pods).filter(|at| *at > now) {
-        plan.add_reason(Reason::BacksOffUntil(at));
+        plan.add_wait(object::reference(job), Reason::BacksOffUntil(at));
         plan.requeue(at);
         return Vec::new();
     }
@@ -96,6 +96,7 @@ fn create_per_index(
     let until = |index| Some(object::after(finished_at(before(index)?), backoff_s(failures(index))));
     let (ready, next) = per_index::indexes_past_backoff(free_indexes(spec, tally).collect(), now, until);
     if let Some(at) = next {
+        plan.add_wait(object::reference(job), Reason::BacksOffUntil(at));
         plan.requeue(at);
     }
     let ready: Vec<u32> = ready.into_iter().take(missing).collect();

@@ -112,7 +112,7 @@ fn bind_named(view: &ClaimView, plan: &mut Plan) {
     let claim = &*view.claim;
     let name = volume_of(claim);
     let Some(volume) = find_volume(view, name) else {
-        return plan.add_reason(Reason::WaitsForVolume(name.to_owned()));
+        return plan.add_wait(object::reference(claim), Reason::WaitsForVolume(name.to_owned()));
     };
     let is_free = volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none());
     if !is_free && !is_prebound(volume, claim) {

@@ -71,7 +71,7 @@ impl Rollout<'_> {
             }
             let name = object::name(&pod.metadata);
             if object::is_deleting(&pod.metadata) {
-                plan.add_reason(Reason::WaitsForEnd(name.to_string()));
+                plan.add_wait(object::reference(self.set), Reason::WaitsForEnd(name.to_string()));
             } else if object::is_finished(pod) {
                 let (reason, word) = match object::phase(pod) {
                     "Failed" => ("RecreatingFailedPod", "failed"),
@@ -89,7 +89,7 @@ impl Rollout<'_> {
             } else if self.is_available(pod, plan) {
                 continue;
             } else {
-                plan.add_reason(Reason::WaitsForAvailable(name.to_string()));
+                plan.add_wait(object::reference(self.set), Reason::WaitsForAvailable(name.to_string()));
                 if object::phase(pod) == "Pending" {
                     // It may wait for a claim that somebody deleted.
                     writes.extend(self.missing_claims(ordinal, plan).unwrap_or_default());
@@ -123,7 +123,10 @@ impl Rollout<'_> {
             }
             // If one with a lower ordinal is unavailable too, that one must recover first.
             if self.is_ordered() && !self.is_available(pod, plan) && first_unhealthy != Some(ordinal) {
-                plan.add_reason(Reason::WaitsForPodsBefore(object::name(&pod.metadata).to_owned()));
+                plan.add_wait(
+                    object::reference(self.set),
+                    Reason::WaitsForPodsBefore(object::name(&pod.metadata).to_owned()),
+                );
                 return false;
             }
             writes.push(self.delete(pod));
@@ -175,7 +178,7 @@ impl Rollout<'_> {
                 return writes.push(self.delete(pod));
             }
             if !self.is_available(pod, plan) {
-                return plan.add_reason(Reason::WaitsWithUpdate(name.to_string()));
+                return plan.add_wait(object::reference(self.set), Reason::WaitsWithUpdate(name.to_string()));
             }
         }
     }
@@ -238,7 +241,7 @@ impl Rollout<'_> {
         for (_, claim) in identity::new_claims(self.set, self.spec, ordinal) {
             match self.claims.get(object::name(&claim.metadata)) {
                 Some(existing) if retention::is_stale(existing, &pod_name) => {
-                    plan.add_reason(Reason::WaitsForClaimOf(pod_name));
+                    plan.add_wait(object::reference(self.set), Reason::WaitsForClaimOf(pod_name));
                     return None;
                 }
                 Some(_) => {}

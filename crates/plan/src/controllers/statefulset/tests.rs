@@ -11,6 +11,7 @@ use serde_json::json;
 use super::*;
 use crate::controllers::history;
 use crate::controllers::testing::{MakePod, World, at, meta, selector, template};
+use crate::reason::Reason;
 
 /// A set and its pods.
 struct Fixture {
@@ -34,15 +35,19 @@ impl Fixture {
         Fixture { set, world: World::default(), claims: Claims::new(), now: 100 }
     }
 
-    /// Plans once and applies the writes.
-    fn step(&mut self) -> Vec<String> {
+    fn plan(&self) -> Plan {
         let snapshot = Snapshot {
             set: Arc::new(self.set.clone()),
             pods: World::shared(&self.world.pods),
             revisions: World::shared(&self.world.revisions),
             claims: self.claims.clone(),
         };
-        let summary = self.world.apply(&plan(&snapshot, at(self.now)));
+        plan(&snapshot, at(self.now))
+    }
+
+    /// Plans once and applies the writes.
+    fn step(&mut self) -> Vec<String> {
+        let summary = self.world.apply(&self.plan());
         if let Some(status) = self.world.status.take() {
             self.set.status = Some(serde_json::from_value(status).unwrap());
         }
@@ -109,6 +114,17 @@ fn ordered_pods_come_one_by_one_and_go_from_the_end() {
     fixture.spec().replicas = Some(1);
     assert_eq!(fixture.step(), ["delete web-2"]);
     assert_eq!(fixture.settle(), ["delete web-1"]);
+}
+
+#[test]
+fn a_set_names_the_pod_that_it_waits_for() {
+    let mut fixture = Fixture::new(2, |_| {});
+    fixture.step();
+    let wait = fixture.plan().wait.unwrap();
+    assert_eq!(wait.regarding.name.as_deref(), Some("web"));
+    assert_eq!(wait.reason, Reason::WaitsForAvailable("web-0".into()));
+    fixture.settle();
+    assert_eq!(fixture.plan().wait, None);
 }
 
 #[test]
