@@ -36,10 +36,11 @@ use crate::request::Peer;
 use crate::resources::Lister;
 use bootstrap::BootstrapTokenError;
 use external_tokens::{ReviewError, StaticTokens};
-use oidc::{Anonymous, Configuration, Issuer, IssuerTokenError};
+use oidc::{Anonymous, Issuer, IssuerTokenError};
 use tokens::AccountTokenError;
 
 pub(crate) use nodes::{BoundNode, certificate_user};
+pub use oidc::{Configuration, IssuerConfig};
 pub use settings::{Authentication, SettingsError, TokenAuthenticator};
 pub(crate) use tokens::{ServiceAccountTokens, TokenUseRecorder, user_of};
 
@@ -89,8 +90,7 @@ impl Authenticator {
         outbound: Outbound,
     ) -> Result<Self, SettingsError> {
         let static_tokens = config.tokens.as_deref().map(StaticTokens::parse).transpose();
-        let settings = config.configuration.as_deref().map(Configuration::parse).transpose();
-        let mut settings = settings.map_err(SettingsError::Configuration)?;
+        let mut settings = config.configuration.clone();
         let anonymous = settings.as_mut().and_then(|settings| settings.anonymous.take());
         let issuers = settings.map(Configuration::issuers).transpose();
         let webhook =

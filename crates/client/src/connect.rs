@@ -3,21 +3,28 @@
 //! In-process, a request is a function call: no sockets, no TLS, no identity header. The caller's identity is
 //! a typed request extension, which the API server trusts because network requests cannot set it.
 
+use std::convert::Infallible;
 use std::path::Path;
+use std::sync::Arc;
 
-use bytes::Bytes;
+use axum::body::Body as ServerBody;
 use coracle_api::user::UserInfo;
+use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, header::USER_AGENT};
 use kube::client::{Body, ConfigExt as _};
 use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
 use rustls::pki_types::ServerName;
-use tower::{BoxError, Service, ServiceBuilder, ServiceExt as _};
+use tower::{BoxError, ServiceBuilder};
 
 use crate::api_servers::ApiServers;
 use crate::failover::Failover;
 
 /// The namespace that a client uses when a call names none.
 const DEFAULT_NAMESPACE: &str = "default";
+
+/// An API server in this process, as a function of the request.
+type Handler = Arc<dyn Fn(Request<ServerBody>) -> ResponseFuture + Send + Sync>;
+type ResponseFuture = BoxFuture<'static, Result<Response<ServerBody>, Infallible>>;
 
 /// A failure to build a remote client.
 #[derive(Debug, thiserror::Error)]
@@ -48,29 +55,21 @@ pub enum Error {
     },
 }
 
-/// A client that calls `service` (an API router) directly, as `user`.
+/// A client that calls `handler` directly, as `user`.
 ///
 /// Must be called inside a tokio runtime. Upgrading requests (exec, attach, port-forward) do not
 /// work through it: a bare router has no connection to upgrade.
-pub fn in_process<S, B, R>(service: S, user: UserInfo, user_agent: &str) -> kube::Client
-where
-    S: Service<Request<B>, Response = Response<R>> + Clone + Send + 'static,
-    S::Future: Send + 'static,
-    S::Error: Into<BoxError>,
-    B: From<Bytes> + Send + 'static,
-    R: http_body::Body<Data = Bytes> + Send + 'static,
-    R::Error: Into<BoxError>,
-{
+pub fn in_process(handler: Handler, user: UserInfo, user_agent: &str) -> kube::Client {
     let agent = agent_value(user_agent);
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (service, user, agent) = (service.clone(), user.clone(), agent.clone());
+        let (handler, user, agent) = (handler.clone(), user.clone(), agent.clone());
         async move {
             let (mut parts, body) = request.into_parts();
             let body = body.collect_bytes().await.map_err(BoxError::from)?;
             parts.extensions.insert(user);
             parts.headers.insert(USER_AGENT, agent);
-            let request = Request::from_parts(parts, B::from(body));
-            service.oneshot(request).await.map_err(Into::<BoxError>::into)
+            let request = Request::from_parts(parts, ServerBody::from(body));
+            handler(request).await.map_err(BoxError::from)
         }
     });
     kube::Client::new(service, DEFAULT_NAMESPACE)

@@ -52,7 +52,11 @@ pub async fn is_used(client: &kube::Client, informers: &Informers) -> bool {
 }
 
 /// Waits until [`is_used`]; never returns if the informers have shut down.
-pub async fn wait_until_used(client: &kube::Client, informers: &Informers) {
+pub fn wait_until_used<'a>(client: &'a kube::Client, informers: &'a Informers) -> BoxFuture<'a, ()> {
+    Box::pin(watch_until_used(client, informers))
+}
+
+async fn watch_until_used(client: &kube::Client, informers: &Informers) {
     let mut gateways = changes(&informers.get::<Gateway>(), |_| true);
     if gateways.next().await.is_some() {
         let mut both = select_all([gateways, changes(&informers.get::<GatewayClass>(), |_| true)]);

@@ -64,6 +64,18 @@ pub fn api_message(error: &kube::Error) -> String {
     }
 }
 
+/// Sends a request and discards the body of the response. Unlike kube's methods, it is compiled once and not in
+/// every crate that calls it.
+///
+/// # Errors
+/// If there is no response, or its status is an error.
+pub fn send(
+    client: &kube::Client,
+    request: http::Request<Vec<u8>>,
+) -> futures::future::BoxFuture<'_, kube::Result<()>> {
+    Box::pin(async move { client.request_text(request).await.map(drop) })
+}
+
 #[cfg(test)]
 mod tests {
     #[test]

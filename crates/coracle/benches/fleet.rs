@@ -24,10 +24,6 @@ use kube::Api;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-/// The same allocator as the binary.
-#[global_allocator]
-static ALLOCATOR: coracle::heap::Allocator = coracle::heap::Allocator;
-
 /// Maximum number of agents starting concurrently.
 const STARTS_MAX: usize = 32;
 

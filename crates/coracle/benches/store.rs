@@ -28,9 +28,8 @@ use prost::Message;
 use tonic::transport::{Channel, Endpoint};
 use up::fsync_ms;
 
-/// Keeps the load generator cheap, since it shares cores with both servers.
-#[global_allocator]
-static ALLOCATOR: coracle::heap::Allocator = coracle::heap::Allocator;
+// Its allocator keeps the load generator cheap, which shares cores with both servers.
+use coracle_process as _;
 
 /// How long one workload runs.
 const WINDOW: Duration = Duration::from_secs(2);

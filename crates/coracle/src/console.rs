@@ -8,14 +8,15 @@ use anyhow::{Context as _, Result, ensure};
 use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
-use coracle_apiserver::config::{AuthenticationMethod, Backend, Frontend, TokenAuthenticator};
+use coracle_apiserver::config::{
+    AuthenticationConfiguration, AuthenticationMethod, Backend, Frontend, TokenAuthenticator,
+};
 use coracle_console::{ApiServer, Caller, Config, Credential, Files, Oidc, Prometheus, Service};
 use coracle_store::Kv;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Method, Request, Response};
-use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::ConsoleArgs;
@@ -50,7 +51,7 @@ impl Console {
         let console = Arc::new(Self(Service::new(Config {
             files: arguments.console_dir.clone().map_or(Files::Embedded(EMBEDDED), Files::Dir),
             kv,
-            oidc: oidc(arguments, api.authentication.configuration.as_deref())?,
+            oidc: oidc(arguments, api.authentication.configuration.as_ref())?,
             prometheus: prometheus.transpose()?,
         })));
         api.frontend = Some(console.clone());
@@ -70,15 +71,12 @@ pub(crate) fn url(server: SocketAddr) -> String {
 }
 
 /// Finds the issuer in the `AuthenticationConfiguration` whose audiences include the console's client ID.
-/// Errors in that file are left for the API server to report.
-fn oidc(arguments: &ConsoleArgs, configuration: Option<&str>) -> Result<Option<Oidc>> {
-    let configuration: Value =
-        configuration.and_then(|text| serde_saphyr::from_str(text).ok()).unwrap_or_default();
-    let issuers = configuration["jwt"].as_array().into_iter().flatten().map(|it| &it["issuer"]);
-    let mut clients = issuers.flat_map(|issuer| {
-        let audiences = issuer["audiences"].as_array().into_iter().flatten();
-        audiences.filter_map(move |audience| Some((issuer, audience.as_str()?)))
-    });
+fn oidc(
+    arguments: &ConsoleArgs,
+    configuration: Option<&AuthenticationConfiguration>,
+) -> Result<Option<Oidc>> {
+    let issuers = configuration.into_iter().flat_map(AuthenticationConfiguration::issuer_configs);
+    let mut clients = issuers.flat_map(|issuer| issuer.audiences.iter().map(move |id| (issuer, id.as_str())));
     let requested = arguments.console_oidc_client_id.as_deref();
     let Some((issuer, client_id)) =
         clients.find(|(_, id)| requested.is_none_or(|requested| requested == *id))
@@ -86,13 +84,14 @@ fn oidc(arguments: &ConsoleArgs, configuration: Option<&str>) -> Result<Option<O
         ensure!(requested.is_none(), "--console-oidc-client-id is no audience in --authentication-config");
         return Ok(None);
     };
-    let text = |key: &str| issuer[key].as_str().unwrap_or_default().to_owned();
-    let well_known = || format!("{}/.well-known/openid-configuration", text("url").trim_end_matches('/'));
+    let well_known = || format!("{}/.well-known/openid-configuration", issuer.url.trim_end_matches('/'));
     let scopes = &arguments.console_oidc_scopes;
     Ok(Some(Oidc {
-        issuer: text("url"),
-        discovery_url: Some(text("discoveryURL")).filter(|url| !url.is_empty()).unwrap_or_else(well_known),
-        ca_pem: text("certificateAuthority"),
+        issuer: issuer.url.clone(),
+        discovery_url: Some(issuer.discovery_url.clone())
+            .filter(|url| !url.is_empty())
+            .unwrap_or_else(well_known),
+        ca_pem: issuer.certificate_authority.clone(),
         client_id: client_id.to_owned(),
         client_secret: read(arguments.console_oidc_client_secret_file.as_deref())?,
         scopes: if scopes.is_empty() { SCOPES.map(str::to_owned).to_vec() } else { scopes.clone() },

@@ -68,7 +68,7 @@ impl Heartbeats {
         // The kubelet creates its Node and the first Lease.
         let Some(uid) = nodes.get(None, &name).and_then(|node| node.metadata.uid.clone()) else { return };
         let node = UserInfo::new(format!("system:node:{name}"), ["system:nodes"]);
-        let client = coracle_client::in_process(self.api.router(), node, &user_agent("kubelet"));
+        let client = coracle_client::in_process(self.api.router().into_fn(), node, &user_agent("kubelet"));
         if let Err(error) = coracle_kubelet::renew_lease(&client, &name, &uid, self.clock.now()).await {
             tracing::debug!(node = name, message = api_message(&error), "a node's lease cannot be renewed");
         }

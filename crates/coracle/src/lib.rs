@@ -3,6 +3,9 @@
 //! This is the only crate that depends on all others. [`cluster::Cluster`] is a whole cluster in one process,
 //! [`server::Server`] a master, [`agent::Agent`] a worker; the command line in [`cli`] and `commands` starts
 //! them. It contains no Kubernetes logic of its own.
+//!
+//! The release profile does not optimise this crate (decision 14). Work per request or per byte belongs in
+//! another, behind a function that is neither generic nor `async`: those are compiled where they are called.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -19,12 +22,10 @@ mod directory;
 pub mod etcd;
 mod expired_certs;
 mod footprint;
-pub mod heap;
 mod heartbeats;
 pub mod images;
 pub mod joining;
 mod kubeconfig;
-pub mod logs;
 pub mod loopback;
 pub mod manifest;
 pub mod masters;

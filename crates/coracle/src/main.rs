@@ -5,10 +5,8 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 use coracle::cli::Cli;
-use coracle::{commands, heap, logs};
-
-#[global_allocator]
-static ALLOCATOR: heap::Allocator = heap::Allocator;
+use coracle::commands;
+use coracle_process::logs;
 
 fn main() -> ExitCode {
     if let Some(code) = coracle_runtime::compile_if_child() {

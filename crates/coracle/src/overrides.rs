@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use coracle_apiserver::Config;
+use coracle_apiserver::config::AuthenticationConfiguration;
 use coracle_apiserver::config::{EVENT_TTL_S, Limits};
 use coracle_controllers::Selection;
 use ipnet::Ipv4Net;
@@ -30,8 +31,8 @@ pub struct Overrides {
     pub limits: Limits,
     /// Additional client CAs to publish to extension API servers, as PEM.
     pub client_ca_pem: String,
-    /// The text of an `AuthenticationConfiguration`, in place of `--authentication-config`.
-    pub authentication: Option<String>,
+    /// Replaces `--authentication-config`.
+    pub authentication: Option<AuthenticationConfiguration>,
 }
 
 impl Default for Overrides {
@@ -55,8 +56,8 @@ impl Overrides {
     /// Applies the authentication overrides on top of the security flags in `config`.
     pub(crate) fn apply_authentication(&self, config: &mut Config) {
         config.ca_pem.push_str(&self.client_ca_pem);
-        if let Some(text) = &self.authentication {
-            config.authentication.configuration = Some(text.clone());
+        if let Some(configuration) = &self.authentication {
+            config.authentication.configuration = Some(configuration.clone());
         }
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use coracle_apiserver::Config;
 use coracle_apiserver::config::{
-    AuditConfig, Authentication, ConfigFile, Encryption, LogConfig, TOKEN_ISSUER,
+    AuditConfig, AuditPolicy, Authentication, AuthenticationConfiguration, ConfigFile, Encryption, LogConfig,
+    TOKEN_ISSUER,
 };
 use coracle_pki::tls::TlsPolicy;
 use coracle_pki::tokens::{Signer, Verifier};
@@ -31,6 +32,10 @@ fn file(path: Option<&PathBuf>) -> Result<Option<ConfigFile>> {
     path.map(|path| Ok(ConfigFile { text: read(path)?, folder: folder(path) })).transpose()
 }
 
+pub(crate) fn parse_authentication(text: &str) -> Result<AuthenticationConfiguration> {
+    AuthenticationConfiguration::parse(text).context("the authentication configuration")
+}
+
 impl SecurityArgs {
     /// The API server's TLS policy.
     pub(crate) fn tls(&self) -> TlsPolicy {
@@ -50,9 +55,10 @@ impl SecurityArgs {
         if let Some(max) = self.max_connections_per_client {
             config.limits.connections_per_client = max;
         }
+        let configuration = text(self.authentication_config.as_ref())?;
         config.authentication = Authentication {
             tokens: text(self.token_auth_file.as_ref())?,
-            configuration: text(self.authentication_config.as_ref())?,
+            configuration: configuration.as_deref().map(parse_authentication).transpose()?,
             webhook: file(self.authentication_token_webhook_config_file.as_ref())?,
             sessions: None,
         };
@@ -64,7 +70,8 @@ impl SecurityArgs {
                 max_backups: self.audit_log_maxbackup,
                 max_age: DAY.saturating_mul(u32::try_from(self.audit_log_maxage).unwrap_or(u32::MAX)),
             };
-            config.audit = Some(AuditConfig { policy: read(policy)?, log });
+            let policy = AuditPolicy::parse(&read(policy)?).context("the audit policy is invalid")?;
+            config.audit = Some(AuditConfig { policy, log });
         }
         let configured = text(self.encryption_provider_config.as_ref())?;
         let own = pki.encryption_config().filter(|_| !shares_store).map(str::to_owned);

@@ -184,7 +184,8 @@ impl Server {
         let (stop, mut tasks) = (CancellationToken::new(), Tasks::default());
         tasks.spawn("certificates", renewals.run(stop.clone()));
         let user = controller_manager_user();
-        let watcher = Arc::new(coracle_client::in_process(api.router(), user, &user_agent("informers")));
+        let watcher =
+            Arc::new(coracle_client::in_process(api.router().into_fn(), user, &user_agent("informers")));
         renewer.set_client(&watcher);
         let informers = Informers::new((*watcher).clone(), stop.clone());
         let mut server = Self {
@@ -226,7 +227,7 @@ impl Server {
     /// A client in this process that acts as `user`.
     #[must_use]
     pub fn client(&self, user: UserInfo, user_agent: &str) -> kube::Client {
-        coracle_client::in_process(self.api.router(), user, user_agent)
+        coracle_client::in_process(self.api.router().into_fn(), user, user_agent)
     }
 
     /// An in-process client with administrator rights.

@@ -51,7 +51,7 @@ pub const TERMINATION_EVENTS_ONLY: &str = "coracle-ends-suffice";
 
 pub use channel::Channel;
 pub use dial::dial;
-pub use services::{Images, Runtime, Services};
+pub use services::{Images, Runtime, Services, add_routes};
 pub use socket::{
     BindError, ConnectError, Incoming, MESSAGE_BYTES_MAX, bind, connect, connect_lazy, connect_over,
 };

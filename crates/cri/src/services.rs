@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use tonic::codegen::BoxStream;
+use tonic::service::Routes;
 use tonic::{Request, Response, Status, transport};
 
 use crate::runtime::v1 as cri;
 use crate::runtime::v1::image_service_client::ImageServiceClient;
-use crate::runtime::v1::image_service_server::ImageService;
+use crate::runtime::v1::image_service_server::{ImageService, ImageServiceServer};
 use crate::runtime::v1::runtime_service_client::RuntimeServiceClient;
-use crate::runtime::v1::runtime_service_server::RuntimeService;
+use crate::runtime::v1::runtime_service_server::{RuntimeService, RuntimeServiceServer};
 use crate::{Channel, MESSAGE_BYTES_MAX};
 
 /// Any implementation of `runtime.v1.RuntimeService`.
@@ -51,15 +52,31 @@ impl Services {
     }
 }
 
+/// Adds the gRPC servers of a runtime's two services to `routes`.
+#[must_use]
+pub fn add_routes(routes: Routes, runtime: Arc<Runtime>, images: Arc<Images>) -> Routes {
+    let runtime = RuntimeServiceServer::new(Local(runtime))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let images = ImageServiceServer::new(Local(images))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    routes.add_service(runtime).add_service(images)
+}
+
 /// Adapts a gRPC client to its service trait.
 struct Remote<C>(C);
 
+/// Adapts a trait object to tonic's servers, which need a sized type.
+struct Local<S: ?Sized>(Arc<S>);
+
 type Reply<T> = Result<Response<T>, Status>;
 
-/// Implements a service by forwarding to its client. Lists unary methods first, then server-streaming ones.
+/// Implements a service by forwarding to its client, and to its trait object. Lists unary methods first, then
+/// server-streaming ones.
 macro_rules! offer {
     (
-        $service:ident by $client:ident
+        $service:ident by $client:ident and $object:ident
         { $($method:ident($request:ident) -> $reply:ident,)* }
         { $($many:ident($wanted:ident) -> $item:ident as $stream:ident,)* }
     ) => {
@@ -76,11 +93,24 @@ macro_rules! offer {
                 Ok(Response::new(Box::pin(items)))
             })*
         }
+
+        #[tonic::async_trait]
+        impl $service for Local<$object> {
+            $(type $stream = BoxStream<cri::$item>;)*
+
+            $(async fn $method(&self, request: Request<cri::$request>) -> Reply<cri::$reply> {
+                self.0.$method(request).await
+            })*
+
+            $(async fn $many(&self, request: Request<cri::$wanted>) -> Reply<Self::$stream> {
+                self.0.$many(request).await
+            })*
+        }
     };
 }
 
 offer! {
-    RuntimeService by RuntimeServiceClient
+    RuntimeService by RuntimeServiceClient and Runtime
     {
         version(VersionRequest) -> VersionResponse,
         status(StatusRequest) -> StatusResponse,
@@ -127,7 +157,7 @@ offer! {
 }
 
 offer! {
-    ImageService by ImageServiceClient
+    ImageService by ImageServiceClient and Images
     {
         list_images(ListImagesRequest) -> ListImagesResponse,
         image_status(ImageStatusRequest) -> ImageStatusResponse,

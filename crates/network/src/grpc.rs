@@ -17,6 +17,7 @@ use futures::Stream as FuturesStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::error::Error;
@@ -37,15 +38,18 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Frames = mpsc::Sender<Result<DialResponse, Status>>;
 
-/// The service over a fabric; see [`node_network_server`].
+/// The service over a fabric; see [`node_network_routes`].
 #[derive(Debug, Clone)]
-pub struct NodeNetworkService {
+struct NodeNetworkService {
     fabric: Fabric,
 }
 
-/// The gRPC server of a fabric's node network API, to be added to a tonic router.
-pub fn node_network_server(fabric: Fabric) -> NodeNetworkServer<NodeNetworkService> {
-    NodeNetworkServer::new(NodeNetworkService { fabric }).max_decoding_message_size(SYNC_BYTES_MAX)
+/// The gRPC routes of a fabric's node network API.
+#[must_use]
+pub fn node_network_routes(fabric: Fabric) -> Routes {
+    Routes::new(
+        NodeNetworkServer::new(NodeNetworkService { fabric }).max_decoding_message_size(SYNC_BYTES_MAX),
+    )
 }
 
 #[tonic::async_trait]

@@ -65,7 +65,7 @@ pub use datagram::{DATAGRAM_BYTES_MAX, Datagram};
 pub use egress::{Egress, forbidden_reason};
 pub use error::Error;
 pub use fabric::{Config, DatagramSocket, Fabric, NodePortStates};
-pub use grpc::{NodeNetworkService, SYNC_BYTES_MAX, node_network_server};
+pub use grpc::{SYNC_BYTES_MAX, node_network_routes};
 pub use load::LoadWatch;
 pub use pod::{AttachSpec, HostPort};
 pub use pod_net::{BoundSocket, Listener, PodNet};

@@ -74,6 +74,15 @@ pub fn to_certified_key(credential: &Credential) -> Result<CertifiedKey, Error> 
     Ok(CertifiedKey::from_der(chain, key, &provider())?)
 }
 
+/// A new key with a self-signed certificate for the DNS name `name`; `None` if the name is not ASCII or the
+/// system has no random numbers.
+#[must_use]
+pub fn self_signed(name: &str) -> Option<CertifiedKey> {
+    let made = rcgen::generate_simple_self_signed([name.to_owned()]).ok()?;
+    to_certified_key(&Credential { cert_pem: made.cert.pem(), key_pem: made.signing_key.serialize_pem() })
+        .ok()
+}
+
 /// A server configuration that presents `credential` and offers HTTP/2 and HTTP/1.1 by ALPN. With
 /// `client_ca_pem`, client certificates are optional, but must chain to that CA when present.
 ///

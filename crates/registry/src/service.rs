@@ -103,8 +103,12 @@ impl Service {
     }
 
     /// Handles a request whose path [`Service::serves`].
-    pub async fn handle(&self, access: &dyn Access, request: Request<Body>) -> Response<Body> {
-        finish_response(self.route(access, request).await)
+    pub fn handle<'a>(
+        &'a self,
+        access: &'a dyn Access,
+        request: Request<Body>,
+    ) -> BoxFuture<'a, Response<Body>> {
+        Box::pin(async move { finish_response(self.route(access, request).await) })
     }
 
     async fn route(&self, access: &dyn Access, request: Request<Body>) -> HandlerResult {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coracle_network::PodNet;
+use futures::future::BoxFuture;
 use tokio_util::task::AbortOnDropHandle;
 use wasmtime_wasi::WasiCtxBuilder;
 use wasmtime_wasi::p2::pipe::{MemoryInputPipe, MemoryOutputPipe};
@@ -87,7 +88,16 @@ impl Functions {
     ///
     /// # Errors
     /// [`FunctionError`].
-    pub async fn call(&self, image: &str, input: Bytes, limits: Limits) -> Result<Bytes, FunctionError> {
+    pub fn call<'a>(
+        &'a self,
+        image: &'a str,
+        input: Bytes,
+        limits: Limits,
+    ) -> BoxFuture<'a, Result<Bytes, FunctionError>> {
+        Box::pin(self.load_and_run(image, input, limits))
+    }
+
+    async fn load_and_run(&self, image: &str, input: Bytes, limits: Limits) -> Result<Bytes, FunctionError> {
         let found = self.images.resolve(image).ok_or_else(|| FunctionError::NoImage(image.to_owned()))?;
         let unusable = |reason: String| FunctionError::Program { image: image.to_owned(), reason };
         let program = self

@@ -4,11 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_cri::runtime::v1::image_service_server::ImageServiceServer;
-use coracle_cri::runtime::v1::runtime_service_server::RuntimeServiceServer;
-use coracle_cri::{Channel, MESSAGE_BYTES_MAX, Services};
+use coracle_cri::{Channel, Services};
 use coracle_images::Puller;
-use coracle_network::{Fabric, node_network_server};
+use coracle_network::{Fabric, node_network_routes};
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -73,7 +71,6 @@ impl Service {
     /// # Errors
     /// When guests cannot run here, or the state directory cannot be used.
     pub fn new(config: Config, images: impl Into<Puller>, fabric: Fabric) -> Result<Self, Error> {
-        // Being generic, this is compiled in the caller's crate, and the gRPC servers with it: for size.
         let host = Host::shared()?;
         let records = Records::open(&config.state_dir)?;
         let stop = CancellationToken::new();
@@ -83,13 +80,7 @@ impl Service {
             streaming: StreamingServer::new(stop.clone()),
             shutdown: stop.clone(),
         });
-        let runtime = RuntimeServiceServer::from_arc(Arc::clone(&cri))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let images = ImageServiceServer::from_arc(Arc::clone(&cri))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let routes = Routes::new(runtime).add_service(images).add_service(node_network_server(fabric));
+        let routes = coracle_cri::add_routes(node_network_routes(fabric), cri.clone(), cri.clone());
         Ok(Self { socket: config.socket, cri, routes: routes.prepare(), stop })
     }
 

@@ -20,6 +20,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     // Drivers.
     ("coracle-clock", &[]),
     ("coracle-gather", &[]),
+    ("coracle-process", &[]),
     ("coracle-task", &[]),
     ("base2histogram", &[]),
     ("schemars", &[]),

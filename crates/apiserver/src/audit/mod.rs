@@ -26,32 +26,25 @@ use crate::authorization::attributes;
 use crate::request::{Peer, RequestInfo};
 
 pub use log::LogConfig;
-pub(crate) use policy::{Level, Policy, Stage};
-use policy::{PolicyError, RequestAuditConfig};
+pub use policy::Policy;
+use policy::RequestAuditConfig;
+pub(crate) use policy::{Level, Stage};
 
 /// The audit policy and log settings.
 #[derive(Clone, Debug)]
 pub struct AuditConfig {
-    /// An `audit.k8s.io/v1 Policy`, as YAML or JSON.
-    pub policy: String,
+    /// Which requests are logged, and how fully.
+    pub policy: Policy,
     /// The log.
     pub log: LogConfig,
 }
 
-/// A failure to set up auditing.
+/// The audit log cannot be opened.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// The policy is invalid.
-    #[error("the audit policy is invalid")]
-    Policy(#[from] PolicyError),
-    /// The log file cannot be opened.
-    #[error("the audit log {} cannot be opened", path.display())]
-    Log {
-        /// The log's path.
-        path: PathBuf,
-        /// The I/O error.
-        source: io::Error,
-    },
+#[error("the audit log {} cannot be opened", path.display())]
+pub struct OpenError {
+    path: PathBuf,
+    source: io::Error,
 }
 
 /// Writes events; cheap to clone.
@@ -65,12 +58,11 @@ impl Audit {
     /// Opens the log.
     ///
     /// # Errors
-    /// If the policy is invalid or the file cannot be opened.
+    /// If the file cannot be opened.
     pub(crate) fn open(config: AuditConfig) -> Result<Self, OpenError> {
-        let policy = Policy::parse(&config.policy)?;
         let path = config.log.path.clone();
-        let log = log::open(config.log).map_err(|source| OpenError::Log { path, source })?;
-        Ok(Self { policy: Arc::new(policy), log })
+        let log = log::open(config.log).map_err(|source| OpenError { path, source })?;
+        Ok(Self { policy: Arc::new(config.policy), log })
     }
 
     /// Creates the audit context for a new request.

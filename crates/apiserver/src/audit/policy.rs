@@ -64,7 +64,7 @@ pub enum PolicyError {
 /// An audit policy; the first matching rule applies.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct Policy {
+pub struct Policy {
     api_version: String,
     kind: String,
     #[serde(default)]
@@ -116,7 +116,9 @@ impl Policy {
     ///
     /// # Errors
     /// If it is malformed, of the wrong kind, or has no rules.
-    pub(crate) fn parse(text: &str) -> Result<Self, PolicyError> {
+    // Inline, so that the caller compiles the large YAML deserialiser, and does not optimise it (decision 14).
+    #[inline]
+    pub fn parse(text: &str) -> Result<Self, PolicyError> {
         let policy: Self = serde_saphyr::from_str(text).map_err(PolicyError::Yaml)?;
         if (policy.api_version.as_str(), policy.kind.as_str()) != ("audit.k8s.io/v1", "Policy") {
             return Err(PolicyError::Kind { api_version: policy.api_version, kind: policy.kind });

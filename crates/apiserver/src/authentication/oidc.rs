@@ -20,9 +20,9 @@ const REFETCH_INTERVAL: Duration = Duration::from_secs(10);
 const DISCOVERY: &str = "/.well-known/openid-configuration";
 
 /// `AuthenticationConfiguration` of `apiserver.config.k8s.io`.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct Configuration {
+pub struct Configuration {
     api_version: String,
     kind: String,
     #[serde(default)]
@@ -54,7 +54,7 @@ impl Anonymous {
     }
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Authenticator {
     issuer: IssuerConfig,
@@ -65,20 +65,25 @@ struct Authenticator {
     user_validation_rules: Vec<Rule>,
 }
 
-#[derive(Debug, Deserialize)]
+/// An OpenID provider whose tokens are accepted.
+#[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct IssuerConfig {
-    url: String,
+pub struct IssuerConfig {
+    /// The `iss` claim of its tokens.
+    pub url: String,
+    /// Where its discovery document is; empty for the well-known path below `url`.
     #[serde(default, rename = "discoveryURL")]
-    discovery_url: String,
+    pub discovery_url: String,
+    /// The authorities of its certificate, as PEM; empty for the system's.
     #[serde(default)]
-    certificate_authority: String,
-    audiences: Vec<String>,
+    pub certificate_authority: String,
+    /// The accepted `aud` claims.
+    pub audiences: Vec<String>,
     #[serde(default)]
     audience_match_policy: String,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Rule {
     claim: String,
@@ -87,7 +92,7 @@ struct Rule {
     message: String,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Mappings {
     username: Mapping,
@@ -99,7 +104,7 @@ struct Mappings {
     extra: Vec<ExtraMapping>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct Mapping {
     claim: String,
@@ -107,7 +112,7 @@ struct Mapping {
     expression: String,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct ExtraMapping {
     key: String,
@@ -183,13 +188,20 @@ impl Configuration {
     ///
     /// # Errors
     /// If it is malformed or of the wrong kind.
-    pub(super) fn parse(text: &str) -> Result<Self, ConfigurationError> {
+    // Inline, so that the caller compiles the large YAML deserialiser, and does not optimise it (decision 14).
+    #[inline]
+    pub fn parse(text: &str) -> Result<Self, ConfigurationError> {
         let configuration: Self = serde_saphyr::from_str(text).map_err(ConfigurationError::Yaml)?;
         let version = configuration.api_version.strip_prefix("apiserver.config.k8s.io/");
         if !matches!(version, Some("v1" | "v1beta1")) || configuration.kind != "AuthenticationConfiguration" {
             return Err(ConfigurationError::Kind);
         }
         Ok(configuration)
+    }
+
+    /// The configured issuers, not yet validated.
+    pub fn issuer_configs(&self) -> impl Iterator<Item = &IssuerConfig> {
+        self.jwt.iter().map(|authenticator| &authenticator.issuer)
     }
 
     /// Validates and compiles the configured issuers.

@@ -7,7 +7,7 @@ use coracle_api::user::UserInfo;
 use futures::future::BoxFuture;
 
 use crate::authentication::external_tokens::TokenFileError;
-use crate::authentication::oidc::ConfigurationError;
+use crate::authentication::oidc::{Configuration, ConfigurationError};
 use crate::outbound::{ConfigFile, KubeconfigError};
 
 /// Optional authenticators. Files are passed by content, in kube-apiserver's formats.
@@ -16,7 +16,7 @@ pub struct Authentication {
     /// Lines `token,user,uid,"group1,group2"` (`--token-auth-file`).
     pub tokens: Option<String>,
     /// An `AuthenticationConfiguration` of `apiserver.config.k8s.io/v1` (`--authentication-config`).
-    pub configuration: Option<String>,
+    pub configuration: Option<Configuration>,
     /// The kubeconfig of a server that answers TokenReviews
     /// (`--authentication-token-webhook-config-file`).
     pub webhook: Option<ConfigFile>,

@@ -17,8 +17,10 @@ use ipnet::Ipv4Net;
 use serde_json::Value;
 
 pub use crate::admission::{PolicyRuntime, PolicyRuntimeError, admission_plugins};
-pub use crate::audit::{AuditConfig, LogConfig};
-pub use crate::authentication::{Authentication, TokenAuthenticator};
+pub use crate::audit::{AuditConfig, LogConfig, Policy as AuditPolicy};
+pub use crate::authentication::{
+    Authentication, Configuration as AuthenticationConfiguration, IssuerConfig, TokenAuthenticator,
+};
 pub use crate::metrics::OtherMetrics;
 pub use crate::outbound::ConfigFile;
 pub use crate::outbound::kubelet::Kubelets;

@@ -24,7 +24,7 @@ pub enum Error {
     /// The authorization webhook's kubeconfig is invalid.
     #[error("the kubeconfig of the authorization webhook")]
     AuthorizationWebhook(#[source] KubeconfigError),
-    /// The audit policy is invalid, or the log cannot be opened.
+    /// The audit log cannot be opened.
     #[error(transparent)]
     Audit(#[from] audit::OpenError),
     /// The registry could not read the store.

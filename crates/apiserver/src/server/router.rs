@@ -168,10 +168,20 @@ impl Router {
     }
 }
 
+type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+impl Router {
+    /// The router as a function, for crates that do not know its type.
+    #[must_use]
+    pub fn into_fn(self) -> Arc<dyn Fn(Request<Body>) -> ResponseFuture + Send + Sync> {
+        Arc::new(move |request| self.clone().call(request))
+    }
+}
+
 impl Service<Request<Body>> for Router {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))

@@ -27,8 +27,8 @@ use std::path::PathBuf;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
+use coracle_process::logs::Format;
 
-use crate::logs::Format;
 pub use acme::AcmeArgs;
 pub use certs::{CertsArgs, CertsCommand};
 pub use console::{ConsoleArgs, UiArgs};

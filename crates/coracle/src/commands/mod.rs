@@ -130,7 +130,7 @@ fn block_on_boxed(task: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("control")
         .thread_stack_size(STACK_BYTES)
-        .on_thread_park(crate::heap::purge_if_requested)
+        .on_thread_park(coracle_process::heap::purge_if_requested)
         .enable_all()
         .build()
         .context("cannot start threads")?;

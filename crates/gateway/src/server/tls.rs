@@ -4,7 +4,6 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use bytes::BytesMut;
-use coracle_pki::Credential;
 use coracle_plan::gateway::table::ServerTls;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_name;
@@ -171,9 +170,7 @@ fn is_valid_for(key: &CertifiedKey, name: &str) -> bool {
 }
 
 fn self_signed() -> Option<Arc<CertifiedKey>> {
-    let made = rcgen::generate_simple_self_signed([SELF_SIGNED_NAME.to_owned()]).ok()?;
-    let credential = Credential { cert_pem: made.cert.pem(), key_pem: made.signing_key.serialize_pem() };
-    coracle_pki::tls::to_certified_key(&credential).ok().map(Arc::new)
+    coracle_pki::tls::self_signed(SELF_SIGNED_NAME).map(Arc::new)
 }
 
 /// Requests a client certificate, but accepts any or none.

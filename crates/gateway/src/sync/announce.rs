@@ -41,5 +41,5 @@ async fn patch(client: &kube::Client, node_name: &str, ports: Option<String>) ->
         .header(http::header::CONTENT_TYPE, "application/merge-patch+json")
         .body(patch.to_string().into_bytes())
         .map_err(kube::Error::HttpError)?;
-    client.request_text(request).await.map(drop)
+    coracle_client::send(client, request).await
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::api_message;
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
@@ -81,7 +82,16 @@ fn until_next_renewal(origin: Instant) -> Duration {
 ///
 /// # Errors
 /// The API error, if the patch or the creation fails.
-pub async fn renew_lease(client: &Client, node: &str, uid: &str, now: Timestamp) -> Result<(), kube::Error> {
+pub fn renew_lease<'a>(
+    client: &'a Client,
+    node: &'a str,
+    uid: &'a str,
+    now: Timestamp,
+) -> BoxFuture<'a, kube::Result<()>> {
+    Box::pin(patch_or_create(client, node, uid, now))
+}
+
+async fn patch_or_create(client: &Client, node: &str, uid: &str, now: Timestamp) -> Result<(), kube::Error> {
     let now = MicroTime(now);
     let claim = json!({
         "metadata": { "ownerReferences": [owner(node, uid)] },

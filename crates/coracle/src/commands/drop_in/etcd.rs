@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 use clap::Parser;
 use clap::builder::BoolishValueParser;
+use coracle_process::logs;
 use coracle_store::{Embedded, EmbeddedConfig, Storage, etcd};
 use tokio_util::sync::CancellationToken;
 
 use super::flags::IgnoredFlags;
 use super::shutdown_signal_or_orphaned;
 use crate::commands::block_on;
-use crate::logs;
 use crate::tasks::{Tasks, stop_deadline};
 
 /// Tuning flags and peer flags, which a single member does not need. TLS flags are rejected instead, so that

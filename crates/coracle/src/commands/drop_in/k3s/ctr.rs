@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
+use coracle_process::logs;
 
 use super::{DATA_DIR, rooted};
 use crate::cli::{DataDirArg, ImageArgs, ImageCommand};
 use crate::commands::drop_in::flags::IgnoredFlags;
 use crate::commands::{block_on, image};
-use crate::logs;
 
 /// There is only one image store, and it always selects the WebAssembly platform.
 const IGNORED: IgnoredFlags = IgnoredFlags {

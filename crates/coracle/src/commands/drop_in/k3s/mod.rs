@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use clap::{Args, Parser};
 use coracle_pki::{CertRequest, Kubeconfig};
+use coracle_process::logs;
 
 use super::flags::IgnoredFlags;
 use crate::cluster::{Cluster, ClusterConfig};
 use crate::commands::{block_on, shutdown_signal};
 use crate::datadir::write_private;
-use crate::logs;
 use crate::progress::Progress;
 use crate::server::Server;
 use manifests::Manifests;

@@ -9,14 +9,15 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::BoolishValueParser;
 use clap::{Parser, ValueEnum};
 use coracle_apiserver::config::{Limits, admission_plugins};
+use coracle_process::logs;
 use ipnet::{IpNet, Ipv4Net};
 use jiff::SignedDuration;
 
 use super::authentication::{self, OidcFlags};
 use super::read;
 use crate::cli::SecurityArgs;
-use crate::logs;
 use crate::overrides::Overrides;
+use crate::security::parse_authentication;
 use crate::store::Datastore;
 
 /// Enabled by default in Coracle, but opt-in in kube-apiserver.
@@ -164,6 +165,7 @@ impl Flags {
         // With `AlwaysAllow`, anonymous access would make anyone who reaches the port an administrator.
         let allows_anonymous = self.anonymous_auth != Some(false) && !always_allow;
         let configured = self.security.authentication_config.as_deref().map(read).transpose()?;
+        let merged = authentication::configuration(configured.as_deref(), &self.oidc, allows_anonymous)?;
         Ok(Overrides {
             controllers: coracle_controllers::Selection::default(),
             has_nodes: false,
@@ -174,11 +176,7 @@ impl Flags {
             always_allow,
             limits: self.limits()?,
             client_ca_pem: self.client_ca_file.as_deref().map(read).transpose()?.unwrap_or_default(),
-            authentication: Some(authentication::configuration(
-                configured.as_deref(),
-                &self.oidc,
-                allows_anonymous,
-            )?),
+            authentication: Some(parse_authentication(&merged)?),
         })
     }
 

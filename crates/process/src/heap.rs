@@ -11,6 +11,9 @@ use mimalloc::MiMalloc;
 /// The alignment that every block of mimalloc has, in bytes.
 const BLOCK_ALIGN: usize = align_of::<usize>();
 
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator;
+
 /// Number of calls to [`purge`].
 static PURGES: AtomicU32 = AtomicU32::new(0);
 
@@ -20,8 +23,7 @@ thread_local! {
 }
 
 /// mimalloc. Unlike [`MiMalloc`], takes the slower aligned path only when the layout requires it.
-#[derive(Debug)]
-pub struct Allocator;
+struct Allocator;
 
 // SAFETY: all blocks are mimalloc's, which frees and resizes them whichever of its functions made them. The plain ones are
 // called only for alignments that every block has.
@@ -56,14 +58,14 @@ unsafe impl GlobalAlloc for Allocator {
 
 /// Returns free memory to the OS. A thread can only release its own pages: the caller does so now, and others
 /// at their next [`purge_if_requested`].
-pub(crate) fn purge() {
+pub fn purge() {
     PURGES.fetch_add(1, Ordering::Relaxed);
     purge_if_requested();
 }
 
 /// Called before a thread parks; see [`purge`].
 #[expect(unsafe_code, reason = "the allocator has no safe way to ask for this")]
-pub(crate) fn purge_if_requested() {
+pub fn purge_if_requested() {
     let requested = PURGES.load(Ordering::Relaxed);
     if PURGES_SEEN.replace(requested) != requested {
         // SAFETY: it touches only free memory, and may be called by any thread at any time.
