@@ -25,6 +25,8 @@ pub mod load;
 
 use std::error::Error;
 
+use futures::future::BoxFuture;
+
 pub use api_servers::ApiServers;
 pub use connect::{in_process, read_kubeconfig, remote, remote_impersonating, remote_with_tls};
 pub use informer::{Change, Informer, Informers, Object, ObjectKey, Subscription, await_condition};
@@ -69,10 +71,7 @@ pub fn api_message(error: &kube::Error) -> String {
 ///
 /// # Errors
 /// If there is no response, or its status is an error.
-pub fn send(
-    client: &kube::Client,
-    request: http::Request<Vec<u8>>,
-) -> futures::future::BoxFuture<'_, kube::Result<()>> {
+pub fn send(client: &kube::Client, request: http::Request<Vec<u8>>) -> BoxFuture<'_, kube::Result<()>> {
     Box::pin(async move { client.request_text(request).await.map(drop) })
 }
 

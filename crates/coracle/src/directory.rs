@@ -1,11 +1,9 @@
 //! The node directory: each node's pod CIDRs and tunnel address, which masters send to agents over their
-//! uplinks. Each line is `NAME POD_CIDR[,POD_CIDR] [TUNNEL_ADDRESS] [UID_PREFIX]`, separated by single
-//! spaces; extra fields are ignored.
-
-use std::net::SocketAddr;
+//! uplinks.
 
 use anyhow::Result;
 use coracle_client::{Change, Informers};
+use coracle_plan::services::directory::{format_line, parse_line};
 use coracle_plan::services::{self, NodeRouting};
 use coracle_proxy::NodeDirectory;
 use coracle_uplink::{Hub, Uplink};
@@ -89,35 +87,4 @@ pub(crate) fn subscribe(uplink: Uplink, client: kube::Client, stop: Cancellation
 fn affects_directory(change: &Change<core::Node>) -> bool {
     matches!(change, Change::Deleted(_))
         || change.old().is_none_or(|old| services::affects_routing(old, change.object()))
-}
-
-fn format_line(node: &NodeRouting) -> String {
-    let cidrs: Vec<String> = node.pod_cidrs.iter().map(ToString::to_string).collect();
-    // Validate the address: the node writes it itself, and it goes to all other nodes.
-    let address = node.tunnel_address.parse().map(|address: SocketAddr| address.to_string());
-    format!("{} {} {} {}", node.name, cidrs.join(","), address.unwrap_or_default(), node.uid_prefix)
-}
-
-fn parse_line(line: &str) -> Option<NodeRouting> {
-    let mut words = line.split(' ');
-    let name = words.next()?.to_owned();
-    let pod_cidrs = words.next()?.split(',').map(|cidr| cidr.parse().ok()).collect::<Option<_>>()?;
-    let mut word = || words.next().unwrap_or_default().to_owned();
-    Some(NodeRouting { name, pod_cidrs, tunnel_address: word(), uid_prefix: word() })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lines_keep_their_form() {
-        for text in ["a 10.128.0.0/18  0f3c9a1e", "b 10.128.64.0/18,fd00::/64 [2001:db8::1]:4000 7b524d6e"] {
-            assert_eq!(format_line(&parse_line(text).unwrap()), text);
-        }
-        let newer = parse_line("a 10.128.0.0/18 192.0.2.1:1 0f later").unwrap();
-        assert_eq!((&*newer.tunnel_address, &*newer.uid_prefix), ("192.0.2.1:1", "0f"));
-        assert_eq!(parse_line("older 10.128.0.0/18 192.0.2.1:1").unwrap().uid_prefix, "");
-        assert_eq!([parse_line("a"), parse_line("a nowhere")], [None, None]);
-    }
 }

@@ -21,7 +21,6 @@ pub mod datadir;
 mod directory;
 pub mod etcd;
 mod expired_certs;
-mod footprint;
 mod heartbeats;
 pub mod images;
 pub mod joining;

@@ -5,6 +5,7 @@
 //! one per connection, by the conditions passed on here. Invalid addresses and ports are skipped without
 //! affecting the rest.
 
+pub mod directory;
 pub mod load_balancer;
 
 use std::borrow::Borrow;

@@ -58,12 +58,12 @@ unsafe impl GlobalAlloc for Allocator {
 
 /// Returns free memory to the OS. A thread can only release its own pages: the caller does so now, and others
 /// at their next [`purge_if_requested`].
-pub fn purge() {
+pub(crate) fn purge() {
     PURGES.fetch_add(1, Ordering::Relaxed);
     purge_if_requested();
 }
 
-/// Called before a thread parks; see [`purge`].
+/// Returns this thread's free memory to the OS if a purge was requested. Call it before a thread parks.
 #[expect(unsafe_code, reason = "the allocator has no safe way to ask for this")]
 pub fn purge_if_requested() {
     let requested = PURGES.load(Ordering::Relaxed);

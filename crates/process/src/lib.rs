@@ -5,5 +5,6 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod footprint;
 pub mod heap;
 pub mod logs;

@@ -26,12 +26,12 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use clap::CommandFactory as _;
+use coracle_process::{footprint, heap};
 use futures::future::LocalBoxFuture;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{AgentAction, AgentCommand, Cli, Command};
-use crate::footprint;
 use crate::upgrade::Launch;
 use crate::upgrade::state::Program;
 
@@ -130,11 +130,11 @@ fn block_on_boxed(task: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("control")
         .thread_stack_size(STACK_BYTES)
-        .on_thread_park(coracle_process::heap::purge_if_requested)
+        .on_thread_park(heap::purge_if_requested)
         .enable_all()
         .build()
         .context("cannot start threads")?;
-    runtime.spawn(footprint::release_startup_memory());
+    runtime.spawn(footprint::release_startup_memory(cfg!(feature = "agent-only")));
     let outcome = runtime.block_on(task);
     // A blocking call that is stuck must not keep a stopped cluster alive.
     runtime.shutdown_background();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -157,9 +158,14 @@ impl Embedded {
     ///
     /// # Errors
     /// When the store fails or the file cannot be written.
-    pub async fn save_snapshot(&self, path: &std::path::Path) -> Result<SnapshotInfo, SnapshotError> {
-        let snapshot = self.snapshot().await.map_err(SnapshotError::Store)?;
-        snapshot::save(ReceiverStream::new(snapshot.chunks), path).await
+    pub fn save_snapshot<'a>(
+        &'a self,
+        path: &'a std::path::Path,
+    ) -> BoxFuture<'a, Result<SnapshotInfo, SnapshotError>> {
+        Box::pin(async move {
+            let snapshot = self.snapshot().await.map_err(SnapshotError::Store)?;
+            snapshot::save(ReceiverStream::new(snapshot.chunks), path).await
+        })
     }
 
     /// Runs a slow store operation on the blocking pool, unless in inline mode.

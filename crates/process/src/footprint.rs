@@ -23,11 +23,12 @@ const DEVICE_PERIOD: Duration = Duration::from_secs(30);
 
 /// Purges the heap and drops the binary's code and constant pages after startup. They stay in the page cache
 /// and are faulted back in on use, sixteen pages at a time, without disk reads.
-pub(crate) async fn release_startup_memory() {
+/// With `is_device` it keeps doing so, and never returns.
+pub async fn release_startup_memory(is_device: bool) {
     let (mut mappings, mut delays) = (None, RELEASE_DELAYS.into_iter());
-    while let Some(delay) = delays.next().or(cfg!(feature = "agent-only").then_some(DEVICE_PERIOD)) {
+    while let Some(delay) = delays.next().or(is_device.then_some(DEVICE_PERIOD)) {
         tokio::time::sleep(delay).await;
-        coracle_process::heap::purge();
+        crate::heap::purge();
         // Without `/proc`, the pages stay resident.
         let mappings = mappings.get_or_insert_with(|| program_mappings().unwrap_or_default());
         if let Err(error) = mappings.iter().try_for_each(discard_pages) {
