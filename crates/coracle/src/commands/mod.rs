@@ -23,6 +23,7 @@ mod volume;
 
 use std::future::Future;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::CommandFactory as _;
@@ -37,6 +38,8 @@ use crate::upgrade::state::Program;
 
 /// Stack size of control plane threads, which recurse through deeply nested objects and expressions.
 const STACK_BYTES: usize = 8 * 1024 * 1024;
+/// How long an exiting command waits for its threads. A stuck blocking call must not keep it alive.
+const JOIN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Runs a command to completion.
 ///
@@ -136,8 +139,9 @@ fn block_on_boxed(task: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
         .context("cannot start threads")?;
     runtime.spawn(footprint::release_startup_memory(cfg!(feature = "agent-only")));
     let outcome = runtime.block_on(task);
-    // A blocking call that is stuck must not keep a stopped cluster alive.
-    runtime.shutdown_background();
+    // Not `shutdown_background`, which detaches threads as they exit: `pthread_detach` may then read a stack
+    // that is already unmapped (glibc bug 19951).
+    runtime.shutdown_timeout(JOIN_TIMEOUT);
     outcome
 }
 
