@@ -481,7 +481,7 @@ impl Writer {
 
     /// Sends a write without decoding the response.
     async fn send(&self, request: Result<http::Request<Vec<u8>>, request::Error>) -> Result<(), kube::Error> {
-        self.client.request_text(request.map_err(kube::Error::BuildRequest)?).await.map(drop)
+        crate::send(&self.client, request.map_err(kube::Error::BuildRequest)?).await
     }
 
     fn build_event(&self, pending: &PendingEvent) -> Event {

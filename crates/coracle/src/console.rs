@@ -84,13 +84,10 @@ fn oidc(
         ensure!(requested.is_none(), "--console-oidc-client-id is no audience in --authentication-config");
         return Ok(None);
     };
-    let well_known = || format!("{}/.well-known/openid-configuration", issuer.url.trim_end_matches('/'));
     let scopes = &arguments.console_oidc_scopes;
     Ok(Some(Oidc {
         issuer: issuer.url.clone(),
-        discovery_url: Some(issuer.discovery_url.clone())
-            .filter(|url| !url.is_empty())
-            .unwrap_or_else(well_known),
+        discovery_url: issuer.discovery_url(),
         ca_pem: issuer.certificate_authority.clone(),
         client_id: client_id.to_owned(),
         client_secret: read(arguments.console_oidc_client_secret_file.as_deref())?,

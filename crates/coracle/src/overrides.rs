@@ -3,8 +3,7 @@
 use std::ops::RangeInclusive;
 
 use coracle_apiserver::Config;
-use coracle_apiserver::config::AuthenticationConfiguration;
-use coracle_apiserver::config::{EVENT_TTL_S, Limits};
+use coracle_apiserver::config::{AuthenticationConfiguration, EVENT_TTL_S, Limits};
 use coracle_controllers::Selection;
 use ipnet::Ipv4Net;
 

@@ -241,7 +241,7 @@ async fn with_timeout<T>(response: impl Future<Output = T>) -> Result<T, BindErr
 async fn replace_volume(client: &kube::Client, name: &str, volume: &Value) -> Result<(), kube::Error> {
     let volumes = Request::new(PersistentVolume::url_path(&(), None));
     let request = volumes.replace(name, &PostParams::default(), volume.to_string().into_bytes());
-    client.request_text(request.map_err(kube::Error::BuildRequest)?).await.map(drop)
+    coracle_client::send(client, request.map_err(kube::Error::BuildRequest)?).await
 }
 
 fn volume_error(error: &kube::Error) -> BindError {

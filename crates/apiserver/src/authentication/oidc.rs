@@ -71,9 +71,8 @@ struct Authenticator {
 pub struct IssuerConfig {
     /// The `iss` claim of its tokens.
     pub url: String,
-    /// Where its discovery document is; empty for the well-known path below `url`.
     #[serde(default, rename = "discoveryURL")]
-    pub discovery_url: String,
+    discovery_url: String,
     /// The authorities of its certificate, as PEM; empty for the system's.
     #[serde(default)]
     pub certificate_authority: String,
@@ -81,6 +80,17 @@ pub struct IssuerConfig {
     pub audiences: Vec<String>,
     #[serde(default)]
     audience_match_policy: String,
+}
+
+impl IssuerConfig {
+    /// Where its discovery document is: `discoveryURL`, or else the well-known path below `url`.
+    #[must_use]
+    pub fn discovery_url(&self) -> String {
+        match self.discovery_url.as_str() {
+            "" => format!("{}{DISCOVERY}", self.url.trim_end_matches('/')),
+            other => other.to_owned(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -240,10 +250,7 @@ impl Issuer {
         if config.claim_mappings.username.is_empty() {
             return Err(ConfigurationError::Username { issuer });
         }
-        let url = match issuer_config.discovery_url.as_str() {
-            "" => format!("{}{DISCOVERY}", issuer_config.url.trim_end_matches('/')),
-            other => other.to_owned(),
-        };
+        let url = issuer_config.discovery_url();
         let (server, discovery) =
             Server::from_url(&url, issuer_config.certificate_authority.clone().into_bytes())?;
         let programs = config.programs()?;

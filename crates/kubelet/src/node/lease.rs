@@ -114,7 +114,7 @@ async fn patch_or_create(client: &Client, node: &str, uid: &str, now: Timestamp)
 async fn patch(client: &Client, node: &str, patch: Value) -> Result<(), kube::Error> {
     let leases = kube::core::Request::new(Lease::url_path(&(), Some(NAMESPACE)));
     let request = leases.patch(node, &PatchParams::default(), &Patch::Merge(patch));
-    client.request_text(request.map_err(kube::Error::BuildRequest)?).await.map(drop)
+    coracle_client::send(client, request.map_err(kube::Error::BuildRequest)?).await
 }
 
 fn owner(node: &str, uid: &str) -> OwnerReference {
