@@ -13,10 +13,11 @@ use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::rights::{WriteRequest, authorize_fields};
 use crate::registry::strategy::{ObjectPart, Reservation};
+use crate::registry::write::{Write, WriteOp};
 use crate::registry::{Registry, Reply, bodies, custom, metadata, quotas, render};
 use crate::request::Call;
 use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
-use crate::storage::{self, Codec as _, StorageError, Stored, Transaction, TxnOutcome};
+use crate::storage::{self, Codec as _, Stored, TxnOutcome};
 
 /// Maximum attempts to generate an unused name.
 const NAME_ATTEMPTS_MAX: usize = 8;
@@ -178,69 +179,24 @@ impl Registry {
     ) -> Result<CreateOutcome, Status> {
         let key = row.key(namespace, meta::name(&object))?;
         let stored = row.encode(&object)?;
-        let strategy = self.strategy(row);
-        let mut transaction = Transaction::default();
-        if let Some(reservation) = &reservation {
-            reservation.add_to(&mut transaction, &key.bytes());
-        }
-        let quota_lock = quotas::charge_quotas(self, row, None, Some(&object.0), &mut transaction).await?;
-        if call.dry_run {
-            let found = storage::get(&*self.0.storage.kv, key.bytes()).await?;
-            return Ok(match found {
-                None => CreateOutcome::Stored(without_version(&stored)),
-                Some(kv) => CreateOutcome::AlreadyExists(
-                    row.stored.decode(&kv).ok().and_then(|(stored, _)| stored.value().ok()),
-                ),
-            });
-        }
-        strategy.extend_transaction(self, None, Some(&object.0), &mut transaction)?;
-        match self.put_if_unchanged(row, key.bytes(), 0, &stored, transaction).await? {
-            TxnOutcome::Committed(revision) => {
-                if let Some(reservation) = reservation {
-                    reservation.commit();
+        let write = Write { row, key: &key, expected: 0, old: None, op: WriteOp::Put(object, &stored) };
+        let prepared = write.prepare(self, reservation).await?;
+        let found = if call.dry_run {
+            match storage::get(&*self.0.storage.kv, key.bytes()).await? {
+                None => return Ok(CreateOutcome::Stored(without_version(&stored))),
+                found => found,
+            }
+        } else {
+            let has_guards = prepared.has_guards();
+            match prepared.commit().await? {
+                TxnOutcome::Committed(revision) => {
+                    return Ok(CreateOutcome::Stored(stored.with_version(revision)));
                 }
-                strategy.after_write(self, &key, Some(&object.0)).await;
-                self.0.recent_writes.put(row, self.settings(row), &key, revision, &stored, object);
-                Ok(CreateOutcome::Stored(stored.with_version(revision)))
+                TxnOutcome::Conflict(None) if has_guards => return Ok(CreateOutcome::Conflict),
+                TxnOutcome::Conflict(found) => found,
             }
-            TxnOutcome::Conflict(None) if let Some(reservation) = &reservation => {
-                reservation.refresh(&*self.0.storage.kv).await?;
-                Ok(CreateOutcome::Conflict)
-            }
-            TxnOutcome::Conflict(None) if quota_lock.is_some() => Ok(CreateOutcome::Conflict),
-            TxnOutcome::Conflict(found) => {
-                let existing = found
-                    .and_then(|kv| row.stored.decode(&kv).ok())
-                    .and_then(|(stored, _)| stored.value().ok());
-                Ok(CreateOutcome::AlreadyExists(existing))
-            }
-        }
-    }
-
-    /// Writes an object with `transaction` if its mod revision is `expected`. Kinds with a TTL get a lease.
-    pub(super) async fn put_if_unchanged(
-        &self,
-        row: &ResourceRow,
-        key: bytes::Bytes,
-        expected: i64,
-        stored: &Stored,
-        transaction: Transaction,
-    ) -> Result<TxnOutcome, Status> {
-        let (kv, value) = (&*self.0.storage.kv, row.stored.seal(&key, stored)?);
-        if !self.settings(row).has_ttl {
-            let written = transaction.commit_put(kv, key, expected, value, 0).await?;
-            self.wait_until_cached(row, &written).await;
-            return Ok(written);
-        }
-        let lease = self.0.event_leases.lease(kv).await?;
-        match transaction.clone().commit_put(kv, key.clone(), expected, value.clone(), lease).await {
-            Err(StorageError::Store(coracle_store::Error::LeaseNotFound)) => {
-                self.0.event_leases.forget(lease).await;
-                let lease = self.0.event_leases.lease(kv).await?;
-                Ok(transaction.commit_put(kv, key, expected, value, lease).await?)
-            }
-            other => Ok(other?),
-        }
+        };
+        Ok(CreateOutcome::AlreadyExists(found.and_then(|kv| row.stored.decode(&kv).ok()?.0.value().ok())))
     }
 }
 

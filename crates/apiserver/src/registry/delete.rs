@@ -17,10 +17,11 @@ use crate::registry::options::DeleteOptions;
 use crate::registry::preconditions::check_preconditions;
 use crate::registry::read::object_key;
 use crate::registry::strategy::DeleteAction;
+use crate::registry::write::{Write, WriteOp, delete_if_unchanged};
 use crate::registry::{Registry, Reply, render};
 use crate::request::Call;
 use crate::resources::{ResourceRow, failure};
-use crate::storage::{self, Codec as _, ObjectKey, Stored, Transaction, TxnOutcome};
+use crate::storage::{self, Codec as _, ObjectKey, Stored, TxnOutcome};
 use step::plan_delete;
 
 /// The result of a deletion.
@@ -105,15 +106,10 @@ impl Registry {
                             warnings,
                         });
                     }
-                    self.put_if_unchanged(
-                        row,
-                        key.bytes(),
-                        current.mod_revision,
-                        &next,
-                        Transaction::default(),
-                    )
-                    .await?
-                    .into_deleted(next, false)
+                    let op = WriteOp::MarkTerminating(&marked, &next);
+                    let write = Write { row, key, expected: current.mod_revision, old: Some(&before), op };
+                    let outcome = write.prepare(self, None).await?.commit().await?;
+                    outcome.into_deleted(next, false)
                 }
                 DeleteAction::Remove(last) => {
                     if options.dry_run {
@@ -124,12 +120,7 @@ impl Registry {
                 }
             };
             match outcome {
-                Ok(deleted) => {
-                    if !deleted.is_removed {
-                        self.strategy(row).after_write(self, key, None).await;
-                    }
-                    return Ok(Deleted { warnings, ..deleted });
-                }
+                Ok(deleted) => return Ok(Deleted { warnings, ..deleted }),
                 Err(newer) => found = newer,
             }
         }
@@ -152,12 +143,14 @@ impl Registry {
         let is_graceful = strategy.grace_period_s(before, &DeleteOptions::default()).is_some();
         let writes_last_state = is_graceful && last != before;
         if writes_last_state {
-            match self.put_if_unchanged(row, key.bytes(), expected, &encoded, Transaction::default()).await? {
+            let op = WriteOp::MarkTerminating(last, &encoded);
+            let write = Write { row, key, expected, old: Some(before), op };
+            match write.prepare(self, None).await?.commit().await? {
                 TxnOutcome::Committed(revision) => expected = revision,
                 TxnOutcome::Conflict(newer) => return Ok(Err(newer)),
             }
         }
-        match self.delete_if_unchanged(row, key, expected, before).await? {
+        match delete_if_unchanged(self, row, key, expected, before).await? {
             // A kubelet saw the update and deleted the object first.
             TxnOutcome::Conflict(None) if writes_last_state => {
                 Ok(TxnOutcome::Committed(expected).into_deleted(encoded, true))

@@ -14,12 +14,13 @@ use coracle_api::user::UserInfo;
 use coracle_store::KeyValue;
 use serde_json::Value;
 
+use crate::registry::Registry;
 use crate::registry::managed_fields::FieldTracking;
 use crate::registry::strategy::{ObjectPart, Reservation};
-use crate::registry::{Registry, quotas};
+use crate::registry::write::{Write, WriteOp, delete_if_unchanged};
 use crate::request::{Call, Verb};
 use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
-use crate::storage::{self, Codec as _, ObjectKey, Transaction, TxnOutcome};
+use crate::storage::{self, Codec as _, ObjectKey, TxnOutcome};
 
 /// Maximum attempts of a conflicting write. Only one concurrent writer succeeds per round and kube-apiserver
 /// has no limit, so this only guards against livelock.
@@ -150,8 +151,8 @@ impl Registry {
     ) -> Result<UpdateResult, Status> {
         let mut current = self.read_existing(target).await?;
         for _ in 0..ATTEMPTS_MAX {
-            let prepared = self.plan_update(target, update, &current).await;
-            let (revision, warnings) = match prepared {
+            let planned = self.plan_update(target, update, &current).await;
+            let (action, warnings) = match planned {
                 Ok((UpdateAction::Unchanged, warnings)) if current.confirmed => {
                     return Ok(UpdateResult { body: current.body, warnings });
                 }
@@ -162,7 +163,7 @@ impl Registry {
                 }
                 Ok(other) => other,
             };
-            match self.commit_update(target, &current, revision).await? {
+            match self.commit_update(target, &current, action).await? {
                 Ok(body) => return Ok(UpdateResult { body, warnings }),
                 Err(Some(found)) => current = self.decode_existing(target, &found)?,
                 Err(None) => return Err(failure::object_not_found(target.row, target.key.name())),
@@ -176,95 +177,31 @@ impl Registry {
         &self,
         target: &UpdateTarget<'_>,
         current: &ExistingObject,
-        revision: UpdateAction,
+        action: UpdateAction,
     ) -> Result<Result<Bytes, Option<KeyValue>>, Status> {
-        let row = target.row;
-        match revision {
-            UpdateAction::Unchanged => Ok(Ok(current.body.clone())),
-            UpdateAction::Write(value, reservation) => {
-                let stored = row.encode(&value)?;
-                let strategy = self.strategy(row);
-                let (old, key) = (&current.value.0, target.key.bytes());
-                let mut transaction = Transaction::default();
-                if let Some(reservation) = &reservation {
-                    reservation.add_to(&mut transaction, &key);
-                }
-                let _quota_lock =
-                    match quotas::charge_quotas(self, row, Some(old), Some(&value.0), &mut transaction).await
-                    {
-                        // The cached object may be stale.
-                        Err(_) if !current.confirmed => {
-                            return Ok(Err(storage::get(&*self.0.storage.kv, key).await?));
-                        }
-                        lock => lock?,
-                    };
-                if target.dry_run {
-                    return Ok(Ok(stored.with_version(current.revision)));
-                }
-                strategy.extend_transaction(self, Some(old), Some(&value.0), &mut transaction)?;
-                let outcome = self.put_if_unchanged(row, key, current.revision, &stored, transaction).await?;
-                if let Some(reservation) = &reservation
-                    && outcome.is_conflict_on_other_key(current.revision)
-                {
-                    reservation.refresh(&*self.0.storage.kv).await?;
-                }
-                match outcome {
-                    TxnOutcome::Conflict(found) => Ok(Err(found)),
-                    TxnOutcome::Committed(revision) => {
-                        if let Some(reservation) = reservation {
-                            reservation.commit();
-                        }
-                        strategy.after_write(self, target.key, Some(&value.0)).await;
-                        self.0.recent_writes.put(
-                            row,
-                            self.settings(row),
-                            target.key,
-                            revision,
-                            &stored,
-                            value,
-                        );
-                        Ok(Ok(stored.with_version(revision)))
-                    }
-                }
+        let (row, key, expected, old) = (target.row, target.key, current.revision, &current.value.0);
+        let (UpdateAction::Write(object, _) | UpdateAction::Remove(object)) = &action else {
+            return Ok(Ok(current.body.clone()));
+        };
+        let stored = row.encode(object)?;
+        let outcome = if let UpdateAction::Write(object, reservation) = action {
+            let write = Write { row, key, expected, old: Some(old), op: WriteOp::Put(object, &stored) };
+            match write.prepare(self, reservation).await {
+                Ok(_) if target.dry_run => return Ok(Ok(stored.with_version(expected))),
+                Ok(prepared) => prepared.commit().await?,
+                Err(status) if current.confirmed => return Err(status),
+                // The cached object may be stale.
+                Err(_) => TxnOutcome::Conflict(storage::get(&*self.0.storage.kv, key.bytes()).await?),
             }
-            UpdateAction::Remove(value) => {
-                let last = row.encode(&value)?;
-                if target.dry_run {
-                    return Ok(Ok(last.with_version(current.revision)));
-                }
-                match self.delete_if_unchanged(row, target.key, current.revision, &current.value).await? {
-                    TxnOutcome::Conflict(found) => Ok(Err(found)),
-                    TxnOutcome::Committed(revision) => Ok(Ok(last.with_version(revision))),
-                }
-            }
-        }
-    }
-
-    /// Deletes an object if its mod revision is `expected`, and releases its allocations and quota.
-    pub(super) async fn delete_if_unchanged(
-        &self,
-        row: &ResourceRow,
-        key: &ObjectKey,
-        expected: i64,
-        last: &Value,
-    ) -> Result<TxnOutcome, Status> {
-        let strategy = self.strategy(row);
-        let mut transaction = Transaction::default();
-        let reservation = strategy.reserve(self, Some(last), None, false).await?;
-        if let Some(reservation) = &reservation {
-            reservation.add_to(&mut transaction, &key.bytes());
-        }
-        strategy.extend_transaction(self, Some(last), None, &mut transaction)?;
-        let _quota_lock = quotas::charge_quotas(self, row, Some(last), None, &mut transaction).await?;
-        let outcome = transaction.commit_delete(&*self.0.storage.kv, key.bytes(), expected).await?;
-        self.wait_until_cached(row, &outcome).await;
-        if matches!(outcome, TxnOutcome::Committed(_)) {
-            if let Some(reservation) = reservation {
-                reservation.commit();
-            }
-            strategy.after_write(self, key, None).await;
-        }
-        Ok(outcome)
+        } else if target.dry_run {
+            return Ok(Ok(stored.with_version(expected)));
+        } else {
+            delete_if_unchanged(self, row, key, expected, old).await?
+        };
+        Ok(match outcome {
+            TxnOutcome::Committed(revision) => Ok(stored.with_version(revision)),
+            TxnOutcome::Conflict(found) => Err(found),
+        })
     }
 
     /// Reads the object from the cache, falling back to the store.

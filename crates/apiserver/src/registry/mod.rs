@@ -46,6 +46,7 @@ mod strategy;
 mod unstored;
 mod update;
 mod watch;
+mod write;
 
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ use crate::registry::selection::{self, Selection};
 use crate::registry::{Registry, Reply, options};
 use crate::request::{Call, ListOptions};
 use crate::resources::{ResourceRow, failure};
-use crate::storage::{Object, ObjectKey, TxnOutcome, VersionMatch};
+use crate::storage::{Object, ObjectKey, VersionMatch};
 
 impl Registry {
     /// GET of one object.
@@ -31,15 +31,6 @@ impl Registry {
         let object = self.0.storage.get(&row.stored, &key, version_match).await?;
         let object = object.ok_or_else(|| failure::object_not_found(row, key.name()))?;
         render::cached_object(row, &object, call.format.shape)
-    }
-
-    /// Waits for the watch cache to reflect a write, if admission reads this kind.
-    pub(super) async fn wait_until_cached(&self, row: &ResourceRow, outcome: &TxnOutcome) {
-        if let TxnOutcome::Committed(revision) = outcome
-            && self.settings(row).is_read_by_admission
-        {
-            self.0.storage.wait_for_cache(*revision).await;
-        }
     }
 
     /// GET of a collection.

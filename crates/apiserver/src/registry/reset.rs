@@ -10,6 +10,7 @@ use coracle_store::{DeleteRequest, KeyRange, Op, TXN_OPS_MAX, TxnRequest};
 use crate::registry::Registry;
 use crate::registry::guaranteed_update::ATTEMPTS_MAX;
 use crate::registry::kind_settings::{DefaultObject, KindSettings, KindTable, ResetPhase};
+use crate::registry::write::delete_if_unchanged;
 use crate::resources::ResourceIndex;
 use crate::storage::key::prefix;
 use crate::storage::{self, Codec as _, StorageError, TxnOutcome};
@@ -48,7 +49,7 @@ async fn delete_one_by_one(registry: &Registry, kind: &KindSettings, namespace: 
             let Some(current) = found.take() else { break };
             let before = row.stored.decode(&current)?.0.value()?;
             if let TxnOutcome::Conflict(newer) =
-                registry.delete_if_unchanged(row, &key, current.mod_revision, &before).await?
+                delete_if_unchanged(registry, row, &key, current.mod_revision, &before).await?
             {
                 found = newer;
             }

@@ -39,7 +39,7 @@ pub(crate) trait Strategy: Any + Send + Sync {
     /// Runs once in the background after every kind has started. Requests do not wait for it.
     async fn post_start(&self, _registry: &Registry) {}
 
-    /// Completes a new object after admission.
+    /// Completes a new object after mutating admission, before validation. Runs for dry runs and retries too.
     fn prepare_for_create(&self, _object: &mut Value, _user: &UserInfo) {}
 
     /// Adjusts an object after an update of `part`.
@@ -69,7 +69,8 @@ pub(crate) trait Strategy: Any + Send + Sync {
         Ok(None)
     }
 
-    /// Adds the writes that must commit atomically with the change from `old` to `new`.
+    /// Adds the writes that must commit atomically with the change from `old` to `new`. It must do nothing
+    /// else: the transaction may never commit.
     ///
     /// # Errors
     /// If they cannot be built.

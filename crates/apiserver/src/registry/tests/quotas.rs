@@ -4,7 +4,6 @@ use futures::future::join_all;
 
 use super::*;
 use crate::registry::quotas::sync_quota;
-use crate::storage::Transaction;
 
 const QUOTA: &str = "/api/v1/namespaces/ns/resourcequotas/q";
 
@@ -82,7 +81,8 @@ async fn a_quota_finds_what_was_written_by_who_did_not_know_it() {
     late["metadata"]["namespace"] = json!("ns");
     let (key, stored) =
         (row.key("ns", "late").unwrap(), row.encode(&crate::resources::InternalObject(late)).unwrap());
-    registry.put_if_unchanged(row, key.bytes(), 0, &stored, Transaction::default()).await.unwrap();
+    let value = row.stored.seal(&key.bytes(), &stored).unwrap();
+    crate::storage::put(&*registry.0.storage.kv, key.bytes(), 0, value).await.unwrap();
     for (again, used) in [(false, "0"), (true, "1")] {
         sync_quota(&registry, "ns", "q", again).await.unwrap();
         let quota = get(&registry, QUOTA).await.unwrap();

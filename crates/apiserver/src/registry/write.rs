@@ -1,0 +1,153 @@
+//! One attempt to store or delete an object, and all that follows it. Create, update and delete end here.
+//!
+//! [`Write::prepare`] yields the transaction and its guards. After a conflict the verb starts again from the newer
+//! object: a prepared write is consumed by its commit, so it cannot be replayed.
+
+use coracle_api::status::Status;
+use serde_json::Value;
+
+use crate::registry::Registry;
+use crate::registry::quotas::{self, NamespaceLock};
+use crate::registry::strategy::Reservation;
+use crate::resources::{InternalObject, ResourceRow};
+use crate::storage::{ObjectKey, StorageError, Stored, Transaction, TxnOutcome};
+
+/// A compare and swap of one object that is admitted and valid.
+pub(super) struct Write<'a> {
+    /// The resource.
+    pub(super) row: &'a ResourceRow,
+    /// The object.
+    pub(super) key: &'a ObjectKey,
+    /// The mod revision that the key must have; 0 if it must be absent.
+    pub(super) expected: i64,
+    /// The object at that revision.
+    pub(super) old: Option<&'a Value>,
+    /// What becomes of it.
+    pub(super) op: WriteOp<'a>,
+}
+
+/// The operation of a [`Write`]. A new state comes with its encoding.
+pub(super) enum WriteOp<'a> {
+    /// Creates or updates the object.
+    Put(InternalObject, &'a Stored),
+    /// Stores the object as terminating. It keeps its allocations and its quota.
+    MarkTerminating(&'a Value, &'a Stored),
+    /// Removes the object.
+    Delete,
+}
+
+/// A transaction and its guards. Dropping it, as a dry run does, frees the reservation and the quota lock.
+pub(super) struct PreparedWrite<'a> {
+    registry: &'a Registry,
+    write: Write<'a>,
+    transaction: Transaction,
+    reservation: Option<Box<dyn Reservation>>,
+    quota_lock: NamespaceLock<'a>,
+}
+
+/// Deletes an object if its mod revision is `expected`, and releases its allocations and quota.
+pub(super) async fn delete_if_unchanged(
+    registry: &Registry,
+    row: &ResourceRow,
+    key: &ObjectKey,
+    expected: i64,
+    last: &Value,
+) -> Result<TxnOutcome, Status> {
+    let reservation = registry.strategy(row).reserve(registry, Some(last), None, false).await?;
+    let write = Write { row, key, expected, old: Some(last), op: WriteOp::Delete };
+    write.prepare(registry, reservation).await?.commit().await
+}
+
+impl<'a> Write<'a> {
+    /// Collects what must commit with the object: claims, quota usage, and the strategy's own keys.
+    ///
+    /// # Errors
+    /// 403 if a quota forbids the write.
+    pub(super) async fn prepare(
+        self,
+        registry: &'a Registry,
+        reservation: Option<Box<dyn Reservation>>,
+    ) -> Result<PreparedWrite<'a>, Status> {
+        let (mut transaction, mut quota_lock) = (Transaction::default(), None);
+        if let Some(reservation) = &reservation {
+            reservation.add_to(&mut transaction, &self.key.bytes());
+        }
+        if !matches!(self.op, WriteOp::MarkTerminating(..)) {
+            let (row, old, new) = (self.row, self.old, self.op.object());
+            quota_lock = quotas::charge_quotas(registry, row, old, new, &mut transaction).await?;
+            registry.strategy(row).extend_transaction(registry, old, new, &mut transaction)?;
+        }
+        Ok(PreparedWrite { registry, write: self, transaction, reservation, quota_lock })
+    }
+
+    /// Sends `transaction` with the object's own operation. Kinds with a TTL get a lease.
+    async fn send(&self, registry: &Registry, transaction: Transaction) -> Result<TxnOutcome, Status> {
+        let (kv, key, expected) = (&*registry.0.storage.kv, self.key.bytes(), self.expected);
+        let (WriteOp::Put(_, stored) | WriteOp::MarkTerminating(_, stored)) = &self.op else {
+            return Ok(transaction.commit_delete(kv, key, expected).await?);
+        };
+        let value = self.row.stored.seal(&key, stored)?;
+        if !registry.settings(self.row).has_ttl {
+            return Ok(transaction.commit_put(kv, key, expected, value, 0).await?);
+        }
+        let leases = &registry.0.event_leases;
+        let lease = leases.lease(kv).await?;
+        match transaction.clone().commit_put(kv, key.clone(), expected, value.clone(), lease).await {
+            Err(StorageError::Store(coracle_store::Error::LeaseNotFound)) => {
+                leases.forget(lease).await;
+                let lease = leases.lease(kv).await?;
+                Ok(transaction.commit_put(kv, key, expected, value, lease).await?)
+            }
+            other => Ok(other?),
+        }
+    }
+}
+
+impl WriteOp<'_> {
+    fn object(&self) -> Option<&Value> {
+        match self {
+            Self::Put(object, _) => Some(object),
+            Self::MarkTerminating(object, _) => Some(object),
+            Self::Delete => None,
+        }
+    }
+}
+
+impl PreparedWrite<'_> {
+    /// Whether another master's allocation or quota charge can fail this write, so that a retry may succeed.
+    pub(super) fn has_guards(&self) -> bool {
+        self.reservation.is_some() || self.quota_lock.is_some()
+    }
+
+    /// Commits the transaction and, if it held, does what follows a write.
+    ///
+    /// # Errors
+    /// If the store fails. The write may then have been done or not.
+    pub(super) async fn commit(self) -> Result<TxnOutcome, Status> {
+        let Self { registry, write, transaction, reservation, quota_lock: _quota_lock } = self;
+        let outcome = write.send(registry, transaction).await?;
+        let Write { row, key, expected, op, .. } = write;
+        let TxnOutcome::Committed(revision) = outcome else {
+            if let Some(reservation) = &reservation
+                && op.object().is_some()
+                && outcome.is_conflict_on_other_key(expected)
+            {
+                reservation.refresh(&*registry.0.storage.kv).await?;
+            }
+            return Ok(outcome);
+        };
+        let settings = registry.settings(row);
+        if settings.is_read_by_admission {
+            // Admission reads the cache, and must see this write in the client's next request.
+            registry.0.storage.wait_for_cache(revision).await;
+        }
+        if let Some(reservation) = reservation {
+            reservation.commit();
+        }
+        registry.strategy(row).after_write(registry, key, op.object()).await;
+        if let WriteOp::Put(object, stored) = op {
+            registry.0.recent_writes.put(row, settings, key, revision, stored, object);
+        }
+        Ok(outcome)
+    }
+}
