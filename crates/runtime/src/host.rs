@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::future::ready;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Weak, mpsc};
 use std::thread;
 
 use coracle_images::{Digest, Target};
@@ -297,8 +297,12 @@ fn compile_error(reason: &dyn fmt::Display) -> ProgramError {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // The threads exit on their own; joining them here could block an async caller.
-        if let Some(guest_runtime) = self.guest_runtime.take() {
+        let Some(guest_runtime) = self.guest_runtime.take() else { return };
+        // Dropping a runtime joins its threads, which an async caller must not wait for. Detaching them as they
+        // exit can crash (glibc bug 19951), so that is left for when no thread can be started.
+        let (sender, receiver) = mpsc::sync_channel::<Runtime>(1);
+        let _ = thread::Builder::new().name("guest-join".to_owned()).spawn(move || drop(receiver.recv()));
+        if let Err(mpsc::SendError(guest_runtime)) = sender.send(guest_runtime) {
             guest_runtime.shutdown_background();
         }
     }
