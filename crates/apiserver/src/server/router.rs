@@ -1,8 +1,8 @@
 //! The handler chain, and the `tower::Service` that exposes it.
 //!
-//! Order: audit ID → authentication → flow control → authorization → timeout → handler. Around these are
-//! panic recovery (500), metrics and the common response headers. Long-running requests (watches, logs) have
-//! no timeout and do not count as in flight; they end when the server stops.
+//! [`HandlerChain::run_filters`] lists the filters in their order. Around them are the audit ID, panic
+//! recovery (500), metrics and the common response headers. Long-running requests (watches, logs) have no
+//! timeout, take no seat and do not count as in flight; they end when the server stops.
 
 mod call;
 mod dispatch;
@@ -49,7 +49,7 @@ use crate::endpoints::{negotiate, respond};
 use crate::metrics::{GaugeGuard, Metrics, RequestLabels};
 use crate::registry::Registry;
 use crate::request::{Peer, RequestInfo, Verb};
-use crate::server::config::{Config, Mount};
+use crate::server::config::{Config, Frontend, Mount};
 use crate::server::flow_control::{FlowControl, Seat};
 use crate::server::health::Readiness;
 use crate::server::token_use::LoopbackRecorder;
@@ -63,8 +63,6 @@ const DECISION: &str = "authorization.k8s.io/decision";
 const REASON: &str = "authorization.k8s.io/reason";
 /// A request may queue for a seat for the request timeout divided by this, as in kube-apiserver.
 const QUEUE_WAIT_DIVISOR: u32 = 4;
-
-use frontend::ChainBackend;
 
 /// The API as a `tower::Service`; clones share everything.
 ///
@@ -265,73 +263,89 @@ impl HandlerChain {
         }
     }
 
-    /// Runs the filters, then the handler.
+    /// Runs the filters, then the handler; compare `DefaultBuildHandlerChain` in `k8s.io/apiserver`.
+    ///
+    /// Each filter decides whether it applies. The frontend and mounts do their own access control.
     async fn run_filters(
         self: &Arc<Self>,
         parts: &Parts,
         info: &RequestInfo,
         body: Body,
     ) -> Result<Response<Body>, Status> {
-        // A proxied page has already passed the frontend and is admitted by its ticket, whatever its origin.
-        if parts.extensions.get::<proxy::PagePrefix>().is_none() {
-            if let Some(frontend) = self.config.frontend.as_ref().filter(|frontend| frontend.serves(parts)) {
-                let backend = Arc::new(ChainBackend(self.clone()));
-                return Ok(frontend.handle(backend, Request::from_parts(parts.clone(), body)).await);
-            }
-            check_origin(parts)?;
+        if let Some(frontend) = self.frontend(parts) {
+            return Ok(frontend::serve(self, frontend, parts, body).await);
         }
+        check_origin_unless_proxied(parts)?;
         if let Some(mount) = self.mount(&info.path) {
             return Ok(mount::serve(self, mount, parts, info, body).await);
         }
         let timeout = self.request_timeout(info)?;
         let user = self.authenticator.identify(parts, &self.authorizer).await?;
-        let context = AuditContext::from_parts(parts);
-        if let Some(context) = context {
-            context.log_received(parts, info, &user).await;
-        }
-        // An unauthorized request does not consume a fault.
-        if let Some(faults) = self.config.faults.as_ref().filter(|faults| faults.has_request_faults())
-            && self.authorizer.authorize(&user, info).await.is_ok()
-        {
-            faults.inject(info, &user.name).await?;
-        }
-        if is_long_running(info) {
-            self.authorize_request(&user, info).await?;
-            let running =
-                self.metrics.track_long_running(info.verb.as_str(), &info.group, self.known_plural(info));
-            let response = self.dispatch_with_node_restrictions(parts, info, user, body).await?;
-            let completion = context.map(|context| context.completion_guard(response.status()));
-            let response = self.until_stopped(response, (running, completion));
-            return Ok(websocket::upgrade_if_requested(parts, info, response).await);
-        }
+        audit_received(parts, info, &user).await;
+        self.inject_fault(&user, info).await?;
         let _seat = self.acquire_seat(&user, info).await?;
-        let _running = self.metrics.track_in_flight(info.verb.is_write());
+        let _in_flight = self.track_in_flight(info);
         self.authorize_request(&user, info).await?;
-        let handled = self.dispatch_with_node_restrictions(parts, info, user, body);
-        match tokio::time::timeout(timeout, handled).await {
-            Ok(answer) => answer,
-            Err(_) => Err(Status::timeout("request did not complete within the allotted timeout", 0)),
-        }
+        let Some(timeout) = timeout else { return self.serve_long_running(parts, info, user, body).await };
+        let handler = self.dispatch_with_node_restrictions(parts, info, user, body);
+        tokio::time::timeout(timeout, handler).await.unwrap_or_else(|_| Err(timed_out()))
     }
 
-    /// The `timeout` parameter, capped at the server's limit. Not used for long-running requests.
-    ///
-    /// # Errors
-    /// 400 if it is not a valid duration.
-    fn request_timeout(&self, info: &RequestInfo) -> Result<Duration, Status> {
-        let max = self.config.limits.request_timeout;
-        let requested = match info.query.non_empty("timeout").filter(|_| !is_long_running(info)) {
-            None => Duration::ZERO,
-            Some(text) => coracle_api::time::parse_duration(text).map_err(|error| {
-                Status::bad_request(format!("invalid timeout specified in the request URL - {error}"))
-            })?,
-        };
-        Ok(if requested.is_zero() { max } else { requested.min(max) })
+    /// The frontend, if it handles this request.
+    fn frontend(&self, parts: &Parts) -> Option<&dyn Frontend> {
+        let frontend = self.config.frontend.as_deref()?;
+        if !is_proxied_page(parts) && frontend.serves(parts) { Some(frontend) } else { None }
     }
 
     /// The mount that handles `path`, if any.
     fn mount(&self, path: &str) -> Option<&dyn Mount> {
         self.config.mounts.iter().map(|mount| &**mount).find(|mount| mount.serves(path))
+    }
+
+    /// The `timeout` parameter, capped at the server's limit; `None` for a long-running request.
+    ///
+    /// # Errors
+    /// 400 if it is not a valid duration.
+    fn request_timeout(&self, info: &RequestInfo) -> Result<Option<Duration>, Status> {
+        if is_long_running(info) {
+            return Ok(None);
+        }
+        let max = self.config.limits.request_timeout;
+        let requested = match info.query.non_empty("timeout") {
+            None => Duration::ZERO,
+            Some(text) => coracle_api::time::parse_duration(text).map_err(|error| {
+                Status::bad_request(format!("invalid timeout specified in the request URL - {error}"))
+            })?,
+        };
+        Ok(Some(if requested.is_zero() { max } else { requested.min(max) }))
+    }
+
+    /// Delays or fails a request that a fault matches. Precedes flow control, so a delay holds no seat.
+    async fn inject_fault(&self, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
+        // An unauthorized request does not consume a fault. `authorize_request` rejects and records it.
+        if let Some(faults) = self.config.faults.as_ref().filter(|faults| faults.has_request_faults())
+            && self.authorizer.authorize(user, info).await.is_ok()
+        {
+            faults.inject(info, &user.name).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for a seat of flow control (KEP-1040), unless the request is long-running.
+    async fn acquire_seat(&self, user: &UserInfo, info: &RequestInfo) -> Result<Option<Seat>, Status> {
+        if is_long_running(info) {
+            return Ok(None);
+        }
+        let seat = self.flow.acquire_seat(&attributes(user, info)).await;
+        if seat.is_err() {
+            self.metrics.count_dropped();
+        }
+        seat
+    }
+
+    /// Counts a request as in flight until the guard is dropped, unless it is long-running.
+    fn track_in_flight(&self, info: &RequestInfo) -> Option<GaugeGuard> {
+        (!is_long_running(info)).then(|| self.metrics.track_in_flight(info.verb.is_write()))
     }
 
     /// Authorizes a request and records the latency.
@@ -353,13 +367,21 @@ impl HandlerChain {
         outcome
     }
 
-    /// Waits for a seat of flow control (KEP-1040).
-    async fn acquire_seat(&self, user: &UserInfo, info: &RequestInfo) -> Result<Option<Seat>, Status> {
-        let seat = self.flow.acquire_seat(&attributes(user, info)).await;
-        if seat.is_err() {
-            self.metrics.count_dropped();
-        }
-        seat
+    /// Runs the handler of a watch or stream, which is counted and audited until its body is dropped.
+    async fn serve_long_running(
+        &self,
+        parts: &Parts,
+        info: &RequestInfo,
+        user: UserInfo,
+        body: Body,
+    ) -> Result<Response<Body>, Status> {
+        let running =
+            self.metrics.track_long_running(info.verb.as_str(), &info.group, self.known_plural(info));
+        let response = self.dispatch_with_node_restrictions(parts, info, user, body).await?;
+        let completion =
+            AuditContext::from_parts(parts).map(|context| context.completion_guard(response.status()));
+        let response = self.until_stopped(response, (running, completion));
+        Ok(websocket::upgrade_if_requested(parts, info, response).await)
     }
 
     /// Ends a streaming body at shutdown, and holds the `running` guards until it is dropped.
@@ -436,6 +458,16 @@ impl http_body::Body for UntilStopped {
     }
 }
 
+/// Whether the frontend has already handled this request and passed it on to a proxied page.
+fn is_proxied_page(parts: &Parts) -> bool {
+    parts.extensions.get::<proxy::PagePrefix>().is_some()
+}
+
+/// A proxied page is admitted by its ticket, whatever its origin.
+fn check_origin_unless_proxied(parts: &Parts) -> Result<(), Status> {
+    if is_proxied_page(parts) { Ok(()) } else { check_origin(parts) }
+}
+
 /// Rejects cross-origin upgrades: browsers attach client certificates to them, and the same-origin policy
 /// does not cover WebSockets. Localhost origins, as behind `kubectl proxy`, are trusted.
 fn check_origin(parts: &Parts) -> Result<(), Status> {
@@ -450,6 +482,17 @@ fn check_origin(parts: &Parts) -> Result<(), Status> {
         Some(site) if Some(site.as_str()) == own || is_local(site.host()) => Ok(()),
         _ => Err(Status::failure(403, "Forbidden", "pages of other sites may not open streams")),
     }
+}
+
+/// Logs the `RequestReceived` stage, if auditing is enabled.
+async fn audit_received(parts: &Parts, info: &RequestInfo, user: &UserInfo) {
+    if let Some(context) = AuditContext::from_parts(parts) {
+        context.log_received(parts, info, user).await;
+    }
+}
+
+fn timed_out() -> Status {
+    Status::timeout("request did not complete within the allotted timeout", 0)
 }
 
 /// The id of a request: the client's own if it is short and printable, else a new one.

@@ -8,6 +8,7 @@ use axum::body::Body;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
 use coracle_plan::node_access::node_of;
+use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Method, Request, Response};
 use tokio_util::sync::CancellationToken;
@@ -18,9 +19,20 @@ use super::{HandlerChain, Router, Routes, check_origin};
 use crate::audit::AuditContext;
 use crate::authentication::bearer_token;
 use crate::request::{Peer, RequestInfo};
+use crate::server::config::Frontend;
 use crate::server::embedding::{AuthenticationMethod, Backend};
 
-pub(super) struct ChainBackend(pub(super) Arc<HandlerChain>);
+/// Passes a request to the frontend.
+pub(super) fn serve<'a>(
+    chain: &Arc<HandlerChain>,
+    frontend: &'a dyn Frontend,
+    parts: &Parts,
+    body: Body,
+) -> BoxFuture<'a, Response<Body>> {
+    frontend.handle(Arc::new(ChainBackend(chain.clone())), Request::from_parts(parts.clone(), body))
+}
+
+struct ChainBackend(Arc<HandlerChain>);
 
 #[async_trait]
 impl Backend for ChainBackend {

@@ -12,8 +12,7 @@ use http::header::{AUTHORIZATION, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response};
 
-use super::HandlerChain;
-use crate::audit::AuditContext;
+use super::{HandlerChain, audit_received};
 use crate::request::{Query, RequestInfo, Verb};
 use crate::server::config::Mount;
 use crate::server::embedding::Access;
@@ -70,9 +69,7 @@ pub(super) async fn serve(
     let Ok(user) = chain.authenticator.identify(&basic_to_bearer(parts), &chain.authorizer).await else {
         return mount.unauthorized();
     };
-    if let Some(audit) = AuditContext::from_parts(parts) {
-        audit.log_received(parts, info, &user).await;
-    }
+    audit_received(parts, info, &user).await;
     let running = chain.metrics.track_long_running(info.verb.as_str(), "", "");
     let request = Request::from_parts(parts.clone(), body);
     let response = mount.handle(&ChainAccess { chain, user }, request).await;
