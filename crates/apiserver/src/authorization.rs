@@ -1,6 +1,6 @@
 //! Authorization: RBAC, then the Node authorizer, then an optional webhook.
 //!
-//! The logic is in `coracle_plan::rbac` and `coracle_plan::node_access`. This module holds the role
+//! The logic is in `coracle_plan::rbac` and `coracle_plan::node_access`. This module reads the role
 //! [`Index`], which [`crate::server::rbac_informer`] keeps up to date, and formats denials.
 
 mod relations;
@@ -36,7 +36,7 @@ pub(crate) struct AccessDecision {
     pub(crate) reason: String,
 }
 
-/// The authorizer chain; cheap to clone.
+/// The authorizer chain; cheap to clone. Admission holds one, so it must give no write access to the index.
 #[derive(Clone, Default)]
 pub(crate) struct Authorizer {
     index: Arc<RwLock<Index>>,
@@ -49,29 +49,20 @@ pub(crate) struct Authorizer {
 }
 
 impl Authorizer {
-    /// Creates an authorizer with an empty role index.
+    /// Creates an authorizer that reads `index`. Only the caller can update it.
     pub(crate) fn new(
+        index: Arc<RwLock<Index>>,
         relations: NodeRelations,
         webhook: Option<WebhookAuthorizer>,
         always_allow: bool,
     ) -> Self {
-        Self {
-            index: Arc::default(),
-            relations: Some(relations),
-            webhook: webhook.map(Arc::new),
-            always_allow,
-        }
+        Self { index, relations: Some(relations), webhook: webhook.map(Arc::new), always_allow }
     }
 
     /// Creates an authorizer over a fixed index.
     #[cfg(test)]
     pub(crate) fn from_index(index: Index) -> Self {
         Self { index: Arc::new(RwLock::new(index)), ..Self::default() }
-    }
-
-    /// The index of roles and bindings, for the informer to update.
-    pub(crate) fn index(&self) -> &Arc<RwLock<Index>> {
-        &self.index
     }
 
     /// The relations between nodes and objects.

@@ -143,10 +143,9 @@ impl Faults {
         fault.status.map_or(Ok(()), |code| Err(failure(code)))
     }
 
-    /// Waits while the webhook is set to hang. Returns `false` on timeout.
-    pub(crate) async fn wait_for_webhook(&self, name: &str, timeout: Duration) -> bool {
-        let mut hanging = self.0.webhooks.subscribe();
-        tokio::time::timeout(timeout, hanging.wait_for(|names| !names.contains(name))).await.is_ok()
+    /// The view of the faults that admission gets.
+    pub(crate) fn webhook_faults(&self) -> WebhookFaults {
+        WebhookFaults(self.0.clone())
     }
 
     /// Registers a watch. The receiver fires when the watch must expire.
@@ -178,6 +177,17 @@ impl Faults {
         faults[at].times = faults[at].times.map(|times| times - 1);
         let fault = if faults[at].times == Some(0) { faults.remove(at) } else { faults[at].clone() };
         Some((fault, self.0.cleared.subscribe()))
+    }
+}
+
+/// A read-only view of [`Faults`]: which webhooks hang.
+pub(crate) struct WebhookFaults(Arc<Shared>);
+
+impl WebhookFaults {
+    /// Waits while the webhook is set to hang. Returns `false` on timeout.
+    pub(crate) async fn wait_for_webhook(&self, name: &str, timeout: Duration) -> bool {
+        let mut hanging = self.0.webhooks.subscribe();
+        tokio::time::timeout(timeout, hanging.wait_for(|names| !names.contains(name))).await.is_ok()
     }
 }
 

@@ -177,7 +177,7 @@ pub(crate) struct Handles {
     /// Runs policies that are WebAssembly components; `None` if unavailable.
     pub(crate) policies: Option<Arc<dyn PolicyRuntime>>,
     /// Fault injection, with which tests make webhooks hang.
-    pub(crate) faults: Option<crate::faults::Faults>,
+    pub(crate) faults: Option<crate::faults::WebhookFaults>,
 }
 
 /// An admission plugin.

@@ -58,9 +58,11 @@ use arc_swap::ArcSwap;
 use coracle_api::resource::{Resource, Subresource};
 use coracle_api::status::Status;
 use coracle_pki::tls::Identity;
+use coracle_plan::rbac;
 use coracle_store::Kv;
 use futures::future::BoxFuture;
 use ipnet::Ipv4Net;
+use parking_lot::RwLock;
 use tokio_util::sync::CancellationToken;
 
 use crate::admission::{Admission, Handles, PolicyRuntime, RESOURCE_QUOTA};
@@ -180,6 +182,7 @@ struct Inner {
     index_changes: tokio::sync::watch::Sender<()>,
     admission: Admission,
     authorizer: Authorizer,
+    rbac_index: Arc<RwLock<rbac::Index>>,
     outbound: Outbound,
     encryption: Encryption,
     faults: Option<Faults>,
@@ -203,14 +206,15 @@ impl Registry {
             Outbound::new(ServiceResolver::new(lister.clone(), config.kubelets, config.front_proxy));
         let webhook =
             config.authorization_webhook.map(|remote| WebhookAuthorizer::new(remote, outbound.clone()));
-        let authorizer =
-            Authorizer::new(NodeRelations::new(storage.caches.clone()), webhook, config.always_allow);
+        let rbac_index = Arc::new(RwLock::new(rbac::Index::default()));
+        let relations = NodeRelations::new(storage.caches.clone());
+        let authorizer = Authorizer::new(rbac_index.clone(), relations, webhook, config.always_allow);
         let handles = Handles {
             lister: lister.clone(),
             authorizer: authorizer.clone(),
             outbound: outbound.clone(),
             policies: config.policies,
-            faults: config.faults.clone(),
+            faults: config.faults.as_ref().map(Faults::webhook_faults),
         };
         let admission = Admission::standard(handles, &config.disabled_admission_plugins);
         Self(Arc::new(Inner {
@@ -224,6 +228,7 @@ impl Registry {
             faults: config.faults,
             admission,
             authorizer,
+            rbac_index,
             charges_quotas: !config.disabled_admission_plugins.iter().any(|name| name == RESOURCE_QUOTA),
             recent_writes: recent_writes::RecentWrites::default(),
             event_leases,
@@ -279,6 +284,11 @@ impl Registry {
     /// The authorizer.
     pub(crate) fn authorizer(&self) -> &Authorizer {
         &self.0.authorizer
+    }
+
+    /// The roles and bindings that the authorizer reads, for the informer to update.
+    pub(crate) fn rbac_index(&self) -> &Arc<RwLock<rbac::Index>> {
+        &self.0.rbac_index
     }
 
     /// A snapshot of the served resources: built-in kinds and established custom resources.

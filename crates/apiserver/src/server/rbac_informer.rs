@@ -51,16 +51,12 @@ struct WatchEvent {
 type Key = (String, String);
 
 impl RbacInformer {
-    pub(crate) fn start(
-        index: &Arc<RwLock<Index>>,
-        registry: &Registry,
-        shutdown: &CancellationToken,
-    ) -> Self {
+    pub(crate) fn start(registry: &Registry, shutdown: &CancellationToken) -> Self {
         let (sender, synced) = watch::channel(0);
         for kind in KINDS {
             let reflector = Reflector {
                 kind,
-                index: index.clone(),
+                index: registry.rbac_index().clone(),
                 registry: registry.clone(),
                 synced: sender.clone(),
                 known: HashSet::new(),

@@ -153,10 +153,6 @@ impl Router {
         self.1 == Routes::All && self.0.config.frontend.is_some()
     }
 
-    pub(crate) fn authorizer(&self) -> &Authorizer {
-        &self.0.authorizer
-    }
-
     pub(crate) fn aggregation(&self) -> &Aggregation {
         &self.0.aggregation
     }

@@ -153,7 +153,7 @@ async fn start(
     handle.readiness.mark_bootstrapped();
     handle.router.flow_control().start(registry, running);
     handle.router.aggregation().start(registry, running).await;
-    RbacInformer::start(handle.router.authorizer().index(), registry, running).synced().await;
+    RbacInformer::start(registry, running).synced().await;
     handle.readiness.mark_authorizer_synced();
     Ok(())
 }
