@@ -1,6 +1,6 @@
 //! Tests which keys each controller enqueues for a change. Its decisions are tested in `coracle_plan`.
 //!
-//! The garbage collector has no driver; its table is in its own module.
+//! The garbage collector and the issuer have no driver; their tables are in their own modules.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

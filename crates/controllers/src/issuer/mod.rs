@@ -247,6 +247,7 @@ fn is_relevant(change: &Change<Secret>) -> bool {
 mod tests {
     use coracle_fake_api::FakeApi;
     use k8s_openapi::api::core::v1::ObjectReference;
+    use serde_json::{Value, json};
     use tokio_util::sync::CancellationToken;
 
     use super::*;
@@ -278,5 +279,55 @@ mod tests {
         };
         let secrets = issuer.informers.get::<Secret>();
         assert!(issuer.reconcile(request, &secrets).await.unwrap() >= earliest);
+    }
+
+    fn updated<K>(old: &Arc<K>, new: &Arc<K>) -> Change<K> {
+        Change::Updated { old: Arc::clone(old), new: Arc::clone(new) }
+    }
+
+    #[test]
+    fn only_the_spec_and_annotations_of_ingresses_with_tls_wake_the_issuer() {
+        let ingress = |object: Value| Arc::new(serde_json::from_value::<Ingress>(object).unwrap());
+        let spec = |secret: &str| json!({ "tls": [{ "secretName": secret }] });
+        let plain = ingress(json!({ "spec": {} }));
+        let plain_with_class = ingress(json!({ "spec": { "ingressClassName": "other" } }));
+        let tls = ingress(json!({ "spec": spec("a") }));
+        let other_secret = ingress(json!({ "spec": spec("b") }));
+        let annotated = ingress(json!({ "metadata": { "annotations": { "k": "v" } }, "spec": spec("a") }));
+        let labelled = ingress(json!({ "metadata": { "labels": { "k": "v" } }, "spec": spec("a") }));
+        let with_status = ingress(json!({ "spec": spec("a"), "status": { "loadBalancer": {} } }));
+        let rows = [
+            ("added with TLS", Change::Added(tls.clone()), true),
+            ("added without TLS", Change::Added(plain.clone()), false),
+            ("gains TLS", updated(&plain, &tls), true),
+            ("loses TLS", updated(&tls, &plain), true),
+            ("spec changes with TLS", updated(&tls, &other_secret), true),
+            ("spec changes without TLS", updated(&plain, &plain_with_class), false),
+            ("annotations change", updated(&tls, &annotated), true),
+            ("labels change", updated(&tls, &labelled), false),
+            ("status changes", updated(&tls, &with_status), false),
+            ("deleted with TLS", Change::Deleted(tls), true),
+            ("deleted without TLS", Change::Deleted(plain), false),
+        ];
+        for (name, change, wakes) in rows {
+            assert_eq!(affects_requests(&change), wakes, "{name}");
+        }
+    }
+
+    #[test]
+    fn only_tls_secrets_and_deletions_wake_the_issuer() {
+        let secret = |kind: &str| Arc::new(Secret { type_: Some(kind.to_owned()), ..Secret::default() });
+        let (tls, opaque) = (secret("kubernetes.io/tls"), secret("Opaque"));
+        let rows = [
+            ("TLS added", Change::Added(tls.clone()), true),
+            ("TLS updated", updated(&tls, &tls), true),
+            ("TLS deleted", Change::Deleted(tls), true),
+            ("Opaque added", Change::Added(opaque.clone()), false),
+            ("Opaque updated", updated(&opaque, &opaque), false),
+            ("Opaque deleted", Change::Deleted(opaque), true),
+        ];
+        for (name, change, wakes) in rows {
+            assert_eq!(is_relevant(&change), wakes, "{name}");
+        }
     }
 }
