@@ -1,8 +1,8 @@
 //! Replays requests recorded against a real kube-apiserver 1.36 and checks that our responses match.
 //!
 //! Each conversation is in `tests/conversations/<area>/<name>.json`; [`step`] describes the format.
-//! Server-specific values (UIDs, versions, times, generated names) and human-readable messages are not
-//! compared.
+//! Server-specific values (UIDs, versions, times, generated names) are not compared. Of messages, only the
+//! fragments that clients match on are; see `tests/conversations/README.md`.
 
 mod compare;
 mod server;
@@ -57,7 +57,11 @@ async fn replay(server: &Server, files: &[PathBuf], concurrency: usize) -> Vec<(
 fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for area in std::fs::read_dir(folder).with_context(|| folder.display().to_string())? {
-        for file in std::fs::read_dir(area?.path())? {
+        let area = area?.path();
+        if !area.is_dir() {
+            continue;
+        }
+        for file in std::fs::read_dir(area)? {
             found.push(file?.path());
         }
     }

@@ -5,6 +5,7 @@
 //!  "save": {"rv": "/metadata/resourceVersion"},      pointers into the answer, later ${rv}
 //!  "ignore": ["/status", "/items/*/spec/x"],         left out of the comparison
 //!  "only": ["/status/reason"],                       nothing but these is compared, and the code
+//!  "message_contains": ["field is immutable"],       fragments that the Status's message must have
 //!  "retry": 10,                                      so often, half a second apart, until it agrees
 //!  "expect": {"code": 201, "body": {}, "warnings": 1}}
 //! {"watch": "/api/v1/…", "during": [steps], "count": 3, "expect": {"events": []}}
@@ -118,7 +119,8 @@ async fn call(server: &Server, step: &Value, variables: &mut Variables) -> Resul
     let mut tries = step["retry"].as_u64().unwrap_or_default();
     let (response, mut found) = loop {
         let response = server.call(&method, &path, &headers, body.clone()).await?;
-        let found = differences(&step["expect"], &comparable(step, &response, variables), "");
+        let mut found = differences(&step["expect"], &comparable(step, &response, variables), "");
+        found.extend(missing_fragments(step, &response.body)?);
         if found.is_empty() || tries == 0 {
             break (response, found);
         }
@@ -132,6 +134,16 @@ async fn call(server: &Server, step: &Value, variables: &mut Variables) -> Resul
         }
     }
     Ok(found)
+}
+
+/// Returns a difference for each fragment in `message_contains` that the response's message lacks.
+fn missing_fragments(step: &Value, body: &Value) -> Result<Vec<String>> {
+    let Some(fragments) = step.get("message_contains") else { return Ok(Vec::new()) };
+    let fragments: Vec<String> =
+        serde_json::from_value(fragments.clone()).context("message_contains is not a list of strings")?;
+    let message = body["message"].as_str().unwrap_or_default();
+    let missing = fragments.iter().filter(|fragment| !message.contains(fragment.as_str()));
+    Ok(missing.map(|fragment| format!("/body/message: want {fragment:?} in {message:?}")).collect())
 }
 
 /// Returns the parts of a response that are compared.

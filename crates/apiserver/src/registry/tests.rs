@@ -229,6 +229,8 @@ async fn finalizers_hold_an_object() {
     send(&registry, Method::POST, MAPS, held).await.unwrap();
     let marked = send(&registry, Method::DELETE, &format!("{MAPS}/a"), Value::Null).await.unwrap();
     assert_eq!(marked["metadata"]["deletionGracePeriodSeconds"], 0);
+    let refused = send(&registry, Method::POST, MAPS, map("a", "2")).await.unwrap_err();
+    assert_eq!(refused.message, "object is being deleted: configmaps \"a\" already exists");
     let release = json!({"metadata": {"finalizers": null}});
     send(&registry, Method::PATCH, &format!("{MAPS}/a"), release).await.unwrap();
     assert_eq!(get(&registry, &format!("{MAPS}/a")).await.unwrap_err().code, 404);
@@ -351,6 +353,7 @@ async fn a_past_that_is_gone_is_an_error_event() {
     let mut frames = watch(&registry, &format!("{MAPS}?watch=true&resourceVersion=1")).await;
     let (kind, status) = event(&mut frames).await;
     assert_eq!((kind.as_str(), &status["reason"]), ("ERROR", &json!("Expired")));
+    assert!(status["message"].as_str().unwrap().starts_with("too old resource version: 1 ("), "{status}");
     assert!(frames.frames.next().await.is_none());
 }
 

@@ -62,3 +62,15 @@ impl From<EnvelopeError> for Status {
         Self::internal(error)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_change_has_the_text_that_helm_retries_on() {
+        let status = Status::from(StorageError::Store(coracle_store::Error::LeaderChanged));
+        assert_eq!(status.code, 504);
+        assert!(status.message.ends_with("etcdserver: leader changed"), "{status}");
+    }
+}

@@ -297,4 +297,12 @@ mod tests {
             assert_eq!(paths(errors), vec![at_labels.clone(); count], "after {old}");
         }
     }
+
+    #[test]
+    fn a_forbidden_update_has_the_text_that_operators_match() {
+        let object = |service: &str| json!({"spec": {"serviceName": service}});
+        let mut errors = FieldErrors::new();
+        StatefulSet.validate_update(&object("new"), &object("old"), &mut errors);
+        assert!(errors[0].detail.starts_with("updates to statefulset spec for fields other than"));
+    }
 }
