@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::managed_fields::{self, FieldTracking};
-use crate::registry::rights::{WriteRequest, authorize_fields};
-use crate::registry::strategy::{ObjectPart, Reservation};
+use crate::registry::rights::authorize_fields;
+use crate::registry::strategy::{ObjectPart, Reservation, WriteRequest};
 use crate::registry::write::{Write, WriteOp};
 use crate::registry::{Registry, Reply, bodies, custom, metadata, quotas, render};
 use crate::request::Call;

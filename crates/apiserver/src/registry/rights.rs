@@ -7,27 +7,10 @@ mod parameters;
 
 use coracle_api::field::FieldErrors;
 use coracle_api::status::Status;
-use coracle_api::user::UserInfo;
 use coracle_plan::rbac::Target;
-use serde_json::Value;
 
 use crate::registry::Registry;
-use crate::registry::strategy::ObjectPart;
-use crate::request::Verb;
-use crate::resources::ResourceRow;
-
-/// A write of an object.
-pub(super) struct WriteRequest<'a> {
-    pub(super) row: &'a ResourceRow,
-    pub(super) part: ObjectPart,
-    /// The request's verb.
-    pub(super) verb: Verb,
-    pub(super) user: &'a UserInfo,
-    pub(super) namespace: &'a str,
-    pub(super) new: &'a Value,
-    /// The stored object; `None` on create.
-    pub(super) old: Option<&'a Value>,
-}
+use crate::registry::strategy::WriteRequest;
 
 impl WriteRequest<'_> {
     async fn is_authorized(&self, registry: &Registry, verb: &str, target: Target<'_>) -> bool {

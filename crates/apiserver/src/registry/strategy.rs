@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Registry, Reply, StartError};
-use crate::request::Call;
+use crate::request::{Call, Verb};
 use crate::resources::ResourceRow;
 use crate::storage::{ObjectKey, StorageError, Transaction};
 
@@ -142,6 +142,19 @@ pub(crate) trait Reservation: Send + Sync {
 
     /// Keeps the new allocations and releases the freed ones, after a successful write.
     fn commit(self: Box<Self>);
+}
+
+/// A write of an object.
+pub(crate) struct WriteRequest<'a> {
+    pub(super) row: &'a ResourceRow,
+    pub(super) part: ObjectPart,
+    /// The request's verb.
+    pub(super) verb: Verb,
+    pub(super) user: &'a UserInfo,
+    pub(super) namespace: &'a str,
+    pub(super) new: &'a Value,
+    /// The stored object; `None` on create.
+    pub(super) old: Option<&'a Value>,
 }
 
 /// The subresource, or main resource, that an update targets.

@@ -8,9 +8,8 @@ use coracle_api::status::Status;
 use coracle_plan::rbac::Target;
 use serde_json::{Value, json};
 
-use super::WriteRequest;
 use crate::registry::Registry;
-use crate::registry::strategy::ObjectPart;
+use crate::registry::strategy::{ObjectPart, WriteRequest};
 
 const GROUP: &str = "resource.k8s.io";
 /// The label that allows admin access in a namespace.

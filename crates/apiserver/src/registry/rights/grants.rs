@@ -12,8 +12,8 @@ use coracle_api::user::UserInfo;
 use coracle_plan::rbac::{GROUP, Rule, Target, binding_of, rules_of, uncovered_rules};
 use serde_json::Value;
 
-use super::WriteRequest;
 use crate::registry::Registry;
+use crate::registry::strategy::WriteRequest;
 use crate::request::Verb;
 use crate::resources::failure;
 

@@ -9,8 +9,8 @@ use coracle_api::user::UserInfo;
 use coracle_plan::rbac::Target;
 use serde_json::Value;
 
-use super::WriteRequest;
 use crate::registry::Registry;
+use crate::registry::strategy::WriteRequest;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 /// Each kind of policy with that of its bindings.
