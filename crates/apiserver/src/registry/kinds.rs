@@ -6,6 +6,7 @@
 //! constructor. Settings are named as in `k8s.io/apiserver/pkg/registry`.
 
 use crate::registry::kind_settings::{DefaultObject, GarbageCollection, KindSettings, ResetPhase, kind};
+use crate::registry::rights::{devices, grants, parameters};
 use crate::registry::{
     binding, components, csr, custom, jobs, namespaces, pods, priority_classes, quotas, resource_slices,
     secrets, services,
@@ -55,11 +56,23 @@ pub(super) static KINDS: &[KindSettings] = &[
         .returned_when_deleted()
         .with(|config| Box::new(services::ServiceStrategy::new(config))),
     kind("admission.coracle.dev", "wasmadmissionpolicies").read_by_admission(),
-    kind(ADMISSION, "mutatingadmissionpolicies").updated_conditionally().read_by_admission(),
-    kind(ADMISSION, "mutatingadmissionpolicybindings").updated_conditionally().read_by_admission(),
+    kind(ADMISSION, "mutatingadmissionpolicies")
+        .updated_conditionally()
+        .read_by_admission()
+        .with(|_| Box::new(parameters::PolicyStrategy)),
+    kind(ADMISSION, "mutatingadmissionpolicybindings")
+        .updated_conditionally()
+        .read_by_admission()
+        .with(|_| Box::new(parameters::PolicyBindingStrategy { policies: "mutatingadmissionpolicies" })),
     kind(ADMISSION, "mutatingwebhookconfigurations").updated_conditionally().read_by_admission(),
-    kind(ADMISSION, "validatingadmissionpolicies").updated_conditionally().read_by_admission(),
-    kind(ADMISSION, "validatingadmissionpolicybindings").updated_conditionally().read_by_admission(),
+    kind(ADMISSION, "validatingadmissionpolicies")
+        .updated_conditionally()
+        .read_by_admission()
+        .with(|_| Box::new(parameters::PolicyStrategy)),
+    kind(ADMISSION, "validatingadmissionpolicybindings")
+        .updated_conditionally()
+        .read_by_admission()
+        .with(|_| Box::new(parameters::PolicyBindingStrategy { policies: "validatingadmissionpolicies" })),
     kind(ADMISSION, "validatingwebhookconfigurations").updated_conditionally().read_by_admission(),
     kind("apiregistration.k8s.io", "apiservices").updated_conditionally(),
     kind("batch", "jobs")
@@ -73,13 +86,17 @@ pub(super) static KINDS: &[KindSettings] = &[
     kind("networking.k8s.io", "ipaddresses").with(|_| Box::new(services::IpAddressStrategy)),
     kind("node.k8s.io", "runtimeclasses").updated_conditionally().read_by_admission(),
     kind("policy", "poddisruptionbudgets").updated_conditionally(),
-    kind(RBAC, "clusterrolebindings").created_on_update(),
-    kind(RBAC, "clusterroles").created_on_update(),
-    kind(RBAC, "rolebindings").created_on_update(),
-    kind(RBAC, "roles").created_on_update(),
+    kind(RBAC, "clusterrolebindings").created_on_update().with(|_| Box::new(grants::RoleBindingStrategy)),
+    kind(RBAC, "clusterroles").created_on_update().with(|_| Box::new(grants::RoleStrategy)),
+    kind(RBAC, "rolebindings").created_on_update().with(|_| Box::new(grants::RoleBindingStrategy)),
+    kind(RBAC, "roles").created_on_update().with(|_| Box::new(grants::RoleStrategy)),
     kind(DEVICES, "deviceclasses").returned_when_deleted(),
-    kind(DEVICES, "resourceclaims").returned_when_deleted(),
-    kind(DEVICES, "resourceclaimtemplates").returned_when_deleted(),
+    kind(DEVICES, "resourceclaims")
+        .returned_when_deleted()
+        .with(|_| Box::new(devices::ResourceClaimStrategy)),
+    kind(DEVICES, "resourceclaimtemplates")
+        .returned_when_deleted()
+        .with(|_| Box::new(devices::ResourceClaimTemplateStrategy)),
     kind(DEVICES, "resourceslices")
         .returned_when_deleted()
         .with(|_| Box::new(resource_slices::ResourceSliceStrategy)),

@@ -1,9 +1,11 @@
 //! Field-level authorization: fields that need a permission beyond writing the object. Denials are reported
 //! as field errors.
+//!
+//! The submodules hold the strategies of the kinds that have such fields. Only a line in `KINDS` puts one in force.
 
-mod devices;
-mod grants;
-mod parameters;
+pub(super) mod devices;
+pub(super) mod grants;
+pub(super) mod parameters;
 
 use coracle_api::field::FieldErrors;
 use coracle_api::status::Status;
@@ -34,11 +36,11 @@ pub(super) async fn authorize_fields(
     write: &WriteRequest<'_>,
     validation_errors: FieldErrors,
 ) -> Result<FieldErrors, Status> {
-    grants::confirm_no_escalation(registry, write).await?;
-    let mut errors = devices::forbidden_fields(registry, write).await?;
+    let is_valid = validation_errors.is_empty();
+    let Some(check) = registry.strategy(write.row).authorize_fields(registry, write, is_valid) else {
+        return Ok(validation_errors);
+    };
+    let mut errors = check.await?;
     errors.extend(validation_errors);
-    if errors.is_empty() {
-        errors = parameters::forbidden_fields(registry, write).await?;
-    }
     Ok(errors)
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use coracle_api::field::FieldErrors;
 use coracle_api::resource::Subresource;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
@@ -44,6 +45,17 @@ pub(crate) trait Strategy: Any + Send + Sync {
 
     /// Adjusts an object after an update of `part`.
     fn prepare_for_update(&self, _part: ObjectPart, _new: &mut Value, _old: &Value) {}
+
+    /// Checks the permissions that a client's write needs beyond its verb; `None` if it needs none. Runs between
+    /// validation, whose outcome is `is_valid`, and validating admission.
+    fn authorize_fields<'a>(
+        &self,
+        _registry: &'a Registry,
+        _write: &'a WriteRequest<'a>,
+        _is_valid: bool,
+    ) -> Option<FieldAuthorization<'a>> {
+        None
+    }
 
     /// Warnings for a client that writes the object.
     fn warnings(&self, _object: &Value) -> Vec<String> {
@@ -143,6 +155,10 @@ pub(crate) trait Reservation: Send + Sync {
     /// Keeps the new allocations and releases the freed ones, after a successful write.
     fn commit(self: Box<Self>);
 }
+
+/// Yields the fields that the user may not set, which are reported ahead of validation errors, or a `Status` that
+/// is returned in their place.
+pub(crate) type FieldAuthorization<'a> = BoxFuture<'a, Result<FieldErrors, Status>>;
 
 /// A write of an object.
 pub(crate) struct WriteRequest<'a> {

@@ -16,6 +16,7 @@ mod paging;
 mod patches;
 mod pods;
 mod quotas;
+mod rights;
 mod selectable_fields;
 mod shared;
 

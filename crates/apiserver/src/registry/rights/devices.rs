@@ -9,13 +9,50 @@ use coracle_plan::rbac::Target;
 use serde_json::{Value, json};
 
 use crate::registry::Registry;
-use crate::registry::strategy::{ObjectPart, WriteRequest};
+use crate::registry::strategy::{FieldAuthorization, ObjectPart, Strategy, WriteRequest};
 
 const GROUP: &str = "resource.k8s.io";
 /// The label that allows admin access in a namespace.
 const ADMIN_LABEL: &str = "resource.kubernetes.io/admin-access";
 /// The user `extra` key with the node that a ServiceAccount token is bound to.
 const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
+
+pub(crate) struct ResourceClaimStrategy;
+
+impl Strategy for ResourceClaimStrategy {
+    fn authorize_fields<'a>(
+        &self,
+        registry: &'a Registry,
+        write: &'a WriteRequest<'a>,
+        _is_valid: bool,
+    ) -> Option<FieldAuthorization<'a>> {
+        match write.old {
+            None => Some(Box::pin(check_admin_requests(registry, write, "/spec/devices/requests"))),
+            Some(old) if write.part == ObjectPart::Status => Some(Box::pin(async move {
+                let mut errors = check_admin_results(registry, write, old).await?;
+                errors.extend(authorize_status(registry, write).await);
+                Ok(errors)
+            })),
+            Some(_) => None,
+        }
+    }
+}
+
+pub(crate) struct ResourceClaimTemplateStrategy;
+
+impl Strategy for ResourceClaimTemplateStrategy {
+    fn authorize_fields<'a>(
+        &self,
+        registry: &'a Registry,
+        write: &'a WriteRequest<'a>,
+        _is_valid: bool,
+    ) -> Option<FieldAuthorization<'a>> {
+        if write.old.is_some() {
+            return None;
+        }
+        Some(Box::pin(check_admin_requests(registry, write, "/spec/spec/devices/requests")))
+    }
+}
 
 fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
     object.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
@@ -25,23 +62,13 @@ fn is_admin(object: &Value) -> bool {
     object.get("adminAccess").and_then(Value::as_bool).unwrap_or_default()
 }
 
-/// Returns errors for the fields of a claim or template that the user may not set.
-pub(super) async fn forbidden_fields(
+/// Checks admin access in the requests at `pointer`. They are immutable, so only a create needs this.
+async fn check_admin_requests(
     registry: &Registry,
     write: &WriteRequest<'_>,
+    pointer: &str,
 ) -> Result<FieldErrors, Status> {
-    let is_claim = write.row.is(GROUP, "resourceclaims");
-    let spec = match write.old {
-        None if is_claim => "/spec",
-        None if write.row.is(GROUP, "resourceclaimtemplates") => "/spec/spec",
-        Some(old) if is_claim && write.part == ObjectPart::Status => {
-            let mut errors = check_admin_results(registry, write, old).await?;
-            errors.extend(authorize_status(registry, write).await);
-            return Ok(errors);
-        }
-        _ => return Ok(FieldErrors::new()),
-    };
-    let requests = items(write.new, &format!("{spec}/devices/requests"));
+    let requests = items(write.new, pointer);
     let admin_index = requests.iter().position(|request| request.get("exactly").is_some_and(is_admin));
     match admin_index {
         // Templates report the same field path.

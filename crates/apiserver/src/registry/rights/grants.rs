@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use coracle_api::field::FieldErrors;
 use coracle_api::meta;
 use coracle_api::status::Status;
 use coracle_api::user::UserInfo;
@@ -13,60 +14,94 @@ use coracle_plan::rbac::{GROUP, Rule, Target, binding_of, rules_of, uncovered_ru
 use serde_json::Value;
 
 use crate::registry::Registry;
-use crate::registry::strategy::WriteRequest;
+use crate::registry::strategy::{FieldAuthorization, Strategy, WriteRequest};
 use crate::request::Verb;
 use crate::resources::failure;
 
 /// Metadata that does not affect what is granted: garbage collection and server-managed fields.
 const BOOKKEEPING: [&str; 4] = ["finalizers", "ownerReferences", "managedFields", "resourceVersion"];
 
+/// The strategy of Roles and ClusterRoles.
+pub(crate) struct RoleStrategy;
+
+impl Strategy for RoleStrategy {
+    fn authorize_fields<'a>(
+        &self,
+        registry: &'a Registry,
+        write: &'a WriteRequest<'a>,
+        _is_valid: bool,
+    ) -> Option<FieldAuthorization<'a>> {
+        if is_exempt(write) {
+            return None;
+        }
+        Some(Box::pin(async move { authorize_role(registry, write).await.map(|()| FieldErrors::new()) }))
+    }
+}
+
+/// The strategy of RoleBindings and ClusterRoleBindings.
+pub(crate) struct RoleBindingStrategy;
+
+impl Strategy for RoleBindingStrategy {
+    fn authorize_fields<'a>(
+        &self,
+        registry: &'a Registry,
+        write: &'a WriteRequest<'a>,
+        _is_valid: bool,
+    ) -> Option<FieldAuthorization<'a>> {
+        if is_exempt(write) {
+            return None;
+        }
+        Some(Box::pin(async move { authorize_binding(registry, write).await.map(|()| FieldErrors::new()) }))
+    }
+}
+
+fn is_exempt(write: &WriteRequest<'_>) -> bool {
+    write.user.in_group(UserInfo::MASTERS) || write.old.is_some_and(|old| is_bookkeeping(write.new, old))
+}
+
+async fn authorize_role(registry: &Registry, write: &WriteRequest<'_>) -> Result<(), Status> {
+    // A create has no name in its path, so it is authorized without one.
+    let name = Some(meta::name(write.new)).filter(|_| write.verb != Verb::Create);
+    if is_authorized(registry, write, "escalate", &write.row.resource.plural, name).await {
+        return Ok(());
+    }
+    confirm_no_escalation(registry, write, &rules_of(write.new))
+}
+
+/// Without `bind`, the referenced role must exist: 404 otherwise.
+async fn authorize_binding(registry: &Registry, write: &WriteRequest<'_>) -> Result<(), Status> {
+    let (_, role) = binding_of(write.new);
+    let (plural, role_namespace) = match role.kind.as_str() {
+        "Role" => ("roles", namespace_of(write)),
+        "ClusterRole" => ("clusterroles", None),
+        other => {
+            let message = format!("unsupported role reference kind: {other:?}");
+            return Err(failure::internal_without_reason(message));
+        }
+    };
+    if is_authorized(registry, write, "bind", plural, Some(&role.name)).await {
+        return Ok(());
+    }
+    let granted = registry
+        .authorizer()
+        .role_rules(role_namespace, &role.name)
+        .ok_or_else(|| Status::not_found(GROUP, plural, &role.name))?;
+    confirm_no_escalation(registry, write, &granted)
+}
+
 /// Rejects a role or binding that grants permissions the user does not hold.
 ///
 /// # Errors
-/// 403 listing the missing rules; 404 if the referenced role does not exist.
-pub(super) async fn confirm_no_escalation(
+/// 403 listing the missing rules.
+fn confirm_no_escalation(
     registry: &Registry,
     write: &WriteRequest<'_>,
+    granted: &[Rule],
 ) -> Result<(), Status> {
     let (plural, new, user) = (&*write.row.resource.plural, write.new, write.user);
-    if &*write.row.resource.group != GROUP || user.in_group(UserInfo::MASTERS) {
-        return Ok(());
-    }
-    if write.old.is_some_and(|old| is_bookkeeping(new, old)) {
-        return Ok(());
-    }
-    let namespace = Some(write.namespace).filter(|namespace| !namespace.is_empty());
-    let granted = match plural {
-        "roles" | "clusterroles" => {
-            // A create has no name in its path, so it is authorized without one.
-            let name = Some(meta::name(new)).filter(|_| write.verb != Verb::Create);
-            if is_authorized(registry, write, "escalate", plural, namespace, name).await {
-                return Ok(());
-            }
-            rules_of(new)
-        }
-        _ => {
-            let (_, role) = binding_of(new);
-            let (plural, role_namespace) = match role.kind.as_str() {
-                "Role" => ("roles", namespace),
-                "ClusterRole" => ("clusterroles", None),
-                other => {
-                    let message = format!("unsupported role reference kind: {other:?}");
-                    return Err(failure::internal_without_reason(message));
-                }
-            };
-            if is_authorized(registry, write, "bind", plural, namespace, Some(&role.name)).await {
-                return Ok(());
-            }
-            registry
-                .authorizer()
-                .role_rules(role_namespace, &role.name)
-                .ok_or_else(|| Status::not_found(GROUP, plural, &role.name))?
-        }
-    };
-    let held = registry.authorizer().rules(user, namespace);
+    let held = registry.authorizer().rules(user, namespace_of(write));
     let held: Vec<&Rule> = held.iter().collect();
-    let missing = uncovered_rules(&held, &granted);
+    let missing = uncovered_rules(&held, granted);
     if !missing.is_empty() {
         return Err(escalation_error(plural, user, meta::name(new), &missing));
     }
@@ -84,11 +119,16 @@ async fn is_authorized(
     write: &WriteRequest<'_>,
     verb: &str,
     plural: &str,
-    namespace: Option<&str>,
     name: Option<&str>,
 ) -> bool {
+    let namespace = namespace_of(write);
     let target = Target::Resource { group: GROUP, plural, subresource: None, namespace, name };
     write.is_authorized(registry, verb, target).await
+}
+
+/// `None` for the cluster-scoped kinds.
+fn namespace_of<'a>(write: &WriteRequest<'a>) -> Option<&'a str> {
+    Some(write.namespace).filter(|namespace| !namespace.is_empty())
 }
 
 /// Whether a write leaves all but [`BOOKKEEPING`] as it is.

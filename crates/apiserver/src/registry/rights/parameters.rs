@@ -10,32 +10,45 @@ use coracle_plan::rbac::Target;
 use serde_json::Value;
 
 use crate::registry::Registry;
-use crate::registry::strategy::WriteRequest;
+use crate::registry::strategy::{FieldAuthorization, Strategy, WriteRequest};
 
 const GROUP: &str = "admissionregistration.k8s.io";
-/// Each kind of policy with that of its bindings.
-const POLICIES: [(&str, &str); 2] = [
-    ("validatingadmissionpolicies", "validatingadmissionpolicybindings"),
-    ("mutatingadmissionpolicies", "mutatingadmissionpolicybindings"),
-];
 
-/// Finds a reference to parameters that the user may not read.
-pub(super) async fn forbidden_fields(
-    registry: &Registry,
-    write: &WriteRequest<'_>,
-) -> Result<FieldErrors, Status> {
-    if write.user.in_group(UserInfo::MASTERS) {
-        return Ok(FieldErrors::new());
-    }
-    for (policies, bindings) in POLICIES {
-        if write.row.is(GROUP, policies) {
-            return Ok(authorize_policy(registry, write).await);
+/// The strategy of validating and mutating admission policies.
+pub(crate) struct PolicyStrategy;
+
+impl Strategy for PolicyStrategy {
+    fn authorize_fields<'a>(
+        &self,
+        registry: &'a Registry,
+        write: &'a WriteRequest<'a>,
+        is_valid: bool,
+    ) -> Option<FieldAuthorization<'a>> {
+        if !is_valid || write.user.in_group(UserInfo::MASTERS) {
+            return None;
         }
-        if write.row.is(GROUP, bindings) {
-            return authorize_binding(registry, write, policies).await;
-        }
+        Some(Box::pin(async move { Ok(authorize_policy(registry, write).await) }))
     }
-    Ok(FieldErrors::new())
+}
+
+/// The strategy of the bindings of admission policies.
+pub(crate) struct PolicyBindingStrategy {
+    /// The resource that `spec.policyName` refers to.
+    pub(crate) policies: &'static str,
+}
+
+impl Strategy for PolicyBindingStrategy {
+    fn authorize_fields<'a>(
+        &self,
+        registry: &'a Registry,
+        write: &'a WriteRequest<'a>,
+        is_valid: bool,
+    ) -> Option<FieldAuthorization<'a>> {
+        if !is_valid || write.user.in_group(UserInfo::MASTERS) {
+            return None;
+        }
+        Some(Box::pin(authorize_binding(registry, write, self.policies)))
+    }
 }
 
 /// Resolves a `paramKind` to group and plural, with `*` for what is unknown.
