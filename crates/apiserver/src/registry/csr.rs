@@ -18,7 +18,7 @@ impl Strategy for CertificateSigningRequestStrategy {
     fn prepare_for_update(&self, part: ObjectPart, new: &mut Value, old: &Value) {
         match part {
             ObjectPart::Status => set_condition_times(new, old),
-            ObjectPart::Approval => prepare_approval(new, old),
+            ObjectPart::Subresource("approval") => prepare_approval(new, old),
             _ => {}
         }
     }

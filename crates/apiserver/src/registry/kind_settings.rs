@@ -55,6 +55,8 @@ pub(crate) struct KindSettings {
     /// Whether admission reads this kind. It reads from the cache without waiting, so writers wait for the
     /// cache instead.
     pub(crate) is_read_by_admission: bool,
+    /// The subresources besides `status` and `scale` through which a part of the object is updated.
+    update_subresources: &'static [&'static str],
     pub(crate) reset_phase: ResetPhase,
     pub(crate) default_object: Option<DefaultObject>,
     pub(crate) new_strategy: StrategyConstructor,
@@ -81,6 +83,7 @@ pub(super) const fn kind(group: &'static str, plural: &'static str) -> KindSetti
         has_ttl: false,
         is_seldom_rewritten: false,
         is_read_by_admission: false,
+        update_subresources: &[],
         reset_phase: ResetPhase::Bulk,
         default_object: None,
         new_strategy: |_| Box::new(DefaultStrategy),
@@ -88,6 +91,16 @@ pub(super) const fn kind(group: &'static str, plural: &'static str) -> KindSetti
 }
 
 impl KindSettings {
+    /// The table's copy of `name`, if the object is updated through that subresource.
+    pub(super) fn update_subresource(&self, name: &str) -> Option<&'static str> {
+        self.update_subresources.iter().copied().find(|own| *own == name)
+    }
+
+    pub(super) const fn updated_through(mut self, subresources: &'static [&'static str]) -> Self {
+        self.update_subresources = subresources;
+        self
+    }
+
     pub(super) const fn created_on_update(mut self) -> Self {
         self.allow_create_on_update = true;
         self

@@ -34,10 +34,17 @@ pub(super) static KINDS: &[KindSettings] = &[
     kind("", "endpoints").preserving(KUBERNETES_SERVICE).created_on_update(),
     kind("", "events").created_on_update().gc_policy(GarbageCollection::Unsupported).with_ttl(),
     kind("", "limitranges").created_on_update().read_by_admission(),
-    kind("", "namespaces").read_by_admission().with(|_| Box::new(namespaces::NamespaceStrategy)),
+    kind("", "namespaces")
+        .updated_through(&["finalize"])
+        .read_by_admission()
+        .with(|_| Box::new(namespaces::NamespaceStrategy)),
     kind("", "persistentvolumeclaims").returned_when_deleted(),
     kind("", "persistentvolumes").returned_when_deleted(),
-    kind("", "pods").reset(ResetPhase::Last).returned_when_deleted().with(|_| Box::new(pods::PodStrategy)),
+    kind("", "pods")
+        .updated_through(&["ephemeralcontainers", "resize"])
+        .reset(ResetPhase::Last)
+        .returned_when_deleted()
+        .with(|_| Box::new(pods::PodStrategy)),
     kind("", "podtemplates").returned_when_deleted(),
     kind("", "replicationcontrollers").gc_policy(GarbageCollection::OrphanDependents),
     kind("", "resourcequotas")
@@ -79,6 +86,7 @@ pub(super) static KINDS: &[KindSettings] = &[
         .gc_policy(GarbageCollection::OrphanDependents)
         .with(|_| Box::new(jobs::JobStrategy)),
     kind("certificates.k8s.io", "certificatesigningrequests")
+        .updated_through(&["approval"])
         .with(|_| Box::new(csr::CertificateSigningRequestStrategy)),
     kind("coordination.k8s.io", "leases").created_on_update().updated_conditionally().seldom_rewritten(),
     kind("discovery.k8s.io", "endpointslices").preserving(KUBERNETES_SERVICE),
@@ -122,6 +130,19 @@ mod tests {
     #[test]
     fn definitions_complete_the_index_before_other_strategies_start() {
         assert_eq!(start_position("customresourcedefinitions"), 0);
+    }
+
+    #[test]
+    fn subresources_that_discovery_offers_for_updates_are_listed() {
+        for resource in coracle_api::resource::builtin() {
+            let settings = crate::registry::kind_settings::find(KINDS, &resource.group, &resource.plural);
+            for sub in resource.subresources.iter().filter(|sub| sub.name != "status") {
+                let updates_object =
+                    sub.kind == resource.kind && sub.verbs.iter().any(|verb| verb == "update");
+                let is_listed = settings.update_subresource(&sub.name).is_some();
+                assert_eq!(is_listed, updates_object, "{}/{}", resource.plural, sub.name);
+            }
+        }
     }
 
     #[test]

@@ -371,14 +371,13 @@ impl Registry {
         let scope = match &*subresource.name {
             "scale" => return Box::pin(scale::handle(self, row, call)).await,
             "status" => ObjectPart::Status,
-            "approval" => ObjectPart::Approval,
-            "finalize" => ObjectPart::Finalize,
-            "ephemeralcontainers" => ObjectPart::EphemeralContainers,
-            "resize" => ObjectPart::Resize,
-            // Streaming subresources (log, exec, proxy) are handled elsewhere.
-            _ => match self.handle_virtual(row, Some(subresource), call) {
-                Some(reply) => return reply.await,
-                None => return Err(failure::resource_not_found()),
+            name => match self.settings(row).update_subresource(name) {
+                Some(name) => ObjectPart::Subresource(name),
+                // Streaming subresources (log, exec, proxy) are handled elsewhere.
+                None => match self.handle_virtual(row, Some(subresource), call) {
+                    Some(reply) => return reply.await,
+                    None => return Err(failure::resource_not_found()),
+                },
             },
         };
         match call.info.verb {

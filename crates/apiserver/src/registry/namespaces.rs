@@ -11,7 +11,7 @@ pub(super) struct NamespaceStrategy;
 
 impl Strategy for NamespaceStrategy {
     fn prepare_for_update(&self, part: ObjectPart, new: &mut Value, old: &Value) {
-        if part == ObjectPart::Finalize {
+        if part == ObjectPart::Subresource("finalize") {
             prepare_finalize(new, old);
         }
     }

@@ -182,14 +182,8 @@ pub(super) enum ObjectPart {
     Scale,
     /// The status.
     Status,
-    /// The approval of a CSR.
-    Approval,
-    /// The finalizers in a namespace's spec.
-    Finalize,
-    /// The ephemeral containers of a pod.
-    EphemeralContainers,
-    /// The resources of a pod's containers.
-    Resize,
+    /// One of the kind's own `update_subresources`, by name.
+    Subresource(&'static str),
     /// A server-side update (binding, deletion timestamp), which skips admission and validation.
     Server,
 }
@@ -201,10 +195,7 @@ impl ObjectPart {
             Self::Object | Self::Server => "",
             Self::Scale => "scale",
             Self::Status => "status",
-            Self::Approval => "approval",
-            Self::Finalize => "finalize",
-            Self::EphemeralContainers => "ephemeralcontainers",
-            Self::Resize => "resize",
+            Self::Subresource(name) => name,
         }
     }
 }

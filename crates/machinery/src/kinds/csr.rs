@@ -108,6 +108,19 @@ impl Kind for CertificateSigningRequest {
         }
     }
 
+    /// An `approval` may add `Approved` or `Denied`, which must be `True`, are mutually exclusive and cannot be
+    /// removed.
+    fn validate_subresource_update(
+        &self,
+        _subresource: &str,
+        new: &Value,
+        old: &Value,
+        errors: &mut FieldErrors,
+    ) {
+        conditions(new, errors);
+        none_removed(new, old, errors);
+    }
+
     fn has_status(&self) -> bool {
         true
     }
@@ -127,15 +140,6 @@ impl Kind for CertificateSigningRequest {
     fn update_validation_steps(&self) -> &'static [ValidationStep] {
         ValidationStep::AS_CREATE_THEN_CHANGES
     }
-}
-
-/// Validates an update of a CertificateSigningRequest's `approval`. It may add `Approved` or `Denied`, which
-/// must be `True`, are mutually exclusive and cannot be removed.
-pub fn validate_approval(new: &Value, old: &Value) -> FieldErrors {
-    let mut errors = FieldErrors::new();
-    conditions(new, &mut errors);
-    none_removed(new, old, &mut errors);
-    errors
 }
 
 /// Checks that a PEM certificate request parses and is signed with its own key.
@@ -271,6 +275,12 @@ mod tests {
         let mut errors = FieldErrors::new();
         usages(&[json!("any"), json!("any"), json!("steal")], &FieldPath::new("u"), &mut errors);
         assert_eq!(fields(&errors), ["u[2]", "u[1]"]);
+    }
+
+    fn validate_approval(new: &Value, old: &Value) -> FieldErrors {
+        let mut errors = FieldErrors::new();
+        CertificateSigningRequest.validate_subresource_update("approval", new, old, &mut errors);
+        errors
     }
 
     #[test]

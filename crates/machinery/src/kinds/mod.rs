@@ -66,7 +66,6 @@ mod template;
 mod tokenrequest;
 mod webhooks;
 
-pub use csr::validate_approval;
 pub use customresourcedefinition::api_approval_condition;
 pub use flow_fixed::fixed_flow_spec;
 pub use lifecycle::{

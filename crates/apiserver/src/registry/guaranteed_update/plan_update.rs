@@ -160,11 +160,7 @@ fn prepare(
             defaults::apply(new, schema);
         }
         ObjectPart::Status => kinds::prepare_status(row.rules, schema, new, old),
-        ObjectPart::EphemeralContainers | ObjectPart::Resize => {
-            kinds::prepare_subresource(row.rules, schema, target.part.as_str(), new, old);
-        }
-        // Only one kind has each of these.
-        ObjectPart::Approval | ObjectPart::Finalize => {}
+        ObjectPart::Subresource(name) => kinds::prepare_subresource(row.rules, schema, name, new, old),
         ObjectPart::Server => return Ok(()),
     }
     strategy.prepare_for_update(target.part, new, old);
@@ -176,14 +172,7 @@ fn validate(target: &UpdateTarget<'_>, new: &Value, old: &Value) -> FieldErrors 
     match target.part {
         ObjectPart::Object | ObjectPart::Scale => kinds::validate_update(row.rules, resource, new, old),
         ObjectPart::Status => kinds::validate_status(row.rules, resource, new, old),
-        ObjectPart::Approval => {
-            let mut errors = kinds::validate_subresource(row.rules, resource, target.part.as_str(), new, old);
-            errors.extend(kinds::validate_approval(new, old));
-            errors
-        }
-        ObjectPart::EphemeralContainers | ObjectPart::Finalize | ObjectPart::Resize => {
-            kinds::validate_subresource(row.rules, resource, target.part.as_str(), new, old)
-        }
+        ObjectPart::Subresource(name) => kinds::validate_subresource(row.rules, resource, name, new, old),
         ObjectPart::Server => FieldErrors::new(),
     }
 }
