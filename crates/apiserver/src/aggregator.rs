@@ -260,6 +260,7 @@ fn resources_of(group: &str, version: &str, list: &Value) -> Vec<Resource> {
             group: own(text(entry, "group")),
             version: own(text(entry, "version")),
             kind: own(text(entry, "kind")),
+            body_schema: None,
             verbs: strings(entry, "verbs"),
         })
     };

@@ -89,9 +89,17 @@ impl Resource {
             group: Borrowed(group),
             version: Borrowed(version),
             kind: Borrowed(kind),
+            body_schema: None,
             verbs: strs(verbs),
         };
         self.subresources.insert(at, subresource);
+        self
+    }
+
+    /// Sets the schema of the request body of a subresource that the row already has.
+    pub(super) fn body_schema(mut self, subresource: &str, schema: &'static str) -> Self {
+        let found = self.subresources.iter_mut().find(|sub| sub.name == subresource);
+        found.expect("a subresource is added before its schema").body_schema = Some(schema);
         self
     }
 
@@ -105,6 +113,7 @@ impl Resource {
 
     pub(super) fn scale(self) -> Self {
         self.sub("scale", ("autoscaling", "v1", "Scale"), SUBRESOURCE_VERBS)
+            .body_schema("scale", Subresource::SCALE_SCHEMA)
     }
 
     pub(super) fn columns(mut self, columns: &[(&'static str, &'static str, &'static str, u8)]) -> Self {

@@ -102,8 +102,10 @@ pub(super) fn rows() -> Vec<Resource> {
             .category(&["all"])
             .sub("attach", ("", "", "PodAttachOptions"), &["create", "get"])
             .sub("binding", ("", "", "Binding"), &["create"])
+            .body_schema("binding", "io.k8s.api.core.v1.Binding")
             .sub("ephemeralcontainers", ("", "", "Pod"), &["get", "patch", "update"])
             .sub("eviction", ("policy", "v1", "Eviction"), &["create"])
+            .body_schema("eviction", "io.k8s.api.policy.v1.Eviction")
             .sub("exec", ("", "", "PodExecOptions"), &["create", "get"])
             .sub("log", ("", "", "Pod"), &["get"])
             .sub("portforward", ("", "", "PodPortForwardOptions"), &["create", "get"])
@@ -160,6 +162,7 @@ pub(super) fn rows() -> Vec<Resource> {
         namespaced("", "v1", "serviceaccounts", "serviceaccount", "ServiceAccount")
             .short(&["sa"])
             .sub("token", ("authentication.k8s.io", "v1", "TokenRequest"), &["create"])
+            .body_schema("token", "io.k8s.api.authentication.v1.TokenRequest")
             .columns(&[("Name", "string", "name", 0), ("Age", "string", "", 0)]),
         namespaced("", "v1", "services", "service", "Service")
             .short(&["svc"])

@@ -119,8 +119,15 @@ pub struct Subresource {
     pub version: Str,
     /// The kind that it accepts or returns.
     pub kind: Str,
+    /// The name of the built-in schema of its request body; `None` unless the body has a kind of its own.
+    pub body_schema: Option<&'static str>,
     /// The supported verbs.
     pub verbs: Vec<Str>,
+}
+
+impl Subresource {
+    /// The name of the schema of a Scale, the body of every `scale` subresource.
+    pub const SCALE_SCHEMA: &'static str = "io.k8s.api.autoscaling.v1.Scale";
 }
 
 /// An API resource in one group version: a row of the table.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use coracle_api::Gvk;
 use coracle_api::field::FieldError;
 use coracle_api::meta;
+use coracle_api::resource::Subresource;
 use coracle_api::schema::{self, Schema};
 use coracle_api::status::Status;
 use coracle_machinery::decode::{self, FieldValidation};
@@ -22,7 +23,7 @@ use crate::registry::strategy::ObjectPart;
 use crate::registry::{Registry, Reply, bodies, render};
 use crate::request::{Call, Verb};
 use crate::resources::custom::{json_path, value_at};
-use crate::resources::{ResourceRow, SCALE, ServedObject, failure};
+use crate::resources::{ResourceRow, ServedObject, failure};
 use crate::storage::VersionMatch;
 
 /// A write to the Scale.
@@ -151,8 +152,9 @@ pub(super) async fn handle(
         bodies::check_name(&decoded.value, key.name())?;
         ScaleWrite::Replace(decoded.value)
     };
-    let schema = schema::builtin(SCALE)
-        .ok_or_else(|| Status::internal(format!("there is no schema called {}", SCALE)))?;
+    let schema = schema::builtin(Subresource::SCALE_SCHEMA).ok_or_else(|| {
+        Status::internal(format!("there is no schema called {}", Subresource::SCALE_SCHEMA))
+    })?;
     let (validation, manager) = (call.field_validation, call.field_manager.as_str());
     let update = SetScale { row, request, schema, validation, manager, namespace, name: key.name() };
     let (options, tracking) = (call.write_options(), FieldTracking::Done);

@@ -19,9 +19,13 @@ use serde_json::Value;
 
 use crate::resources::recent::RecentAttributes;
 use crate::resources::schema::{CustomSchema, SchemaRef};
-use crate::resources::{NODE_NAME_FIELD, ResourceRow, SelectableFields, outline};
+use crate::resources::{ResourceRow, SelectableFields, outline};
 use crate::storage::envelope::{Stored, write_type_meta};
 use crate::storage::{Codec, Encryption, EnvelopeError, Keyring, SelectionAttributes, key};
+
+/// The selectable field that assigns an object to a node, in any kind that has it, custom resources included.
+/// Watchers are indexed by it, since every node watches its own objects.
+pub(crate) const NODE_NAME_FIELD: &str = "spec.nodeName";
 
 /// Version of the built-in schemas that is written beside objects. Raise it when a default
 /// is added that older objects must get when they are read.

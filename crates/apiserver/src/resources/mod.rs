@@ -10,7 +10,6 @@
 //! | CRD-specific settings | [`custom`] |
 //! | internal lookups | [`lister`] |
 //! | selectable fields | [`selectable`], [`outline`], [`recent`] |
-//! | the schemas of subresources, the indexed field | [`well_known`] |
 //! | error statuses | [`failure`] |
 
 pub(crate) mod custom;
@@ -24,13 +23,11 @@ mod row;
 pub(crate) mod schema;
 mod selectable;
 mod version;
-mod well_known;
 
 pub(crate) use custom::{CrdInfo, ScalePaths};
 pub(crate) use forms::{InternalObject, ServedObject};
 pub use index::ResourceIndex;
-pub(crate) use index::StoredKind;
+pub(crate) use index::{NODE_NAME_FIELD, StoredKind};
 pub(crate) use lister::Lister;
 pub use row::ResourceRow;
 pub(crate) use selectable::SelectableFields;
-pub(crate) use well_known::{NODE_NAME_FIELD, SCALE};

@@ -19,7 +19,7 @@ use crate::resources::custom::finalizer_warnings;
 use crate::resources::forms::{InternalObject, ServedObject, ServedView};
 use crate::resources::schema::{CustomSchema, SchemaRef};
 use crate::resources::version::VersionConverter;
-use crate::resources::{CrdInfo, SelectableFields, StoredKind, failure, well_known};
+use crate::resources::{CrdInfo, SelectableFields, StoredKind, failure};
 use crate::storage::{Codec as _, Event, EventType, Object, ObjectKey, Stored, frame_of, protobuf_frame_of};
 
 /// One row of the resource index: a served resource version, with its schema, rules and storage.
@@ -139,7 +139,7 @@ impl ResourceRow {
 
     /// Schema and kind of what is posted to a subresource; `None` where that is the object itself.
     pub(crate) fn subresource_type(&self, subresource: &Subresource) -> Option<(&'static Schema, Gvk)> {
-        let definition = well_known::subresource_schema(&subresource.name)?;
+        let definition = subresource.body_schema?;
         let gvk = if subresource.version.is_empty() {
             Gvk { kind: subresource.kind.clone(), ..self.resource.gvk() }
         } else {

@@ -103,6 +103,7 @@ fn resource_of(definition: &Value, version: &Value) -> Resource {
             group: Str::default(),
             version: Str::default(),
             kind: kind.clone(),
+            body_schema: None,
             verbs: verbs.clone(),
         });
     }
@@ -112,6 +113,7 @@ fn resource_of(definition: &Value, version: &Value) -> Resource {
             group: "autoscaling".into(),
             version: "v1".into(),
             kind: "Scale".into(),
+            body_schema: Some(Subresource::SCALE_SCHEMA),
             verbs,
         });
     }
