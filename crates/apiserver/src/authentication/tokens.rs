@@ -32,9 +32,18 @@ pub(crate) enum AccountTokenError {
     #[error(transparent)]
     Lookup(#[from] Status),
     #[error("{plural} {name:?}: {reason}")]
-    Bound { plural: String, name: String, reason: &'static str },
+    Bound { plural: String, name: String, reason: BoundObjectError },
     #[error(transparent)]
     Legacy(#[from] LegacyTokenError),
+}
+
+/// Why the object that a token is bound to invalidates it.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BoundObjectError {
+    #[error("a newer object has the name")]
+    UidMismatch,
+    #[error("it is deleted")]
+    Deleted,
 }
 
 /// Why a legacy, Secret-based token was rejected.
@@ -192,14 +201,14 @@ fn validate_legacy(
     Ok(())
 }
 
-fn validate_bound(object: &Value, bound: &BoundObject, now_s: i64) -> Result<(), &'static str> {
+fn validate_bound(object: &Value, bound: &BoundObject, now_s: i64) -> Result<(), BoundObjectError> {
     if meta::uid(object) != bound.uid {
-        return Err("a newer object has the name");
+        return Err(BoundObjectError::UidMismatch);
     }
     let deleted_s =
         meta::deletion_timestamp(object).and_then(coracle_api::time::parse).map(|time| time.as_second());
     if deleted_s.is_some_and(|deleted_s| now_s > deleted_s.saturating_add(DELETED_LEEWAY_S)) {
-        return Err("it is deleted");
+        return Err(BoundObjectError::Deleted);
     }
     Ok(())
 }

@@ -27,21 +27,34 @@ impl Strategy for SecretStrategy {
     }
 }
 
+/// Why a TLS key pair is unusable, worded as Go's `crypto/tls` does.
+#[derive(Debug, thiserror::Error)]
+enum KeyPairError {
+    #[error("failed to find any PEM data in certificate input")]
+    NoCertificate,
+    #[error("failed to find any PEM data in key input")]
+    NoKey,
+    #[error("private key does not match public key")]
+    Mismatch,
+    #[error("failed to parse certificate")]
+    InvalidCertificate,
+    #[error("failed to parse private key")]
+    InvalidKey,
+}
+
 /// Checks that a PEM certificate chain and private key match.
-fn check_key_pair(chain: &[u8], key: &[u8]) -> Result<(), &'static str> {
+fn check_key_pair(chain: &[u8], key: &[u8]) -> Result<(), KeyPairError> {
     let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(chain).flatten().collect();
     if chain.is_empty() {
-        return Err("failed to find any PEM data in certificate input");
+        return Err(KeyPairError::NoCertificate);
     }
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| "failed to find any PEM data in key input")?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| KeyPairError::NoKey)?;
     let provider = rustls::crypto::ring::default_provider();
     match rustls::sign::CertifiedKey::from_der(chain, key, &provider) {
         Ok(_) => Ok(()),
-        Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
-            Err("private key does not match public key")
-        }
-        Err(Error::InvalidCertificate(_)) => Err("failed to parse certificate"),
-        Err(_) => Err("failed to parse private key"),
+        Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => Err(KeyPairError::Mismatch),
+        Err(Error::InvalidCertificate(_)) => Err(KeyPairError::InvalidCertificate),
+        Err(_) => Err(KeyPairError::InvalidKey),
     }
 }
 
@@ -60,7 +73,8 @@ mod tests {
             (certificate, key, "failed to parse private key"),
         ];
         for (chain, key, reason) in rows {
-            assert_eq!(check_key_pair(chain.as_bytes(), key.as_bytes()), Err(reason), "{chain} {key}");
+            let error = check_key_pair(chain.as_bytes(), key.as_bytes()).unwrap_err();
+            assert_eq!(error.to_string(), reason, "{chain} {key}");
         }
     }
 }

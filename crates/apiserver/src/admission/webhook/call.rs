@@ -37,6 +37,23 @@ enum ComponentError {
     Json(#[from] serde_json::Error),
 }
 
+/// Why a response's `patch` or `patchType` is invalid.
+#[derive(Debug, thiserror::Error)]
+enum ResponsePatchError {
+    #[error("validating webhook may not return response.patch")]
+    UnexpectedPatch,
+    #[error("validating webhook may not return response.patchType")]
+    UnexpectedType,
+    #[error("webhook returned response.patch but not response.patchType")]
+    MissingType,
+    #[error("webhook returned response.patchType but not response.patch")]
+    MissingPatch,
+    #[error("unsupported response.patchType")]
+    UnsupportedType,
+    #[error("response.patch is not in base64")]
+    NotBase64,
+}
+
 /// Calls the webhook and returns the review's `response` if it allows the request. Only mutating webhooks may
 /// return a patch.
 pub(super) async fn call(
@@ -91,7 +108,7 @@ pub(super) async fn call(
     if version == "v1" && text(&response, "uid") != uid {
         return Err(invalid(format!("expected response.uid={uid:?}, got {:?}", text(&response, "uid"))));
     }
-    check_patch(&response, version == "v1", is_mutating).map_err(|message| invalid(message.to_owned()))?;
+    check_patch(&response, version == "v1", is_mutating).map_err(|error| invalid(error.to_string()))?;
     record_warnings_and_annotations(hook, attributes, &response);
     if response.get("allowed") == Some(&Value::Bool(true)) {
         return Ok(response);
@@ -137,20 +154,16 @@ pub(super) fn patch_of(response: &Value) -> Option<Vec<u8>> {
 }
 
 /// Validates a response's `patch` and `patchType`. Most checks do not apply to `v1beta1`.
-fn check_patch(response: &Value, is_v1: bool, is_mutating: bool) -> Result<(), &'static str> {
+fn check_patch(response: &Value, is_v1: bool, is_mutating: bool) -> Result<(), ResponsePatchError> {
     let has_patch = !text(response, "patch").is_empty();
     let kind = response.get("patchType").filter(|kind| !kind.is_null()).map(|_| text(response, "patchType"));
     match (is_mutating, kind) {
-        (false, _) if is_v1 && has_patch => Err("validating webhook may not return response.patch"),
-        (false, Some(_)) if is_v1 => Err("validating webhook may not return response.patchType"),
-        (true, None) if is_v1 && has_patch => {
-            Err("webhook returned response.patch but not response.patchType")
-        }
-        (true, Some(_)) if is_v1 && !has_patch => {
-            Err("webhook returned response.patchType but not response.patch")
-        }
-        (true, Some(kind)) if is_v1 && kind != "JSONPatch" => Err("unsupported response.patchType"),
-        (true, _) if has_patch && patch_of(response).is_none() => Err("response.patch is not in base64"),
+        (false, _) if is_v1 && has_patch => Err(ResponsePatchError::UnexpectedPatch),
+        (false, Some(_)) if is_v1 => Err(ResponsePatchError::UnexpectedType),
+        (true, None) if is_v1 && has_patch => Err(ResponsePatchError::MissingType),
+        (true, Some(_)) if is_v1 && !has_patch => Err(ResponsePatchError::MissingPatch),
+        (true, Some(kind)) if is_v1 && kind != "JSONPatch" => Err(ResponsePatchError::UnsupportedType),
+        (true, _) if has_patch && patch_of(response).is_none() => Err(ResponsePatchError::NotBase64),
         _ => Ok(()),
     }
 }
