@@ -47,6 +47,7 @@ mod unstored;
 mod update;
 mod watch;
 mod write;
+mod watcher;
 
 #[cfg(test)]
 mod tests;

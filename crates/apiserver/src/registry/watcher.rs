@@ -1,0 +1,360 @@
+//! A running [`Watch`]: optional initial events, then every change until the watch ends.
+//!
+//! The client pulls the stream, and undelivered events wait in a bounded queue. When that overflows, the feed
+//! drops the subscription. The watch then resumes from the cache's history, or ends with 410 if that is gone.
+//! So a slow client uses bounded memory and never delays others.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use coracle_api::status::Status;
+use futures::future::OptionFuture;
+use serde_json::Value;
+use tokio::sync::oneshot;
+use tokio::time::{Duration, Instant, Sleep, sleep_until};
+
+use crate::registry::render;
+use crate::registry::selection::Selection;
+use crate::request::{Encoding, ListOptions, ObjectFormat, Shape};
+use crate::resources::ResourceRow;
+use crate::storage::{
+    Attached, Caches, Event, EventType, KindCache, Object, Resume, Subscription, frame_of, protobuf_frame_of,
+};
+
+/// The minimum default timeout. The actual one is up to twice this, so that clients do not all reconnect at
+/// once.
+const TIMEOUT_S: u64 = 1_800;
+/// Time between bookmarks of a quiet watch, in seconds.
+const BOOKMARK_S: u64 = 60;
+/// How long before its end a watch gets a last bookmark, in seconds.
+const LAST_BOOKMARK_S: u64 = 2;
+/// The delay before retrying a bookmark that was held back by queued events.
+const BOOKMARK_RETRY_MS: u64 = 100;
+/// Initial events are sent in chunks of about this size, in bytes.
+const CHUNK_BYTES: usize = 64 * 1024;
+
+/// The state of a running watch.
+pub(super) struct Watch {
+    caches: Caches,
+    pub(super) cache: Arc<KindCache>,
+    row: Arc<ResourceRow>,
+    pub(super) selection: Selection,
+    format: ObjectFormat,
+    bookmarks: bool,
+    initial: VecDeque<Arc<Object>>,
+    /// Whether the initial-events-end bookmark is still to be sent.
+    pub(super) initial_end: bool,
+    backlog: VecDeque<Arc<Event>>,
+    subscription: Option<Subscription>,
+    resume: Resume,
+    /// The client already has this revision. The cache may lag behind it, so events up to it are skipped.
+    start_revision: i64,
+    /// The revision up to which the client is current, as reported in bookmarks.
+    pub(super) progress: i64,
+    /// Whether Table column definitions have been sent.
+    columns_sent: bool,
+    failure: Option<Bytes>,
+    /// Fires when fault injection expires the watch with 410.
+    pub(super) expiry: Option<oneshot::Receiver<()>>,
+    ended: bool,
+    deadline: Instant,
+    next_bookmark: Instant,
+    /// Fires at the deadline or the next bookmark, whichever is first.
+    timer: Pin<Box<Sleep>>,
+}
+
+impl Watch {
+    pub(super) fn new(
+        caches: Caches,
+        cache: Arc<KindCache>,
+        row: Arc<ResourceRow>,
+        selection: Selection,
+        format: ObjectFormat,
+        options: &ListOptions,
+    ) -> Self {
+        let now = Instant::now();
+        let seconds = match options.timeout_s {
+            Some(seconds) if seconds > 0 => u64::try_from(seconds).unwrap_or(TIMEOUT_S),
+            _ => rand::random_range(TIMEOUT_S..TIMEOUT_S * 2),
+        };
+        let deadline = now + Duration::from_secs(seconds.min(MAX_TIMEOUT_S));
+        let mut watch = Self {
+            caches,
+            cache,
+            row,
+            selection,
+            format,
+            bookmarks: options.allow_watch_bookmarks,
+            initial: VecDeque::new(),
+            initial_end: false,
+            backlog: VecDeque::new(),
+            subscription: None,
+            resume: Resume::AfterRevision(0),
+            start_revision: 0,
+            progress: 0,
+            columns_sent: false,
+            failure: None,
+            expiry: None,
+            ended: false,
+            deadline,
+            next_bookmark: now,
+            timer: Box::pin(sleep_until(deadline)),
+        };
+        watch.schedule_bookmark(now);
+        watch
+    }
+
+    /// Takes the initial events from a cache snapshot.
+    pub(super) fn begin_with_cached(&mut self) -> Result<(), Status> {
+        let reached = self.caches.synced_revision();
+        let stored = &self.selection.stored;
+        let snapshot = self.cache.snapshot(&stored.scope, None);
+        let objects = snapshot.objects.into_iter().filter(|object| stored.matches(object)).collect();
+        self.resume = Resume::AfterRevision(snapshot.changed_at);
+        self.progress = snapshot.changed_at.max(reached);
+        self.begin_with(objects)
+    }
+
+    /// Queues initial events for `objects`, after filtering on the served form.
+    pub(super) fn begin_with(&mut self, objects: Vec<Arc<Object>>) -> Result<(), Status> {
+        let (selected, _) = self.selection.select_page(&self.row, objects, None)?;
+        self.initial = selected.into();
+        Ok(())
+    }
+
+    /// Continues with the changes after `revision`.
+    pub(super) fn resume_after(&mut self, revision: i64) {
+        self.resume = Resume::AfterRevision(revision);
+        self.start_revision = revision;
+    }
+
+    /// Schedules the next bookmark after the usual interval, or just before the deadline if that is sooner.
+    fn schedule_bookmark(&mut self, now: Instant) {
+        let usual = now + Duration::from_secs(BOOKMARK_S);
+        let last = self.deadline.checked_sub(Duration::from_secs(LAST_BOOKMARK_S)).unwrap_or(now);
+        self.next_bookmark = if last > now && last < usual { last } else { usual };
+    }
+
+    pub(super) fn fail(&mut self, status: &Status) {
+        self.failure = Some(self.error_frame(status));
+    }
+
+    /// Returns the next frame, batched with any others that are ready, to save per-write overhead.
+    pub(super) async fn next(&mut self) -> Option<Bytes> {
+        let first = self.next_frame().await?;
+        let mut chunk = BytesMut::new();
+        while first.len().max(chunk.len()) < CHUNK_BYTES
+            && let Some(frame) = self.ready_frame()
+        {
+            if chunk.is_empty() {
+                chunk.extend_from_slice(&first);
+            }
+            chunk.extend_from_slice(&frame);
+        }
+        Some(if chunk.is_empty() { first } else { chunk.freeze() })
+    }
+
+    /// The next event's frame, if one is queued and nothing must precede it.
+    fn ready_frame(&mut self) -> Option<Bytes> {
+        while !self.ended && self.failure.is_none() && self.initial.is_empty() && !self.initial_end {
+            let event = self.backlog.pop_front().or_else(|| self.subscription.as_mut()?.try_recv())?;
+            if let Some(frame) = self.process_event(&event) {
+                return Some(frame);
+            }
+        }
+        None
+    }
+
+    async fn next_frame(&mut self) -> Option<Bytes> {
+        loop {
+            if let Some(frame) = self.failure.take() {
+                self.ended = true;
+                return Some(frame);
+            }
+            if self.ended {
+                return None;
+            }
+            if !self.initial.is_empty() {
+                return Some(self.initial_chunk());
+            }
+            if std::mem::take(&mut self.initial_end) {
+                return Some(self.bookmark(true));
+            }
+            if let Some(event) = self.backlog.pop_front() {
+                if let Some(frame) = self.process_event(&event) {
+                    return Some(frame);
+                }
+                continue;
+            }
+            if let Some(frame) = self.wait().await {
+                return Some(frame);
+            }
+        }
+    }
+
+    /// Advances past an event and returns its frame, unless the client already has it or it is filtered out.
+    fn process_event(&mut self, event: &Event) -> Option<Bytes> {
+        self.resume = Resume::AfterSequence(event.sequence);
+        if event.revision <= self.start_revision {
+            return None;
+        }
+        self.progress = self.progress.max(event.revision);
+        self.frame(event)
+    }
+
+    /// Waits for an event, the next bookmark or the deadline. Returns a frame only for a bookmark.
+    async fn wait(&mut self) -> Option<Bytes> {
+        let Some(subscription) = &mut self.subscription else {
+            self.attach();
+            return None;
+        };
+        let wake = if self.bookmarks { self.next_bookmark.min(self.deadline) } else { self.deadline };
+        if self.timer.deadline() != wake {
+            self.timer.as_mut().reset(wake);
+        }
+        tokio::select! {
+            biased;
+            Some(_) = OptionFuture::from(self.expiry.as_mut()) => {
+                self.fail(&Status::expired("too old resource version: injected fault"));
+                None
+            }
+            event = subscription.next() => {
+                match event {
+                    Some(event) => self.backlog.push_back(event),
+                    None => self.subscription = None,
+                }
+                None
+            }
+            () = &mut self.timer => self.on_timer(Instant::now()),
+        }
+    }
+
+    fn on_timer(&mut self, now: Instant) -> Option<Bytes> {
+        if now >= self.deadline {
+            self.ended = true;
+            return None;
+        }
+        // Read the revision before checking the queue: all events up to it were queued by then.
+        let reached = self.caches.synced_revision();
+        if let Some(event) = self.subscription.as_mut().and_then(Subscription::try_recv) {
+            self.backlog.push_back(event);
+            self.next_bookmark = now + Duration::from_millis(BOOKMARK_RETRY_MS);
+            return None;
+        }
+        self.progress = self.progress.max(reached);
+        self.schedule_bookmark(now);
+        Some(self.bookmark(false))
+    }
+
+    fn attach(&mut self) {
+        let scope = self.selection.stored.watcher_scope(self.cache.indexed_field());
+        match self.cache.attach(&scope, self.resume) {
+            Attached::Closed => self.ended = true,
+            Attached::TooOld { floor } => {
+                let from = match self.resume {
+                    Resume::AfterRevision(revision) => revision,
+                    Resume::AfterSequence(_) => self.progress,
+                };
+                self.fail(&Status::expired(format!("too old resource version: {from} ({floor})")));
+            }
+            Attached::Behind(events) => self.backlog.extend(events),
+            Attached::Live(events, subscription) => {
+                self.backlog.extend(events);
+                self.subscription = Some(subscription);
+            }
+        }
+    }
+
+    fn initial_chunk(&mut self) -> Bytes {
+        if self.format.shape == Shape::Object {
+            // Convert the next objects in one batch to fill the cache. Any error recurs below.
+            let ahead = self.initial.len().min(INITIAL_BATCH);
+            drop(self.row.served_all(&self.initial.make_contiguous()[..ahead]));
+        }
+        let Some(first) = self.initial.pop_front() else { return Bytes::new() };
+        let mut chunk = BytesMut::from(&self.initial_frame(&first)[..]);
+        while chunk.len() < CHUNK_BYTES {
+            let Some(object) = self.initial.pop_front() else { break };
+            let frame = self.initial_frame(&object);
+            chunk.extend_from_slice(&frame);
+        }
+        chunk.freeze()
+    }
+
+    fn initial_frame(&mut self, object: &Arc<Object>) -> Bytes {
+        if self.format.shape == Shape::Object {
+            let frame = self.row.served(object).map(|served| match self.format.encoding {
+                Encoding::Protobuf => protobuf_frame_of(EventType::Added, served.json()),
+                _ => Some(served.frame(EventType::Added)),
+            });
+            if let Some(frame) = self.frame_or_error(frame) {
+                return frame;
+            }
+        }
+        self.render_frame(EventType::Added, object.body())
+    }
+
+    /// Passes on a shared frame, if there is one, and turns an error into the final frame.
+    fn frame_or_error(&mut self, frame: Result<Option<Bytes>, Status>) -> Option<Bytes> {
+        frame.unwrap_or_else(|status| Some(self.terminate(&status)))
+    }
+
+    /// Ends the watch and returns its `ERROR` frame.
+    fn terminate(&mut self, status: &Status) -> Bytes {
+        self.ended = true;
+        self.error_frame(status)
+    }
+
+    fn frame(&mut self, event: &Event) -> Option<Bytes> {
+        let event_type = match self.selection.event_type(&self.row, event) {
+            Ok(event_type) => event_type?,
+            Err(status) => return Some(self.terminate(&status)),
+        };
+        if self.format.shape == Shape::Object {
+            let frame = self.row.watch_frame(event, event_type, self.format.encoding);
+            if let Some(frame) = self.frame_or_error(frame) {
+                return Some(frame);
+            }
+        }
+        Some(self.render_frame(event_type, event.body(event_type)))
+    }
+
+    fn render_frame(&mut self, event_type: EventType, body: Bytes) -> Bytes {
+        let columns = !std::mem::replace(&mut self.columns_sent, true);
+        let (row, shape) = (&self.row, self.format.shape);
+        let frame = if self.format.encoding == Encoding::Protobuf {
+            render::shaped_value(row, &body, shape, columns)
+                .and_then(|object| render::event(event_type.as_str(), &object, Encoding::Protobuf))
+        } else {
+            render::encode_as(row, body, shape, columns).map(|body| frame_of(event_type, &body))
+        };
+        frame.unwrap_or_else(|status| self.terminate(&status))
+    }
+
+    fn bookmark(&mut self, ends_initial_events: bool) -> Bytes {
+        let columns = !std::mem::replace(&mut self.columns_sent, true);
+        let shape = self.format.shape;
+        match render::bookmark(&self.row, self.progress, ends_initial_events, shape, columns) {
+            Ok(object) => self.event_frame("BOOKMARK", &object),
+            Err(status) => self.terminate(&status),
+        }
+    }
+
+    fn error_frame(&self, status: &Status) -> Bytes {
+        self.event_frame("ERROR", &serde_json::to_value(status).unwrap_or_default())
+    }
+
+    /// Encodes a bookmark or `Status` event. This cannot fail, since custom resources are not watched as
+    /// protobuf.
+    fn event_frame(&self, kind: &str, object: &Value) -> Bytes {
+        render::event(kind, object, self.format.encoding).unwrap_or_default()
+    }
+}
+
+/// Initial objects converted per batch.
+const INITIAL_BATCH: usize = 200;
+
+/// The maximum watch timeout: one year.
+const MAX_TIMEOUT_S: u64 = 365 * 24 * 3600;
