@@ -4,6 +4,7 @@
 //! distinguishes its writes from users'.
 
 mod drift;
+mod encoder;
 
 use bytes::Bytes;
 use coracle_api::status::Status;
@@ -13,7 +14,8 @@ use serde_json::Value;
 
 pub(crate) use drift::DriftWatch;
 
-use crate::registry::{Frames, Registry, Reply};
+use crate::loopback::encoder::JsonEncoder;
+use crate::registry::{Frames, Payload, Registry};
 use crate::request::{Call, MANAGER, ObjectFormat, Query, RequestInfo, Verb, loopback_user};
 
 /// A resource or one object of it.
@@ -176,9 +178,10 @@ pub(crate) async fn watch_from_now(registry: &Registry, path: ResourcePath<'_>) 
 }
 
 async fn open_watch(registry: &Registry, path: ResourcePath<'_>, query: &str) -> Result<Frames, Status> {
-    match registry.handle(&call(path.info(Verb::Watch, Method::GET, query), Bytes::new())).await? {
-        Reply::Watch { frames, .. } => Ok(frames),
-        Reply::Object { .. } => Err(Status::internal("a watch was answered with an object")),
+    let reply = registry.handle(&call(path.info(Verb::Watch, Method::GET, query), Bytes::new())).await?;
+    match reply.payload {
+        Payload::Watch(watch) => Ok(watch.into_frames(JsonEncoder)),
+        _ => Err(Status::internal("a watch was answered with an object")),
     }
 }
 
@@ -187,10 +190,15 @@ async fn request_object(registry: &Registry, info: RequestInfo, body: Bytes) -> 
 }
 
 async fn send(registry: &Registry, call: Call) -> Result<Value, Status> {
-    match registry.handle(&call).await? {
-        Reply::Object { body, .. } => serde_json::from_slice(&body.into_bytes()).map_err(Status::internal),
-        Reply::Watch { .. } => Err(Status::internal("an object was answered with a watch")),
-    }
+    let json = match registry.handle(&call).await?.payload {
+        Payload::Object(row, json) => row.served_json(json)?,
+        Payload::Cached(row, object) => row.served(&object)?.body(),
+        Payload::Scale(_, value) | Payload::Virtual(_, value) | Payload::Status(value) => return Ok(value),
+        Payload::List(..) | Payload::VirtualList(..) | Payload::Watch(_) => {
+            return Err(Status::internal("an object was answered with a list or a watch"));
+        }
+    };
+    serde_json::from_slice(&json).map_err(Status::internal)
 }
 
 fn call(info: RequestInfo, body: Bytes) -> Call {

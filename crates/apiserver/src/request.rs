@@ -475,9 +475,7 @@ pub struct Call {
     pub info: RequestInfo,
     /// The user, after impersonation.
     pub user: UserInfo,
-    /// The response format. The HTTP layer transcodes and pretty-prints JSON, so the registry may ignore
-    /// `encoding` and `pretty` except in watches. It should still encode protobuf lists itself, object by
-    /// object.
+    /// The response format. The registry never reads it.
     pub format: ObjectFormat,
     /// Media type of the body, lower case and without parameters; `None` when not sent.
     pub content_type: Option<String>,

@@ -20,7 +20,7 @@ use http::{Response, StatusCode};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::registry::Reply;
+use crate::registry::rendered::Rendered;
 use crate::request::{Encoding, ObjectFormat};
 
 /// Smaller bodies are never compressed, which would cost more time than it saves. As in kube-apiserver.
@@ -90,10 +90,10 @@ pub(crate) fn status(status: &Status, format: ObjectFormat) -> Response<Body> {
     response
 }
 
-/// Converts a registry reply to a response.
-pub(crate) fn reply(reply: Reply, format: ObjectFormat, compress: Compress) -> Response<Body> {
+/// Converts a rendered reply to a response.
+pub(crate) fn reply(reply: Rendered, format: ObjectFormat, compress: Compress) -> Response<Body> {
     match reply {
-        Reply::Object { code, encoding, body, warnings } => {
+        Rendered::Object { code, encoding, body, warnings } => {
             let code = StatusCode::from_u16(code).unwrap_or(StatusCode::OK);
             let indented = encoding == Encoding::Json && format.pretty;
             let mut response = if encoding == format.encoding && !indented {
@@ -107,7 +107,7 @@ pub(crate) fn reply(reply: Reply, format: ObjectFormat, compress: Compress) -> R
             add_warning_headers(&mut response, &warnings);
             response
         }
-        Reply::Watch { frames, warnings } => {
+        Rendered::Watch { frames, warnings } => {
             let mut response = Response::new(Body::from_stream(frames.map(Ok::<_, Infallible>)));
             let media_type = HeaderValue::from_static(format.encoding.stream_media_type());
             response.headers_mut().insert(CONTENT_TYPE, media_type);
@@ -193,19 +193,22 @@ pub(crate) fn add_warning_headers<W: AsRef<str>>(response: &mut Response<Body>, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::ChunkedDocument;
+    use crate::registry::rendered::ChunkedDocument;
     use flate2::read::GzDecoder;
     use http_body_util::BodyExt;
     use std::io::Read;
+
+    fn document(encoding: Encoding, body: impl Into<ChunkedDocument>) -> Rendered {
+        Rendered::Object { code: 200, encoding, body: body.into(), warnings: Vec::new() }
+    }
 
     #[tokio::test]
     async fn large_lists_are_compressed_when_asked() {
         let text = "abcdefgh".repeat(GZIP_BYTES_MIN / 4);
         let mut body = ChunkedDocument::default();
         body.push(text.as_bytes());
-        let answer = |compress| {
-            reply(Reply::document(200, Encoding::Json, body.clone()), ObjectFormat::default(), compress)
-        };
+        let answer =
+            |compress| reply(document(Encoding::Json, body.clone()), ObjectFormat::default(), compress);
         let packed = answer(Compress::Gzip);
         assert_eq!(packed.headers()[CONTENT_ENCODING], "gzip");
         let bytes = packed.into_body().collect().await.unwrap().to_bytes();
@@ -219,7 +222,7 @@ mod tests {
     async fn yaml_is_made_of_json() {
         let format = ObjectFormat { encoding: Encoding::Yaml, ..ObjectFormat::default() };
         let answer =
-            reply(Reply::object(200, Bytes::from_static(b"{\"a\":{\"b\":1}}")), format, Compress::No);
+            reply(document(Encoding::Json, Bytes::from_static(b"{\"a\":{\"b\":1}}")), format, Compress::No);
         assert_eq!(answer.headers()[CONTENT_TYPE], "application/yaml");
         let bytes = answer.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(bytes.as_ref(), b"a:\n  b: 1\n");
@@ -230,11 +233,11 @@ mod tests {
         let format = ObjectFormat { encoding: Encoding::Protobuf, ..ObjectFormat::default() };
         let map =
             Bytes::from_static(b"{\"apiVersion\":\"v1\",\"kind\":\"ConfigMap\",\"data\":{\"a\":\"b\"}}");
-        let made = reply(Reply::object(200, map.clone()), format, Compress::No);
+        let made = reply(document(Encoding::Json, map.clone()), format, Compress::No);
         assert_eq!(made.headers()[CONTENT_TYPE], "application/vnd.kubernetes.protobuf");
         let bytes = made.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(bytes, protobuf::encode_object(&serde_json::from_slice(&map).unwrap()).unwrap());
-        let there = Reply::document(200, Encoding::Protobuf, ChunkedDocument::from(bytes.clone()));
+        let there = document(Encoding::Protobuf, ChunkedDocument::from(bytes.clone()));
         let sent = reply(there, format, Compress::No).into_body().collect().await.unwrap().to_bytes();
         assert_eq!(sent, bytes);
         let refused = status(&Status::not_found("", "pods", "p"), format);

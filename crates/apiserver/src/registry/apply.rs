@@ -14,7 +14,7 @@ use crate::registry::guaranteed_update::{ObjectUpdate, UpdateTarget, UpdatedObje
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::read::{namespace_of, object_key};
 use crate::registry::strategy::ObjectPart;
-use crate::registry::{Registry, Reply, bodies, render};
+use crate::registry::{Registry, Reply, bodies};
 use crate::request::Call;
 use crate::resources::{ResourceRow, ServedObject};
 
@@ -138,9 +138,7 @@ impl Registry {
             let missing = match self.guaranteed_update(&target, &update).await {
                 Ok(updated) => {
                     warnings.extend(updated.warnings);
-                    return Ok(
-                        render::object(row, 200, updated.body, call.format.shape)?.with_warnings(warnings)
-                    );
+                    return Ok(Reply::object(row, 200, updated.body).with_warnings(warnings));
                 }
                 Err(status) if status.code == 404 && part == ObjectPart::Object => status,
                 Err(status) => return Err(status),
@@ -148,7 +146,7 @@ impl Registry {
             match self.create_on_apply(&update, row, call).await {
                 Ok((body, more)) => {
                     warnings.extend(more);
-                    return Ok(render::object(row, 201, body, call.format.shape)?.with_warnings(warnings));
+                    return Ok(Reply::object(row, 201, body).with_warnings(warnings));
                 }
                 Err(status) if status.reason == "AlreadyExists" && attempt < ATTEMPTS_MAX => {}
                 Err(status) if status.reason == "AlreadyExists" => return Err(missing),

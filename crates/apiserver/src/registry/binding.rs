@@ -117,7 +117,7 @@ pub(super) async fn bind(
     let target = UpdateTarget::for_server(pods, &key, &call.user, call.dry_run);
     registry.0.admission.validate(&attributes, &binding).await?;
     registry.guaranteed_update(&target, &Bind { binding, now: crate::clock::now() }).await?;
-    Ok(created_status()?.with_warnings(warnings).with_warnings(attributes.output.into_warnings()))
+    Ok(created_status().with_warnings(warnings).with_warnings(attributes.output.into_warnings()))
 }
 
 /// Validates `target`. As in kube-apiserver, errors appear only in the message, not as causes.

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::registry::strategy::Strategy;
-use crate::registry::{Registry, Reply, options, render, selection};
+use crate::registry::{Payload, Registry, Reply, options, selection};
 use crate::request::Call;
 use crate::resources::{ResourceRow, failure};
 
@@ -37,22 +37,21 @@ impl Strategy for ComponentStatusStrategy {
 /// GET of all components, or of one.
 async fn get_component_statuses(
     registry: &Registry,
-    row: &ResourceRow,
+    row: &Arc<ResourceRow>,
     call: &Call,
 ) -> Result<Reply, Status> {
-    let shape = call.format.shape;
     if let Some(name) = call.info.name.as_deref() {
         let all = component_statuses(registry).await;
         let found = all.into_iter().find(|one| one["metadata"]["name"] == name);
         let found = found.ok_or_else(|| failure::object_not_found(row, name))?;
-        return render::virtual_object(row, found, shape);
+        return Ok(Reply::ok(Payload::Virtual(row.clone(), found)));
     }
     let list_options = call.info.list_options()?;
     options::check_list(&list_options)?;
     let selection = selection::from_options(row, None, None, &list_options)?;
     let mut all = component_statuses(registry).await;
     all.retain(|one| selection.stored.matches_name(coracle_api::meta::name(one)));
-    render::virtual_list(row, &all, shape)
+    Ok(Reply::ok(Payload::VirtualList(row.clone(), all)))
 }
 
 async fn component_statuses(registry: &Registry) -> Vec<Value> {

@@ -7,14 +7,14 @@ use coracle_api::meta;
 use coracle_api::schema::Schema;
 use coracle_api::status::Status;
 use coracle_machinery::{defaults, kinds};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::managed_fields::{self, FieldTracking};
 use crate::registry::rights::authorize_fields;
 use crate::registry::strategy::{ObjectPart, Reservation, WriteRequest};
 use crate::registry::write::{Write, WriteOp};
-use crate::registry::{Registry, Reply, bodies, custom, metadata, quotas, render};
+use crate::registry::{Registry, Reply, bodies, custom, metadata, quotas};
 use crate::request::Call;
 use crate::resources::{InternalObject, ResourceRow, ServedObject, failure};
 use crate::storage::{self, Codec as _, Stored, TxnOutcome};
@@ -39,7 +39,7 @@ impl Registry {
             self.create_object(row, call, namespace, ServedObject(decoded.value), managers).await?;
         let mut all = decoded.warnings;
         all.append(&mut warnings);
-        Ok(render::object(row, 201, body, call.format.shape)?.with_warnings(all))
+        Ok(Reply::object(row, 201, body).with_warnings(all))
     }
 
     /// Stores a decoded object and returns its JSON and warnings.
@@ -255,8 +255,8 @@ pub(super) fn dedup_owner_references(object: &mut Value) -> Vec<String> {
 }
 
 /// The 201 `Status` returned by action subresources such as `binding`.
-pub(super) fn created_status() -> Result<Reply, Status> {
+pub(super) fn created_status() -> Reply {
     let mut status = Status::success(None);
     status.code = 201;
-    render::value(201, &json!(status))
+    Reply::status(201, &status)
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use coracle_api::meta;
 use coracle_api::status::{Details, Status};
 use coracle_api::user::UserInfo;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::admission::{AdmissionOutput, Attributes, Operation};
 use crate::registry::guaranteed_update::ATTEMPTS_MAX;
@@ -18,7 +18,7 @@ use crate::registry::preconditions::check_preconditions;
 use crate::registry::read::object_key;
 use crate::registry::strategy::DeleteAction;
 use crate::registry::write::{Write, WriteOp, delete_if_unchanged};
-use crate::registry::{Registry, Reply, render};
+use crate::registry::{Registry, Reply};
 use crate::request::Call;
 use crate::resources::{ResourceRow, failure};
 use crate::storage::{self, Codec as _, ObjectKey, Stored, TxnOutcome};
@@ -45,17 +45,18 @@ impl Registry {
         let mut warnings = strategy.warnings_on_delete(&options);
         warnings.extend(deleted.warnings);
         if deleted.is_removed && !settings.return_deleted_object {
+            let object: Value = serde_json::from_slice(&deleted.body).map_err(Status::internal)?;
             let details = Details {
                 name: key.name().to_owned(),
                 group: row.resource.group.to_string(),
                 kind: row.resource.plural.to_string(),
-                uid: meta::uid(&render::parse(&deleted.body)?).to_owned(),
+                uid: meta::uid(&object).to_owned(),
                 ..Details::default()
             };
-            return Ok(render::value(200, &json!(Status::success(Some(details))))?.with_warnings(warnings));
+            return Ok(Reply::status(200, &Status::success(Some(details))).with_warnings(warnings));
         }
         let code = if options.cascades() && !deleted.is_removed { 202 } else { 200 };
-        Ok(render::object(row, code, deleted.body, call.format.shape)?.with_warnings(warnings))
+        Ok(Reply::object(row, code, deleted.body).with_warnings(warnings))
     }
 
     /// Deletes one object.

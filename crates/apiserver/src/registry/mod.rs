@@ -33,6 +33,7 @@ mod quotas;
 mod read;
 mod recent_writes;
 mod render;
+pub(crate) mod rendered;
 mod reply;
 mod reset;
 mod resource_slices;
@@ -43,11 +44,13 @@ mod secrets;
 mod selection;
 mod services;
 mod strategy;
+pub(crate) mod transform;
 mod unstored;
 mod update;
 mod watch;
-mod write;
+mod watch_encoder;
 mod watcher;
+mod write;
 
 #[cfg(test)]
 mod tests;
@@ -78,11 +81,10 @@ use crate::storage::{Encryption, Storage, StorageError};
 use strategy::{ObjectPart, Strategy};
 
 pub(crate) use custom::catch_up_definitions;
-#[cfg(test)]
-pub(crate) use reply::ChunkedDocument;
-pub use reply::{Frames, Reply};
+pub(crate) use reply::{ListMeta, Payload, Reply};
 pub(crate) use reset::reset_namespace;
 pub(crate) use unstored::{admit_connection, admit_posted};
+pub(crate) use watcher::{FrameEncoder, Frames};
 
 /// The registry's configuration.
 #[derive(Clone)]
@@ -308,7 +310,7 @@ impl Registry {
     ///
     /// # Errors
     /// A `Status` with kube-apiserver's code, reason and wording.
-    pub async fn handle(&self, call: &Call) -> Result<Reply, Status> {
+    pub(crate) async fn handle(&self, call: &Call) -> Result<Reply, Status> {
         let index = self.resources();
         let info = &call.info;
         let row =

@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::registry::guaranteed_update::{ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::read::{namespace_of, object_key};
 use crate::registry::strategy::ObjectPart;
-use crate::registry::{Registry, Reply, bodies, render};
+use crate::registry::{Registry, Reply, bodies};
 use crate::request::Call;
 use crate::resources::{ResourceRow, ServedObject};
 
@@ -196,6 +196,6 @@ impl Registry {
         let options = call.write_options();
         let target = UpdateTarget::from_call(row, &key, part, call, &options);
         let updated = self.guaranteed_update(&target, &update).await?;
-        Ok(render::object(row, 200, updated.body, call.format.shape)?.with_warnings(updated.warnings))
+        Ok(Reply::object(row, 200, updated.body).with_warnings(updated.warnings))
     }
 }

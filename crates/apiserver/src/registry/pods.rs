@@ -23,7 +23,7 @@ use crate::registry::preconditions::check_preconditions;
 use crate::registry::read::object_key;
 use crate::registry::strategy::Strategy;
 use crate::registry::unstored::posted_attributes;
-use crate::registry::{Registry, Reply, binding, bodies, render};
+use crate::registry::{Registry, Reply, binding, bodies};
 use crate::request::Call;
 use crate::resources::{ResourceRow, failure};
 use crate::storage::{KeyScope, ObjectKey, VersionMatch};
@@ -206,11 +206,11 @@ async fn evict(
     if counts_for_budgets(&pod)
         && let Some(refusal) = count_disruption(registry, &key, &pod, &call.user, options.dry_run).await?
     {
-        return render::value(201, &json!(refusal));
+        return Ok(Reply::status(201, &refusal));
     }
     let options = mark_evicted(registry, row, &key, &call.user, options).await?;
     registry.delete_object(row, &key, &call.user, &options).await?;
-    Ok(created_status()?.with_warnings(warnings).with_warnings(attributes.output.into_warnings()))
+    Ok(created_status().with_warnings(warnings).with_warnings(attributes.output.into_warnings()))
 }
 
 /// Charges an eviction to the pod's budget. `Some` is a failure that, as in kube-apiserver, is sent as

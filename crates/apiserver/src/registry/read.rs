@@ -5,9 +5,8 @@ use std::sync::Arc;
 use coracle_api::status::Status;
 use coracle_machinery::paging::Continue;
 
-use crate::registry::render::{self, ListMeta};
 use crate::registry::selection::{self, Selection};
-use crate::registry::{Registry, Reply, options};
+use crate::registry::{ListMeta, Payload, Registry, Reply, options};
 use crate::request::{Call, ListOptions};
 use crate::resources::{ResourceRow, failure};
 use crate::storage::{Object, ObjectKey, VersionMatch};
@@ -30,7 +29,7 @@ impl Registry {
         let key = object_key(row, call)?;
         let object = self.0.storage.get(&row.stored, &key, version_match).await?;
         let object = object.ok_or_else(|| failure::object_not_found(row, key.name()))?;
-        render::cached_object(row, &object, call.format.shape)
+        Ok(Reply::ok(Payload::Cached(row.clone(), object)))
     }
 
     /// GET of a collection.
@@ -39,7 +38,7 @@ impl Registry {
         options::check_list(&options)?;
         let selection = selection::from_options(row, namespace_of(row, call), None, &options)?;
         let (objects, meta) = self.list_page(row, &selection, &options).await?;
-        render::list(row, &objects, &meta, call.format)
+        Ok(Reply::ok(Payload::List(row.clone(), objects, meta)))
     }
 
     /// Lists the selected objects: all of them, or one page.

@@ -1,8 +1,6 @@
-//! Renders replies in the negotiated shape (object, Table or partial metadata), and lists and watch events in
-//! the negotiated encoding.
+//! Renders objects and lists in the negotiated shape: object, Table or partial metadata.
 //!
-//! `k8s.io/apiserver` does this in `endpoints`. Here a [`Reply`] is already bytes, most often the watch cache's
-//! own, so the verbs call this module, and they cannot depend on `endpoints`.
+//! An object in its stored version is passed on as the watch cache's own bytes, without parsing.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -14,60 +12,29 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use crate::registry::reply::{ChunkedDocument, Reply};
-use crate::request::{Encoding, Include, MetaVersion, ObjectFormat, Shape};
+use crate::registry::ListMeta;
+use crate::registry::rendered::ChunkedDocument;
+use crate::request::{Include, MetaVersion, Shape};
 use crate::resources::{InternalObject, ResourceRow};
 use crate::storage::Object;
 use crate::storage::envelope::write_json;
-
-/// A list's metadata.
-#[derive(Debug, Clone, Default)]
-pub(super) struct ListMeta {
-    /// The revision that the list was read at.
-    pub(super) revision: i64,
-    /// Token of the next page.
-    pub(super) continue_token: Option<String>,
-    /// How many objects follow, when that is known.
-    pub(super) remaining: Option<usize>,
-}
-
-impl ListMeta {
-    fn json(&self) -> Value {
-        let mut meta = json!({"resourceVersion": self.revision.to_string()});
-        if let Some(token) = &self.continue_token {
-            meta["continue"] = json!(token);
-            if let Some(remaining) = self.remaining.filter(|count| *count > 0) {
-                meta["remainingItemCount"] = json!(remaining);
-            }
-        }
-        meta
-    }
-}
-
-/// Parses the JSON of a stored object.
-///
-/// # Errors
-/// 500 if it is invalid.
-pub(super) fn parse(json: &[u8]) -> Result<Value, Status> {
-    serde_json::from_slice(json).map_err(Status::internal)
-}
 
 /// Renders one stored object.
 ///
 /// # Errors
 /// 500 when the object cannot be parsed.
-pub(super) fn object(row: &ResourceRow, code: u16, body: Bytes, shape: Shape) -> Result<Reply, Status> {
-    Ok(Reply::object(code, encode_as(row, body, shape, true)?))
+pub(super) fn object(row: &ResourceRow, body: Bytes, shape: Shape) -> Result<Bytes, Status> {
+    encode_as(row, body, shape, true)
 }
 
 /// Renders one object from the watch cache.
 ///
 /// # Errors
 /// 500 when the object cannot be parsed.
-pub(super) fn cached_object(row: &ResourceRow, object: &Arc<Object>, shape: Shape) -> Result<Reply, Status> {
+pub(super) fn cached_object(row: &ResourceRow, object: &Arc<Object>, shape: Shape) -> Result<Bytes, Status> {
     match shape {
-        Shape::Object => Ok(Reply::object(200, row.served(object)?.body())),
-        _ => self::object(row, 200, object.body(), shape),
+        Shape::Object => Ok(row.served(object)?.body()),
+        _ => self::object(row, object.body(), shape),
     }
 }
 
@@ -75,10 +42,10 @@ pub(super) fn cached_object(row: &ResourceRow, object: &Arc<Object>, shape: Shap
 ///
 /// # Errors
 /// 500 if serialisation fails, which should not happen.
-pub(super) fn scale(row: &ResourceRow, scale: &Value, shape: Shape) -> Result<Reply, Status> {
+pub(super) fn scale(row: &ResourceRow, scale: &Value, shape: Shape) -> Result<Bytes, Status> {
     let (version, include) = match shape {
-        Shape::Object => return value(200, scale),
-        Shape::Metadata { version } => return value(200, &partial(scale, version)),
+        Shape::Object => return value(scale),
+        Shape::Metadata { version } => return value(&partial(scale, version)),
         Shape::Table { version, include } => (version, table_include(include)),
     };
     let mut table = if row.is_custom() {
@@ -89,36 +56,36 @@ pub(super) fn scale(row: &ResourceRow, scale: &Value, shape: Shape) -> Result<Re
     };
     table["apiVersion"] = json!(version.api_version());
     table["metadata"] = json!({"resourceVersion": coracle_api::meta::resource_version(scale)});
-    value(200, &table)
+    value(&table)
 }
 
 /// Renders an arbitrary value, such as a Status.
 ///
 /// # Errors
 /// 500 if serialisation fails, which should not happen.
-pub(super) fn value(code: u16, value: &Value) -> Result<Reply, Status> {
-    Ok(Reply::object(code, serde_json::to_vec(value).map_err(Status::internal)?.into()))
+pub(super) fn value(value: &Value) -> Result<Bytes, Status> {
+    Ok(serde_json::to_vec(value).map_err(Status::internal)?.into())
 }
 
 /// Renders a computed object that is not stored.
 ///
 /// # Errors
 /// 500 if serialisation fails, which should not happen.
-pub(super) fn virtual_object(row: &ResourceRow, mut object: Value, shape: Shape) -> Result<Reply, Status> {
+pub(super) fn virtual_object(row: &ResourceRow, mut object: Value, shape: Shape) -> Result<Bytes, Status> {
     coracle_api::meta::set_type(&mut object, &row.api_version, &row.resource.kind);
     let served = match shape {
         Shape::Object => object,
         Shape::Metadata { version } => partial(&object, version),
         Shape::Table { version, include } => render_table(row, &[object], version, include, json!({}), true)?,
     };
-    value(200, &served)
+    value(&served)
 }
 
 /// As [`virtual_object`], for a list.
 ///
 /// # Errors
 /// 500 if serialisation fails, which should not happen.
-pub(super) fn virtual_list(row: &ResourceRow, objects: &[Value], shape: Shape) -> Result<Reply, Status> {
+pub(super) fn virtual_list(row: &ResourceRow, objects: &[Value], shape: Shape) -> Result<Bytes, Status> {
     let (kind, api_version, items) = match shape {
         Shape::Object => (&*row.resource.list_kind, row.api_version.as_str(), json!(objects)),
         Shape::Metadata { version } => {
@@ -126,10 +93,10 @@ pub(super) fn virtual_list(row: &ResourceRow, objects: &[Value], shape: Shape) -
             ("PartialObjectMetadataList", version.api_version(), items)
         }
         Shape::Table { version, include } => {
-            return value(200, &render_table(row, objects, version, include, json!({}), true)?);
+            return value(&render_table(row, objects, version, include, json!({}), true)?);
         }
     };
-    value(200, &json!({"kind": kind, "apiVersion": api_version, "metadata": {}, "items": items}))
+    value(&json!({"kind": kind, "apiVersion": api_version, "metadata": {}, "items": items}))
 }
 
 /// Encodes one stored object in `shape`. `columns` includes a Table's column definitions, which a watch sends
@@ -218,25 +185,8 @@ pub(super) fn shaped_value(
     })
 }
 
-/// Renders a list of stored objects.
-///
-/// # Errors
-/// 500 when an object cannot be parsed.
-pub(super) fn list(
-    row: &ResourceRow,
-    objects: &[Arc<Object>],
-    meta: &ListMeta,
-    format: ObjectFormat,
-) -> Result<Reply, Status> {
-    if format.encoding == Encoding::Protobuf {
-        let body = protobuf_list(row, objects, meta, format.shape)?;
-        return Ok(Reply::document(200, Encoding::Protobuf, body));
-    }
-    Ok(Reply::document(200, Encoding::Json, json_list(row, objects, meta, format.shape)?))
-}
-
 /// Encodes objects one at a time, so that only one is held parsed.
-fn protobuf_list(
+pub(super) fn protobuf_list(
     row: &ResourceRow,
     objects: &[Arc<Object>],
     meta: &ListMeta,
@@ -257,13 +207,14 @@ fn protobuf_list(
         list.item(&value, &mut item).map_err(Status::internal)?;
         out.push(&item);
     }
-    let head = list.head(&meta.json(), out.len()).map_err(Status::internal)?;
+    let head = list.head(&list_metadata(meta), out.len()).map_err(Status::internal)?;
     out.prepend(head.into());
     out.push(list.tail());
     Ok(out)
 }
 
-fn json_list(
+/// Renders a list of stored objects as JSON.
+pub(super) fn json_list(
     row: &ResourceRow,
     objects: &[Arc<Object>],
     meta: &ListMeta,
@@ -293,11 +244,11 @@ fn json_list(
             let parsed = objects.iter().map(|object| table::parse_for_rows(&row.resource, object.json()));
             let parsed: Vec<Value> = parsed.collect::<Result<_, _>>().map_err(Status::internal)?;
             let stored = |index: usize| objects[index].json();
-            Ok(table_with_metadata(row, &parsed, stored, version, meta.json(), true)?.into())
+            Ok(table_with_metadata(row, &parsed, stored, version, list_metadata(meta), true)?.into())
         }
         Shape::Table { version, include } => {
             let internal: Vec<Value> = row.decode_all(objects)?.into_iter().map(|object| object.0).collect();
-            let table = render_table(row, &internal, version, include, meta.json(), true)?;
+            let table = render_table(row, &internal, version, include, list_metadata(meta), true)?;
             Ok(Bytes::from(serde_json::to_vec(&table).map_err(Status::internal)?).into())
         }
     }
@@ -342,9 +293,28 @@ fn write_list_header(out: &mut ChunkedDocument, kind: &str, api_version: &str, m
     head.extend_from_slice(b",\"apiVersion\":");
     write_json(api_version, &mut head);
     head.extend_from_slice(b",\"metadata\":");
-    write_json(&meta.json(), &mut head);
+    write_json(&list_metadata(meta), &mut head);
     head.extend_from_slice(b",\"items\":");
     out.push(&head);
+}
+
+fn list_metadata(list: &ListMeta) -> Value {
+    let mut meta = json!({"resourceVersion": list.revision.to_string()});
+    if let Some(token) = &list.continue_token {
+        meta["continue"] = json!(token);
+        if let Some(remaining) = list.remaining.filter(|count| *count > 0) {
+            meta["remainingItemCount"] = json!(remaining);
+        }
+    }
+    meta
+}
+
+/// Parses the JSON of a stored object.
+///
+/// # Errors
+/// 500 if it is invalid.
+fn parse(json: &[u8]) -> Result<Value, Status> {
+    serde_json::from_slice(json).map_err(Status::internal)
 }
 
 /// A `PartialObjectMetadata` that borrows a stored object's JSON. Only the metadata is scanned, since the
@@ -422,42 +392,21 @@ fn table_include(include: Include) -> table::Include {
     }
 }
 
-/// The frame of a watch event of type `kind`.
-///
-/// # Errors
-/// 500 for an object that has no protobuf form, when that was negotiated.
-pub(super) fn event(kind: &str, object: &Value, encoding: Encoding) -> Result<Bytes, Status> {
-    if encoding == Encoding::Protobuf {
-        let sealed = protobuf::encode_object(object).map_err(Status::internal)?;
-        return Ok(protobuf::watch_event(kind, &sealed).into());
-    }
-    let mut frame = serde_json::to_vec(&json!({"type": kind, "object": object})).map_err(Status::internal)?;
-    frame.push(b'\n');
-    Ok(frame.into())
-}
-
-/// Builds a bookmark's object: only the kind and the revision, or a Table with that as its one row. `columns`
-/// is as for [`encode_as`].
+/// Renders a bookmark's object; in a Table, it is the one row. `columns` is as for [`encode_as`].
 ///
 /// # Errors
 /// 500 if conversion to the served form fails, which should not happen.
 pub(super) fn bookmark(
     row: &ResourceRow,
-    revision: i64,
-    ends_initial_events: bool,
+    object: Value,
     shape: Shape,
     columns: bool,
 ) -> Result<Value, Status> {
-    let mut metadata = json!({"resourceVersion": revision.to_string()});
-    if ends_initial_events {
-        metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
-    }
-    let object = json!({"kind": row.resource.kind, "apiVersion": row.api_version, "metadata": metadata});
     match shape {
         Shape::Object => Ok(object),
         Shape::Metadata { version } => Ok(partial(&object, version)),
         Shape::Table { version, include } => {
-            let meta = json!({"resourceVersion": revision.to_string()});
+            let meta = json!({"resourceVersion": coracle_api::meta::resource_version(&object)});
             render_table(row, &[object], version, include, meta, columns)
         }
     }

@@ -1,125 +1,77 @@
-//! [`Reply`]: a registry response, before it is converted to HTTP.
+//! [`Reply`]: the result of a verb, independent of the representation that the client negotiated.
 
-use bytes::{Bytes, BytesMut};
-use futures::stream::BoxStream;
+use std::sync::Arc;
 
-use crate::request::Encoding;
+use bytes::Bytes;
+use coracle_api::status::Status;
+use serde_json::{Value, json};
 
-/// The chunk size of lists: large enough to make framing negligible, small enough that a list of gigabytes is
-/// never one allocation.
-const CHUNK_BYTES: usize = 256 * 1024;
+use crate::registry::watcher::Watch;
+use crate::resources::ResourceRow;
+use crate::storage::Object;
 
-/// The frames of a watch in the encoding that the call negotiated: each one or more events, JSON
-/// with a line feed after it or protobuf with its length before it. The stream ends when the watch
-/// does (timeout, error event, slow reader, shutdown).
-pub type Frames = BoxStream<'static, Bytes>;
+/// A registry response.
+pub(crate) struct Reply {
+    /// The HTTP status code: 200, 201 or 202.
+    pub(crate) code: u16,
+    /// What the verb returns.
+    pub(crate) payload: Payload,
+    /// Texts for `Warning: 299` headers.
+    pub(crate) warnings: Vec<String>,
+}
 
-/// A registry response, already in the negotiated shape (object, Table or partial metadata). The HTTP layer
-/// transcodes and compresses it as needed.
-pub enum Reply {
-    /// An object, list, Table or Status.
-    Object {
-        /// The HTTP status code: 200, 201 or 202.
-        code: u16,
-        /// The body's encoding: JSON, or protobuf if negotiated.
-        encoding: Encoding,
-        /// The document.
-        body: ChunkedDocument,
-        /// Texts for `Warning: 299` headers.
-        warnings: Vec<String>,
-    },
-    /// A watch: 200, `Transfer-Encoding: chunked`.
-    Watch {
-        /// The events.
-        frames: Frames,
-        /// Texts for `Warning: 299` headers.
-        warnings: Vec<String>,
-    },
+/// What a verb returns. Stored objects are not yet converted to the served form, which some representations
+/// do not need. They come with the row that the verb used, since the index may have changed since.
+pub(crate) enum Payload {
+    /// The JSON of an object that was written or deleted.
+    Object(Arc<ResourceRow>, Bytes),
+    /// An object that was read. Its conversion to the served form is cached.
+    Cached(Arc<ResourceRow>, Arc<Object>),
+    /// Stored objects.
+    List(Arc<ResourceRow>, Vec<Arc<Object>>, ListMeta),
+    /// The Scale of an object of the row.
+    Scale(Arc<ResourceRow>, Value),
+    /// A computed object that is not stored, without `kind` and `apiVersion`.
+    Virtual(Arc<ResourceRow>, Value),
+    /// Computed objects that are not stored.
+    VirtualList(Arc<ResourceRow>, Vec<Value>),
+    /// A `Status` in place of an object.
+    Status(Value),
+    /// An accepted watch. Boxed, since it moves with each frame.
+    Watch(Box<Watch>),
+}
+
+/// A list's metadata.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ListMeta {
+    /// The revision that the list was read at.
+    pub(crate) revision: i64,
+    /// Token of the next page.
+    pub(crate) continue_token: Option<String>,
+    /// How many objects follow, when that is known.
+    pub(crate) remaining: Option<usize>,
 }
 
 impl Reply {
-    /// A JSON reply without warnings.
-    #[must_use]
-    pub fn object(code: u16, body: Bytes) -> Self {
-        Self::document(code, Encoding::Json, ChunkedDocument::from(body))
+    /// A 200 reply.
+    pub(super) fn ok(payload: Payload) -> Self {
+        Self { code: 200, payload, warnings: Vec::new() }
     }
 
-    /// A reply in `encoding`, without warnings.
-    #[must_use]
-    pub fn document(code: u16, encoding: Encoding, body: ChunkedDocument) -> Self {
-        Self::Object { code, encoding, body, warnings: Vec::new() }
+    /// A reply with the stored JSON of an object of `row`.
+    pub(super) fn object(row: &Arc<ResourceRow>, code: u16, json: Bytes) -> Self {
+        Self { code, payload: Payload::Object(row.clone(), json), warnings: Vec::new() }
+    }
+
+    /// A reply with a `Status`, whose own code may differ from `code`.
+    pub(super) fn status(code: u16, status: &Status) -> Self {
+        Self { code, payload: Payload::Status(json!(status)), warnings: Vec::new() }
     }
 
     /// Appends warnings.
     #[must_use]
-    pub fn with_warnings(mut self, more: Vec<String>) -> Self {
-        match &mut self {
-            Self::Object { warnings, .. } | Self::Watch { warnings, .. } => warnings.extend(more),
-        }
+    pub(super) fn with_warnings(mut self, more: Vec<String>) -> Self {
+        self.warnings.extend(more);
         self
-    }
-}
-
-/// A document held in chunks, so that long lists need no contiguous allocation.
-#[derive(Debug, Clone, Default)]
-pub struct ChunkedDocument {
-    chunks: Vec<Bytes>,
-    current: BytesMut,
-}
-
-impl ChunkedDocument {
-    /// Creates a document with capacity for `bytes`, up to one chunk.
-    #[must_use]
-    pub fn with_capacity(bytes: usize) -> Self {
-        Self { chunks: Vec::new(), current: BytesMut::with_capacity(bytes.min(CHUNK_BYTES)) }
-    }
-
-    /// Appends text.
-    pub fn push(&mut self, text: &[u8]) {
-        self.current.extend_from_slice(text);
-        if self.current.len() >= CHUNK_BYTES {
-            let chunk = std::mem::replace(&mut self.current, BytesMut::with_capacity(CHUNK_BYTES));
-            self.chunks.push(chunk.freeze());
-        }
-    }
-
-    /// Puts bytes before everything that was pushed.
-    pub fn prepend(&mut self, head: Bytes) {
-        self.chunks.insert(0, head);
-    }
-
-    /// Length of the document in bytes.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.chunks.iter().map(Bytes::len).sum::<usize>() + self.current.len()
-    }
-
-    /// The chunks, in order.
-    #[must_use]
-    pub fn into_vec(mut self) -> Vec<Bytes> {
-        if !self.current.is_empty() {
-            self.chunks.push(self.current.freeze());
-        }
-        self.chunks
-    }
-
-    /// Returns the document as one buffer, copying only if there are several chunks.
-    #[must_use]
-    pub fn into_bytes(self) -> Bytes {
-        let mut chunks = self.into_vec();
-        if chunks.len() == 1 {
-            return chunks.pop().unwrap_or_default();
-        }
-        let mut joined = BytesMut::with_capacity(chunks.iter().map(Bytes::len).sum());
-        for chunk in &chunks {
-            joined.extend_from_slice(chunk);
-        }
-        joined.freeze()
-    }
-}
-
-impl From<Bytes> for ChunkedDocument {
-    fn from(bytes: Bytes) -> Self {
-        Self { chunks: vec![bytes], current: BytesMut::new() }
     }
 }

@@ -20,7 +20,7 @@ use crate::registry::patch::{PatchType, is_apply};
 use crate::registry::read::{namespace_of, object_key};
 use crate::registry::scale_conversion::{paths, scale_of, set_scale};
 use crate::registry::strategy::ObjectPart;
-use crate::registry::{Registry, Reply, bodies, render};
+use crate::registry::{Payload, Registry, Reply, bodies};
 use crate::request::{Call, Verb};
 use crate::resources::custom::{json_path, value_at};
 use crate::resources::{ResourceRow, ServedObject, failure};
@@ -134,7 +134,7 @@ pub(super) async fn handle(
             let path = json_path(&paths.spec_replicas);
             return Err(Status::internal(format!("the spec replicas field {path:?} does not exist")));
         }
-        return render::scale(row, &scale_of(row, &object), call.format.shape);
+        return Ok(Reply::ok(Payload::Scale(row.clone(), scale_of(row, &object))));
     }
     let subresource = row.resource.subresource("scale").ok_or_else(failure::resource_not_found)?;
     let namespace = namespace_of(row, call).unwrap_or_default();
@@ -163,7 +163,7 @@ pub(super) async fn handle(
     let updated = registry.guaranteed_update(&target, &update).await?;
     let object = row.decode(&updated.body)?;
     warnings.extend(updated.warnings);
-    Ok(render::scale(row, &scale_of(row, &object), call.format.shape)?.with_warnings(warnings))
+    Ok(Reply::ok(Payload::Scale(row.clone(), scale_of(row, &object))).with_warnings(warnings))
 }
 
 /// The subresource's kind.

@@ -21,6 +21,8 @@ mod selectable_fields;
 mod shared;
 
 use super::*;
+use crate::registry::rendered::Rendered;
+use crate::registry::transform::transform_reply;
 use crate::request::{Encoding, ObjectFormat, RequestInfo, Shape};
 
 mod admission;
@@ -59,10 +61,14 @@ fn call(method: Method, uri: &str, body: &Value) -> Call {
     }
 }
 
+async fn rendered(registry: &Registry, call: &Call) -> Result<Rendered, Status> {
+    transform_reply(registry.handle(call).await?, call.format)
+}
+
 async fn send(registry: &Registry, method: Method, uri: &str, body: Value) -> Result<Value, Status> {
-    match registry.handle(&call(method, uri, &body)).await? {
-        Reply::Object { body, .. } => Ok(serde_json::from_slice(&body.into_bytes()).unwrap()),
-        Reply::Watch { .. } => panic!("a watch"),
+    match rendered(registry, &call(method, uri, &body)).await? {
+        Rendered::Object { body, .. } => Ok(serde_json::from_slice(&body.into_bytes()).unwrap()),
+        Rendered::Watch { .. } => panic!("a watch"),
     }
 }
 
@@ -77,9 +83,9 @@ struct Events {
 }
 
 async fn watch(registry: &Registry, uri: &str) -> Events {
-    match registry.handle(&call(Method::GET, uri, &Value::Null)).await.unwrap() {
-        Reply::Watch { frames, .. } => Events { frames, ready: VecDeque::new() },
-        Reply::Object { .. } => panic!("no watch"),
+    match rendered(registry, &call(Method::GET, uri, &Value::Null)).await.unwrap() {
+        Rendered::Watch { frames, .. } => Events { frames, ready: VecDeque::new() },
+        Rendered::Object { .. } => panic!("no watch"),
     }
 }
 
@@ -170,8 +176,8 @@ async fn protobuf_says_what_json_says() {
     let made = get(&registry, &format!("{MAPS}/a")).await.unwrap();
     assert_eq!(made["data"], sent["data"]);
 
-    let listed = registry.handle(&protobuf_call(Method::GET, MAPS, &Value::Null)).await.unwrap();
-    let Reply::Object { encoding, body, .. } = listed else { panic!("a watch") };
+    let listed = rendered(&registry, &protobuf_call(Method::GET, MAPS, &Value::Null)).await.unwrap();
+    let Rendered::Object { encoding, body, .. } = listed else { panic!("a watch") };
     assert_eq!(encoding, Encoding::Protobuf);
     let as_json = get(&registry, MAPS).await.unwrap();
     assert_eq!(body.into_bytes(), protobuf::encode_object(&as_json).unwrap());
@@ -185,7 +191,9 @@ async fn protobuf_says_what_json_says() {
     ] {
         let mut watching = protobuf_call(Method::GET, &format!("{MAPS}?watch=1"), &Value::Null);
         watching.format.shape = shape;
-        let Reply::Watch { mut frames, .. } = registry.handle(&watching).await.unwrap() else { panic!() };
+        let Rendered::Watch { mut frames, .. } = rendered(&registry, &watching).await.unwrap() else {
+            panic!()
+        };
         let sealed = protobuf::encode_object(&object).unwrap();
         assert_eq!(frames.next().await.unwrap(), protobuf::watch_event("ADDED", &sealed), "{shape:?}");
     }
@@ -258,7 +266,7 @@ async fn what_is_no_option_of_a_deletion_deletes_nothing() {
     let hold = json!({"metadata": {"finalizers": ["example.com/hold"]}});
     send(&registry, Method::PATCH, &uri, hold).await.unwrap();
     let cascading = call(Method::DELETE, &format!("{uri}?orphanDependents=false"), &Value::Null);
-    let Reply::Object { code, .. } = registry.handle(&cascading).await.unwrap() else { panic!("a watch") };
+    let Reply { code, .. } = registry.handle(&cascading).await.unwrap();
     assert_eq!(code, 202, "it has to wait");
 }
 
@@ -419,9 +427,7 @@ async fn create_on_update_warns_of_unknown_fields() {
     let (registry, _shutdown) = registry().await;
     let body = json!({"metadata": {"name": "a"}, "bogus": 1});
     let put = call(Method::PUT, "/api/v1/namespaces/ns/endpoints/a", &body);
-    let Reply::Object { code, warnings, .. } = registry.handle(&put).await.unwrap() else {
-        panic!("a watch")
-    };
+    let Reply { code, warnings, .. } = registry.handle(&put).await.unwrap();
     assert_eq!(code, 201);
     assert!(warnings.iter().any(|warning| warning.contains("bogus")), "{warnings:?}");
 }

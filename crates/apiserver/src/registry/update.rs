@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::registry::guaranteed_update::{ObjectUpdate, UpdateTarget, UpdatedObject};
 use crate::registry::read::{namespace_of, object_key};
 use crate::registry::strategy::ObjectPart;
-use crate::registry::{Registry, Reply, bodies, render};
+use crate::registry::{Registry, Reply, bodies};
 use crate::request::Call;
 use crate::resources::{ResourceRow, ServedObject, failure};
 
@@ -44,7 +44,7 @@ impl Registry {
             Ok(updated) => {
                 let mut warnings = decoded.warnings;
                 warnings.extend(updated.warnings);
-                Ok(render::object(row, 200, updated.body, call.format.shape)?.with_warnings(warnings))
+                Ok(Reply::object(row, 200, updated.body).with_warnings(warnings))
             }
             // A UID in the body is a precondition, which a missing object fails.
             Err(status) if status.code == 404 && !meta::uid(&replace.0).is_empty() => {
@@ -60,7 +60,7 @@ impl Registry {
                 meta::set(&mut object, "resourceVersion", Value::Null);
                 let (body, warnings) =
                     self.create_object(row, call, namespace, ServedObject(object), target.tracking).await?;
-                let reply = render::object(row, 201, body, call.format.shape)?;
+                let reply = Reply::object(row, 201, body);
                 Ok(reply.with_warnings(decoded.warnings).with_warnings(warnings))
             }
             Err(status) => Err(status),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use coracle_api::status::Status;
 
 use crate::registry::watcher::Watch;
-use crate::registry::{Registry, Reply, options, read, selection};
+use crate::registry::{Payload, Registry, Reply, options, read, selection};
 use crate::request::{Call, ListOptions};
 use crate::resources::ResourceRow;
 use crate::storage::{ReadSource, VersionMatch};
@@ -34,20 +34,14 @@ impl Registry {
         let selection = selection::from_options(row, namespace, name, &options)?;
         let start = watch_start(&options)?;
         let cache = self.0.storage.caches.get_or_load(&row.stored).await?;
-        let mut watch =
-            Watch::new(self.0.storage.caches.clone(), cache, row.clone(), selection, call.format, &options);
+        let mut watch = Watch::new(self.0.storage.caches.clone(), cache, row.clone(), selection, &options);
         watch.expiry =
             self.0.faults.as_ref().map(|faults| faults.register_watch(&call.info, &call.user.name));
         if let Err(status) = self.start_watch(&mut watch, start, &options).await {
             // Once a watch is accepted, a revision error is sent as an event, not as an HTTP error.
-            watch.fail(&status);
+            watch.fail(status);
         }
-        // Boxed, since it moves with each frame.
-        let frames = futures::stream::unfold(Box::new(watch), |mut watch| async move {
-            let frame = watch.next().await?;
-            Some((frame, watch))
-        });
-        Ok(Reply::Watch { frames: Box::pin(frames), warnings: Vec::new() })
+        Ok(Reply::ok(Payload::Watch(Box::new(watch))))
     }
 
     async fn start_watch(

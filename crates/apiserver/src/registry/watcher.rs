@@ -11,17 +11,15 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use coracle_api::status::Status;
 use futures::future::OptionFuture;
-use serde_json::Value;
+use futures::stream::{self, BoxStream};
+use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::{Duration, Instant, Sleep, sleep_until};
 
-use crate::registry::render;
 use crate::registry::selection::Selection;
-use crate::request::{Encoding, ListOptions, ObjectFormat, Shape};
+use crate::request::ListOptions;
 use crate::resources::ResourceRow;
-use crate::storage::{
-    Attached, Caches, Event, EventType, KindCache, Object, Resume, Subscription, frame_of, protobuf_frame_of,
-};
+use crate::storage::{Attached, Caches, Event, EventType, KindCache, Object, Resume, Subscription};
 
 /// The minimum default timeout. The actual one is up to twice this, so that clients do not all reconnect at
 /// once.
@@ -35,13 +33,35 @@ const BOOKMARK_RETRY_MS: u64 = 100;
 /// Initial events are sent in chunks of about this size, in bytes.
 const CHUNK_BYTES: usize = 64 * 1024;
 
+/// The encoded events of a watch, one or more per item. The stream ends when the watch does (timeout, error
+/// event, slow reader, shutdown).
+pub(crate) type Frames = BoxStream<'static, Bytes>;
+
+/// Encodes the events of a watch for its consumer. Frames must be self-delimiting, since those that are ready
+/// together are concatenated. An error ends the watch with an `ERROR` event.
+pub(crate) trait FrameEncoder: Send {
+    /// Whether [`Self::initial`] calls [`ResourceRow::served`], which is cheaper when done ahead in batches.
+    fn needs_served_form(&self) -> bool;
+
+    /// The `ADDED` event of an object that existed when the watch began.
+    fn initial(&mut self, row: &ResourceRow, object: &Arc<Object>) -> Result<Bytes, Status>;
+
+    /// A change, which this watch sees as `event_type`.
+    fn change(&mut self, row: &ResourceRow, event: &Event, event_type: EventType) -> Result<Bytes, Status>;
+
+    /// A `BOOKMARK` event, whose `object` has only a kind and metadata.
+    fn bookmark(&mut self, row: &ResourceRow, object: Value) -> Result<Bytes, Status>;
+
+    /// An `ERROR` event.
+    fn error(&self, status: &Status) -> Bytes;
+}
+
 /// The state of a running watch.
-pub(super) struct Watch {
+pub(crate) struct Watch {
     caches: Caches,
     pub(super) cache: Arc<KindCache>,
     row: Arc<ResourceRow>,
     pub(super) selection: Selection,
-    format: ObjectFormat,
     bookmarks: bool,
     initial: VecDeque<Arc<Object>>,
     /// Whether the initial-events-end bookmark is still to be sent.
@@ -53,9 +73,7 @@ pub(super) struct Watch {
     start_revision: i64,
     /// The revision up to which the client is current, as reported in bookmarks.
     pub(super) progress: i64,
-    /// Whether Table column definitions have been sent.
-    columns_sent: bool,
-    failure: Option<Bytes>,
+    failure: Option<Box<Status>>,
     /// Fires when fault injection expires the watch with 410.
     pub(super) expiry: Option<oneshot::Receiver<()>>,
     ended: bool,
@@ -71,7 +89,6 @@ impl Watch {
         cache: Arc<KindCache>,
         row: Arc<ResourceRow>,
         selection: Selection,
-        format: ObjectFormat,
         options: &ListOptions,
     ) -> Self {
         let now = Instant::now();
@@ -85,7 +102,6 @@ impl Watch {
             cache,
             row,
             selection,
-            format,
             bookmarks: options.allow_watch_bookmarks,
             initial: VecDeque::new(),
             initial_end: false,
@@ -94,7 +110,6 @@ impl Watch {
             resume: Resume::AfterRevision(0),
             start_revision: 0,
             progress: 0,
-            columns_sent: false,
             failure: None,
             expiry: None,
             ended: false,
@@ -137,16 +152,25 @@ impl Watch {
         self.next_bookmark = if last > now && last < usual { last } else { usual };
     }
 
-    pub(super) fn fail(&mut self, status: &Status) {
-        self.failure = Some(self.error_frame(status));
+    /// Makes `status` the next and last event.
+    pub(super) fn fail(&mut self, status: Status) {
+        self.failure = Some(Box::new(status));
+    }
+
+    /// Runs the watch as the returned stream is polled.
+    pub(crate) fn into_frames(self: Box<Self>, encoder: impl FrameEncoder + 'static) -> Frames {
+        Box::pin(stream::unfold((self, encoder), |(mut watch, mut encoder)| async move {
+            let frame = watch.next(&mut encoder).await?;
+            Some((frame, (watch, encoder)))
+        }))
     }
 
     /// Returns the next frame, batched with any others that are ready, to save per-write overhead.
-    pub(super) async fn next(&mut self) -> Option<Bytes> {
-        let first = self.next_frame().await?;
+    async fn next(&mut self, encoder: &mut dyn FrameEncoder) -> Option<Bytes> {
+        let first = self.next_frame(encoder).await?;
         let mut chunk = BytesMut::new();
         while first.len().max(chunk.len()) < CHUNK_BYTES
-            && let Some(frame) = self.ready_frame()
+            && let Some(frame) = self.ready_frame(encoder)
         {
             if chunk.is_empty() {
                 chunk.extend_from_slice(&first);
@@ -157,55 +181,54 @@ impl Watch {
     }
 
     /// The next event's frame, if one is queued and nothing must precede it.
-    fn ready_frame(&mut self) -> Option<Bytes> {
+    fn ready_frame(&mut self, encoder: &mut dyn FrameEncoder) -> Option<Bytes> {
         while !self.ended && self.failure.is_none() && self.initial.is_empty() && !self.initial_end {
             let event = self.backlog.pop_front().or_else(|| self.subscription.as_mut()?.try_recv())?;
-            if let Some(frame) = self.process_event(&event) {
+            if let Some(frame) = self.process_event(&event, encoder) {
                 return Some(frame);
             }
         }
         None
     }
 
-    async fn next_frame(&mut self) -> Option<Bytes> {
+    async fn next_frame(&mut self, encoder: &mut dyn FrameEncoder) -> Option<Bytes> {
         loop {
-            if let Some(frame) = self.failure.take() {
-                self.ended = true;
-                return Some(frame);
+            if let Some(status) = self.failure.take() {
+                return Some(self.terminate(&status, encoder));
             }
             if self.ended {
                 return None;
             }
             if !self.initial.is_empty() {
-                return Some(self.initial_chunk());
+                return Some(self.initial_chunk(encoder));
             }
             if std::mem::take(&mut self.initial_end) {
-                return Some(self.bookmark(true));
+                return Some(self.bookmark(true, encoder));
             }
             if let Some(event) = self.backlog.pop_front() {
-                if let Some(frame) = self.process_event(&event) {
+                if let Some(frame) = self.process_event(&event, encoder) {
                     return Some(frame);
                 }
                 continue;
             }
-            if let Some(frame) = self.wait().await {
+            if let Some(frame) = self.wait(encoder).await {
                 return Some(frame);
             }
         }
     }
 
     /// Advances past an event and returns its frame, unless the client already has it or it is filtered out.
-    fn process_event(&mut self, event: &Event) -> Option<Bytes> {
+    fn process_event(&mut self, event: &Event, encoder: &mut dyn FrameEncoder) -> Option<Bytes> {
         self.resume = Resume::AfterSequence(event.sequence);
         if event.revision <= self.start_revision {
             return None;
         }
         self.progress = self.progress.max(event.revision);
-        self.frame(event)
+        self.frame(event, encoder)
     }
 
     /// Waits for an event, the next bookmark or the deadline. Returns a frame only for a bookmark.
-    async fn wait(&mut self) -> Option<Bytes> {
+    async fn wait(&mut self, encoder: &mut dyn FrameEncoder) -> Option<Bytes> {
         let Some(subscription) = &mut self.subscription else {
             self.attach();
             return None;
@@ -217,7 +240,7 @@ impl Watch {
         tokio::select! {
             biased;
             Some(_) = OptionFuture::from(self.expiry.as_mut()) => {
-                self.fail(&Status::expired("too old resource version: injected fault"));
+                self.fail(Status::expired("too old resource version: injected fault"));
                 None
             }
             event = subscription.next() => {
@@ -227,11 +250,11 @@ impl Watch {
                 }
                 None
             }
-            () = &mut self.timer => self.on_timer(Instant::now()),
+            () = &mut self.timer => self.on_timer(Instant::now(), encoder),
         }
     }
 
-    fn on_timer(&mut self, now: Instant) -> Option<Bytes> {
+    fn on_timer(&mut self, now: Instant, encoder: &mut dyn FrameEncoder) -> Option<Bytes> {
         if now >= self.deadline {
             self.ended = true;
             return None;
@@ -245,7 +268,7 @@ impl Watch {
         }
         self.progress = self.progress.max(reached);
         self.schedule_bookmark(now);
-        Some(self.bookmark(false))
+        Some(self.bookmark(false, encoder))
     }
 
     fn attach(&mut self) {
@@ -257,7 +280,7 @@ impl Watch {
                     Resume::AfterRevision(revision) => revision,
                     Resume::AfterSequence(_) => self.progress,
                 };
-                self.fail(&Status::expired(format!("too old resource version: {from} ({floor})")));
+                self.fail(Status::expired(format!("too old resource version: {from} ({floor})")));
             }
             Attached::Behind(events) => self.backlog.extend(events),
             Attached::Live(events, subscription) => {
@@ -267,89 +290,44 @@ impl Watch {
         }
     }
 
-    fn initial_chunk(&mut self) -> Bytes {
-        if self.format.shape == Shape::Object {
+    fn initial_chunk(&mut self, encoder: &mut dyn FrameEncoder) -> Bytes {
+        if encoder.needs_served_form() {
             // Convert the next objects in one batch to fill the cache. Any error recurs below.
             let ahead = self.initial.len().min(INITIAL_BATCH);
             drop(self.row.served_all(&self.initial.make_contiguous()[..ahead]));
         }
-        let Some(first) = self.initial.pop_front() else { return Bytes::new() };
-        let mut chunk = BytesMut::from(&self.initial_frame(&first)[..]);
+        let mut chunk = BytesMut::new();
         while chunk.len() < CHUNK_BYTES {
             let Some(object) = self.initial.pop_front() else { break };
-            let frame = self.initial_frame(&object);
-            chunk.extend_from_slice(&frame);
+            let frame = encoder.initial(&self.row, &object);
+            chunk.extend_from_slice(&frame.unwrap_or_else(|status| self.terminate(&status, encoder)));
         }
         chunk.freeze()
     }
 
-    fn initial_frame(&mut self, object: &Arc<Object>) -> Bytes {
-        if self.format.shape == Shape::Object {
-            let frame = self.row.served(object).map(|served| match self.format.encoding {
-                Encoding::Protobuf => protobuf_frame_of(EventType::Added, served.json()),
-                _ => Some(served.frame(EventType::Added)),
-            });
-            if let Some(frame) = self.frame_or_error(frame) {
-                return frame;
-            }
-        }
-        self.render_frame(EventType::Added, object.body())
+    fn frame(&mut self, event: &Event, encoder: &mut dyn FrameEncoder) -> Option<Bytes> {
+        let frame = match self.selection.event_type(&self.row, event) {
+            Ok(event_type) => encoder.change(&self.row, event, event_type?),
+            Err(status) => Err(status),
+        };
+        Some(frame.unwrap_or_else(|status| self.terminate(&status, encoder)))
     }
 
-    /// Passes on a shared frame, if there is one, and turns an error into the final frame.
-    fn frame_or_error(&mut self, frame: Result<Option<Bytes>, Status>) -> Option<Bytes> {
-        frame.unwrap_or_else(|status| Some(self.terminate(&status)))
+    fn bookmark(&mut self, ends_initial_events: bool, encoder: &mut dyn FrameEncoder) -> Bytes {
+        let mut metadata = json!({"resourceVersion": self.progress.to_string()});
+        if ends_initial_events {
+            metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
+        }
+        let row = &self.row;
+        let object = json!({"kind": row.resource.kind, "apiVersion": row.api_version, "metadata": metadata});
+        let frame = encoder.bookmark(row, object);
+        frame.unwrap_or_else(|status| self.terminate(&status, encoder))
     }
 
     /// Ends the watch and returns its `ERROR` frame.
-    fn terminate(&mut self, status: &Status) -> Bytes {
+    fn terminate(&mut self, status: &Status, encoder: &dyn FrameEncoder) -> Bytes {
         self.ended = true;
-        self.error_frame(status)
-    }
-
-    fn frame(&mut self, event: &Event) -> Option<Bytes> {
-        let event_type = match self.selection.event_type(&self.row, event) {
-            Ok(event_type) => event_type?,
-            Err(status) => return Some(self.terminate(&status)),
-        };
-        if self.format.shape == Shape::Object {
-            let frame = self.row.watch_frame(event, event_type, self.format.encoding);
-            if let Some(frame) = self.frame_or_error(frame) {
-                return Some(frame);
-            }
-        }
-        Some(self.render_frame(event_type, event.body(event_type)))
-    }
-
-    fn render_frame(&mut self, event_type: EventType, body: Bytes) -> Bytes {
-        let columns = !std::mem::replace(&mut self.columns_sent, true);
-        let (row, shape) = (&self.row, self.format.shape);
-        let frame = if self.format.encoding == Encoding::Protobuf {
-            render::shaped_value(row, &body, shape, columns)
-                .and_then(|object| render::event(event_type.as_str(), &object, Encoding::Protobuf))
-        } else {
-            render::encode_as(row, body, shape, columns).map(|body| frame_of(event_type, &body))
-        };
-        frame.unwrap_or_else(|status| self.terminate(&status))
-    }
-
-    fn bookmark(&mut self, ends_initial_events: bool) -> Bytes {
-        let columns = !std::mem::replace(&mut self.columns_sent, true);
-        let shape = self.format.shape;
-        match render::bookmark(&self.row, self.progress, ends_initial_events, shape, columns) {
-            Ok(object) => self.event_frame("BOOKMARK", &object),
-            Err(status) => self.terminate(&status),
-        }
-    }
-
-    fn error_frame(&self, status: &Status) -> Bytes {
-        self.event_frame("ERROR", &serde_json::to_value(status).unwrap_or_default())
-    }
-
-    /// Encodes a bookmark or `Status` event. This cannot fail, since custom resources are not watched as
-    /// protobuf.
-    fn event_frame(&self, kind: &str, object: &Value) -> Bytes {
-        render::event(kind, object, self.format.encoding).unwrap_or_default()
+        encoder.error(status)
     }
 }
 

@@ -7,7 +7,7 @@ use coracle_api::user::UserInfo;
 
 use crate::registry::options::{self, DeleteOptions};
 use crate::registry::read::namespace_of;
-use crate::registry::{Registry, Reply, render, selection};
+use crate::registry::{Payload, Registry, Reply, selection};
 use crate::request::Call;
 use crate::resources::ResourceRow;
 use crate::storage::Object;
@@ -45,7 +45,7 @@ impl Registry {
             }
         }
         let warnings = self.strategy(row).warnings_on_delete(&options);
-        Ok(render::list(row, &objects, &meta, call.format)?.with_warnings(warnings))
+        Ok(Reply::ok(Payload::List(row.clone(), objects, meta)).with_warnings(warnings))
     }
 
     /// Deletes a listed object, ignoring 404.

@@ -16,7 +16,9 @@ async fn a_patch_leaves_an_object_of_its_kind() {
     }
     let mut strategic = call(Method::PATCH, &uri, &json!({"kind": "Secret"}));
     strategic.content_type = Some("application/strategic-merge-patch+json".to_owned());
-    let Reply::Object { body, .. } = registry.handle(&strategic).await.unwrap() else { panic!("a watch") };
+    let Rendered::Object { body, .. } = rendered(&registry, &strategic).await.unwrap() else {
+        panic!("a watch")
+    };
     assert_eq!(serde_json::from_slice::<Value>(&body.into_bytes()).unwrap(), made);
 }
 
@@ -73,7 +75,7 @@ async fn an_application_is_refused_for_keys_that_are_there_twice() {
     let refused = apply(FieldValidation::Strict, "unknownField: 1\n").await.err().unwrap();
     assert!(refused.message.contains(".unknownField: field not declared in schema"), "{}", refused.message);
     for (validation, want) in [(FieldValidation::Warn, &[twice][..]), (FieldValidation::Ignore, &[])] {
-        let Reply::Object { warnings, .. } = apply(validation, "").await.unwrap() else { panic!("a watch") };
+        let Reply { warnings, .. } = apply(validation, "").await.unwrap();
         assert_eq!(warnings, want);
     }
 }

@@ -18,7 +18,9 @@ use crate::endpoints::discovery::{self, Catalog};
 use crate::endpoints::negotiate::{self, Representations};
 use crate::endpoints::respond;
 use crate::endpoints::virtual_resources::VirtualResource;
-use crate::registry::{Reply, catch_up_definitions};
+use crate::registry::catch_up_definitions;
+use crate::registry::rendered::Rendered;
+use crate::registry::transform::transform_reply;
 use crate::request::{Call, Encoding, RequestInfo, Verb};
 use crate::resources::{ResourceIndex, ResourceRow};
 use crate::server::config::Extension;
@@ -92,7 +94,7 @@ impl HandlerChain {
             let as_create = RequestInfo { verb: Verb::Create, ..info.clone() };
             call.create_denial = self.authorize(&call.user, &as_create).await.err().map(Box::new);
         }
-        let reply = self.registry.handle(&call).await?;
+        let reply = transform_reply(self.registry.handle(&call).await?, format)?;
         audit_response(audit, &reply, row);
         Ok(respond::reply(reply, format, negotiate::compression(&parts.headers, info)))
     }
@@ -148,9 +150,9 @@ fn audit_request(audit: Option<&Arc<AuditContext>>, call: &Call, row: Option<&Ar
 }
 
 /// Records the response body if the audit level includes it.
-fn audit_response(audit: Option<&Arc<AuditContext>>, reply: &Reply, row: Option<&Arc<ResourceRow>>) {
+fn audit_response(audit: Option<&Arc<AuditContext>>, reply: &Rendered, row: Option<&Arc<ResourceRow>>) {
     if let Some(audit) = audit.filter(|audit| audit.is_enabled(Level::RequestResponse))
-        && let Reply::Object { body, encoding, .. } = reply
+        && let Rendered::Object { body, encoding, .. } = reply
     {
         let media_type = if *encoding == Encoding::Protobuf { PROTOBUF } else { "application/json" };
         audit.set_response(decode_for_audit(&body.clone().into_bytes(), Some(media_type), row));
