@@ -5,7 +5,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`server`] | the listener, request filters, health, default objects |
-//! | [`endpoints`] | negotiation, discovery, OpenAPI, reviews, tokens, logs; HTTP responses |
+//! | [`endpoints`] | negotiation, Tables, watch frames, HTTP responses; discovery, OpenAPI, reviews, logs |
 //! | [`aggregator`] | API groups proxied to extension servers |
 //! | [`loopback`] | the server's requests to itself |
 //! | [`registry`] | create, get, list, watch, update, patch and delete |

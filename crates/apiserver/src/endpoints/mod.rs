@@ -3,15 +3,20 @@
 //! | concern | module |
 //! |---|---|
 //! | content negotiation: `Accept`, `Content-Type` | [`negotiate`] |
-//! | registry replies as HTTP responses | [`respond`] |
+//! | registry replies as bytes | [`transform`], [`rendered`] |
+//! | lists, Tables, partial metadata | [`render`] |
+//! | watch frames | [`watch_encoder`] |
+//! | rendered replies as HTTP responses | [`respond`] |
 //! | `/api`, `/apis` | [`discovery`] |
 //! | `/openapi/v2`, `/openapi/v3` | [`openapi`] |
 //! | resources without storage: reviews, tokens, logs | [`virtual_resources`] |
-//!
-//! Tables and watch frames are rendered in `registry/render.rs`.
 
 pub(crate) mod discovery;
 pub(crate) mod negotiate;
 pub(crate) mod openapi;
+mod render;
+pub(crate) mod rendered;
 pub(crate) mod respond;
+pub(crate) mod transform;
 pub(crate) mod virtual_resources;
+mod watch_encoder;

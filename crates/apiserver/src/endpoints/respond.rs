@@ -20,7 +20,7 @@ use http::{Response, StatusCode};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::registry::rendered::Rendered;
+use crate::endpoints::rendered::Rendered;
 use crate::request::{Encoding, ObjectFormat};
 
 /// Smaller bodies are never compressed, which would cost more time than it saves. As in kube-apiserver.
@@ -193,7 +193,7 @@ pub(crate) fn add_warning_headers<W: AsRef<str>>(response: &mut Response<Body>, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::rendered::ChunkedDocument;
+    use crate::endpoints::rendered::ChunkedDocument;
     use flate2::read::GzDecoder;
     use http_body_util::BodyExt;
     use std::io::Read;

@@ -21,8 +21,8 @@ mod selectable_fields;
 mod shared;
 
 use super::*;
-use crate::registry::rendered::Rendered;
-use crate::registry::transform::transform_reply;
+use crate::endpoints::rendered::Rendered;
+use crate::endpoints::transform::transform_reply;
 use crate::request::{Encoding, ObjectFormat, RequestInfo, Shape};
 
 mod admission;

@@ -12,8 +12,8 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+use crate::endpoints::rendered::ChunkedDocument;
 use crate::registry::ListMeta;
-use crate::registry::rendered::ChunkedDocument;
 use crate::request::{Include, MetaVersion, Shape};
 use crate::resources::{InternalObject, ResourceRow};
 use crate::storage::Object;

@@ -9,8 +9,8 @@ use coracle_api::status::Status;
 use coracle_machinery::protobuf;
 use serde_json::{Value, json};
 
+use crate::endpoints::render;
 use crate::registry::FrameEncoder;
-use crate::registry::render;
 use crate::request::{Encoding, ObjectFormat, Shape};
 use crate::resources::ResourceRow;
 use crate::storage::{Event, EventType, Object, frame_of, protobuf_frame_of};

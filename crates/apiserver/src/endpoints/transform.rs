@@ -2,9 +2,9 @@
 
 use coracle_api::status::Status;
 
-use crate::registry::render;
-use crate::registry::rendered::{ChunkedDocument, Rendered};
-use crate::registry::watch_encoder::WatchEncoder;
+use crate::endpoints::render;
+use crate::endpoints::rendered::{ChunkedDocument, Rendered};
+use crate::endpoints::watch_encoder::WatchEncoder;
 use crate::registry::{Payload, Reply};
 use crate::request::{Encoding, ObjectFormat};
 
