@@ -15,7 +15,7 @@ use futures::stream::{BoxStream, StreamExt as _, select_all};
 use k8s_openapi::api::core::v1::{Namespace, Node, NodeAddress, Service};
 
 use crate::driver::{Controller, Driver};
-use crate::informer::{Change, Informer, Informers, Object};
+use crate::informer::{Delta, Informer, Informers, Object};
 
 /// How long to wait for a kind to sync before checking by discovery whether it exists.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
@@ -141,11 +141,11 @@ impl GatewayApi {
             changes(&self.namespaces, |_| true),
             changes(
                 &self.nodes,
-                |change| !matches!(change, Change::Updated { old, new } if addresses(old) == addresses(new)),
+                |change| !matches!(change, Delta::Updated { old, new } if addresses(old) == addresses(new)),
             ),
             changes(
                 &self.services,
-                |change| !matches!(change, Change::Updated { old, new } if old.spec == new.spec),
+                |change| !matches!(change, Delta::Updated { old, new } if old.spec == new.spec),
             ),
         ]);
         all.ready_chunks(COALESCED_MAX).map(drop).boxed()
@@ -186,7 +186,7 @@ fn addresses(node: &Node) -> &[NodeAddress] {
 /// Yields after each relevant change of an informer, coalescing all pending ones.
 pub fn changes<K: Object>(
     informer: &Informer<K>,
-    is_relevant: fn(&Change<K>) -> bool,
+    is_relevant: fn(&Delta<K>) -> bool,
 ) -> BoxStream<'static, ()> {
     let next = move |mut subscription: crate::Subscription<K>| async move {
         while !is_relevant(&subscription.next().await?) {}

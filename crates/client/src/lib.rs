@@ -29,7 +29,7 @@ use futures::future::BoxFuture;
 
 pub use api_servers::ApiServers;
 pub use connect::{in_process, read_kubeconfig, remote, remote_impersonating, remote_with_tls};
-pub use informer::{Change, Informer, Informers, Object, ObjectKey, Subscription, await_condition};
+pub use informer::{Delta, Informer, Informers, Object, ObjectKey, Subscription, await_condition};
 
 /// Formats an error and its causes on one line, omitting the API client's wrapper errors.
 #[must_use]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::certificates::{self, SigningParams, Snapshot};
 use jiff::Timestamp;
@@ -47,7 +47,7 @@ pub(crate) fn driver(
         .watch(&requests, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&nodes, move |change, queue| {
             // A request waits for the Node that its certificate is bound to.
-            if matches!(change, Change::Added(_)) {
+            if matches!(change, Delta::Added(_)) {
                 let waiting = known.list().into_iter().filter(|request| certificates::needs_signing(request));
                 waiting.for_each(|request| queue.add(ObjectKey::of(&*request)));
             }

@@ -1,7 +1,7 @@
 //! DaemonSet: watches DaemonSets, their pods and revisions, and nodes.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::autonomy::is_node_away;
 use coracle_plan::controllers::daemonset::{self, Snapshot};
@@ -49,8 +49,8 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dae
 }
 
 /// Whether a node change can affect pod placement; heartbeats cannot.
-fn affects_placement(change: &Change<Node>) -> bool {
-    let Change::Updated { old, new } = change else { return true };
+fn affects_placement(change: &Delta<Node>) -> bool {
+    let Delta::Updated { old, new } = change else { return true };
     let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());
     old.metadata.labels != new.metadata.labels
         || taints(old) != taints(new)

@@ -1,7 +1,7 @@
 //! Deployment: watches Deployments, ReplicaSets and, for `Recreate`, pod terminations.
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::autonomy::is_pod_away;
 use coracle_plan::controllers::deployment::{self, Snapshot};
@@ -36,12 +36,12 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Dep
         })
         .watch(&pods, move |change, queue| {
             let ended = match change {
-                Change::Deleted(_) => true,
-                Change::Updated { old, new } => {
+                Delta::Deleted(_) => true,
+                Delta::Updated { old, new } => {
                     (object::is_finished(new) && !object::is_finished(old))
                         || (is_pod_away(new) && !is_pod_away(old))
                 }
-                Change::Added(_) => false,
+                Delta::Added(_) => false,
             };
             if ended {
                 enqueue_recreating(&known_sets, &recreated, change.object(), queue);

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
-use coracle_client::{Change, Informer, Informers, Object, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, Object, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::disruption::{self, Scale, Snapshot};
 use coracle_plan::object::{self, Labels};
@@ -87,10 +87,10 @@ fn enqueue_budgets<K: Object>(
     }
 }
 
-fn resized<K>(change: &Change<K>, size: impl Fn(&K) -> Option<i32>) -> bool {
+fn resized<K>(change: &Delta<K>, size: impl Fn(&K) -> Option<i32>) -> bool {
     match change {
-        Change::Updated { old, new } => size(old) != size(new),
-        Change::Added(_) | Change::Deleted(_) => true,
+        Delta::Updated { old, new } => size(old) != size(new),
+        Delta::Added(_) | Delta::Deleted(_) => true,
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::autonomy::is_serving_offline;
 use coracle_plan::controllers::endpointslice::{
@@ -77,8 +77,8 @@ pub(crate) fn service_of(slice: &EndpointSlice, manager: &str) -> Option<ObjectK
 }
 
 /// Enqueues the Services that select the old or new pod, if the change affects endpoints.
-fn enqueue_services(services: &Informer<Service>, change: &Change<Pod>, queue: &Queue<ObjectKey>) {
-    if let Change::Updated { old, new } = change
+fn enqueue_services(services: &Informer<Service>, change: &Delta<Pod>, queue: &Queue<ObjectKey>) {
+    if let Delta::Updated { old, new } = change
         && is_same_endpoint(old, new)
     {
         return;

@@ -1,7 +1,7 @@
 //! Generic ephemeral volumes: watches the pods that use them, and claims.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::ephemeralvolume::{self, Snapshot};
 use coracle_plan::storage::claim::pod_claim_names;
@@ -27,7 +27,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Eph
         })
         .watch(&claims, |change, queue| {
             // A claim deleted while its pod still needs it is recreated.
-            if let Change::Deleted(claim) = change {
+            if let Delta::Deleted(claim) = change {
                 for owner in claim.metadata.owner_references.iter().flatten().filter(|o| o.kind == "Pod") {
                     let namespace = claim.metadata.namespace.clone().unwrap_or_default();
                     queue.add(ObjectKey::new(namespace, owner.name.clone()));

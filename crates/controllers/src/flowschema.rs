@@ -1,7 +1,7 @@
 //! FlowSchemas: adding or deleting a priority level enqueues the schemas that reference it.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::flowschema::{self, Snapshot};
 use coracle_plan::object;
@@ -23,7 +23,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Flo
     Driver::new(client.clone(), controller)
         .watch(&schemas, |change, queue| queue.add(ObjectKey::of(&**change.object())))
         .watch(&levels, move |change, queue| {
-            if matches!(change, Change::Updated { .. }) {
+            if matches!(change, Delta::Updated { .. }) {
                 return;
             }
             let level = object::name(&change.object().metadata);

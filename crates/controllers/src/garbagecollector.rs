@@ -8,10 +8,10 @@ use std::time::Duration;
 use coracle_client::driver::{BACKOFF_MAX, Executor, Queue};
 use coracle_client::events::{Recorder, Type};
 use coracle_client::informer::OwnershipMetadata;
-use coracle_client::{Change, Informer};
+use coracle_client::{Delta, Informer};
 use coracle_plan::action::ResourceType;
 use coracle_plan::controllers::garbagecollector::{
-    self, AbsentOwner, Decision, Graph, Observed, OwnerLookups,
+    self, AbsentOwner, CollectionPlan, Graph, Observed, OwnerLookups,
 };
 use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _};
@@ -252,11 +252,11 @@ impl Shared {
         }
     }
 
-    fn apply_change(&self, resource: &Arc<ResourceType>, change: &Change<Pod>) {
+    fn apply_change(&self, resource: &Arc<ResourceType>, change: &Delta<Pod>) {
         let meta = &change.object().metadata;
         match change {
-            Change::Added(_) | Change::Updated { .. } => self.observe(resource, meta),
-            Change::Deleted(_) => {
+            Delta::Added(_) | Delta::Updated { .. } => self.observe(resource, meta),
+            Delta::Deleted(_) => {
                 self.forget(meta.uid.as_deref().unwrap_or_default(), Some((&**resource, meta)))
             }
         }
@@ -315,7 +315,7 @@ impl Shared {
         }
         // An owner not yet in the graph could be deleted without the graph noticing, so retry.
         let knows_owners = present.is_empty();
-        let Decision { plan, enqueue } = {
+        let CollectionPlan { plan, enqueue } = {
             let state = self.state.lock();
             let answers = OwnerLookups { absent: &state.absent, present: &present };
             garbagecollector::plan(&state.graph, uid, answers)

@@ -9,7 +9,7 @@ use std::time::Duration;
 use coracle_client::driver::{BACKOFF_MAX, Controller, Driver, Executor, SnapshotError};
 use coracle_client::events::Recorder;
 use coracle_client::gateway_api::{self, GatewayApi, changes};
-use coracle_client::{Change, Informer, Informers, ObjectKey, api_message};
+use coracle_client::{Delta, Informer, Informers, ObjectKey, api_message};
 use coracle_pki::{Credential, tls};
 use coracle_plan::action::{Action, Plan};
 use coracle_plan::gateway::api::objects::{GatewayClass, Objects};
@@ -136,7 +136,7 @@ pub(crate) async fn status_driver(
     let (copies, nodes) = (informers.get_in::<Secret>(NAMESPACE), informers.get::<Node>());
     copies.synced().await;
     let api = GatewayApi::start(client, informers).await;
-    let moves = |change: &Change<Node>| !matches!(change, Change::Updated { old, new } if GatewayNode::of(old) == GatewayNode::of(new));
+    let moves = |change: &Delta<Node>| !matches!(change, Delta::Updated { old, new } if GatewayNode::of(old) == GatewayNode::of(new));
     let mut wakes = select_all([api.changes(), changes(&nodes, moves), changes(&copies, |_| true)]);
     let controller = Statuses { api: api.clone(), nodes, copies, validity: Mutex::default(), desired };
     let driver = api.track_writes(Driver::new(client.clone(), controller));

@@ -3,10 +3,12 @@
 use std::collections::HashMap;
 
 use coracle_api::selector::LabelSelector;
-use coracle_client::driver::{Controller, Driver, Outcome, SnapshotError, path};
-use coracle_client::{Change, Informer, Informers, ObjectKey, api_message};
+use coracle_client::driver::{Controller, Driver, PlanOutcome, SnapshotError, path};
+use coracle_client::{Delta, Informer, Informers, ObjectKey, api_message};
 use coracle_plan::action::{Plan, ResourceType};
-use coracle_plan::controllers::horizontalpodautoscaler::{self, Decision, ScaleHistory, Snapshot, Workload};
+use coracle_plan::controllers::horizontalpodautoscaler::{
+    self, AutoscalerPlan, ScaleHistory, Snapshot, Workload,
+};
 use coracle_plan::object;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v1::Scale;
@@ -46,7 +48,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Aut
     Driver::new(client.clone(), controller)
         .watch(&autoscalers, |change, queue| match change {
             // Ignore status updates: the plan requeues itself periodically.
-            Change::Updated { old, new } if old.spec == new.spec => {}
+            Delta::Updated { old, new } if old.spec == new.spec => {}
             _ => queue.add(ObjectKey::of(&**change.object())),
         })
         .depends_on(&pods)
@@ -152,7 +154,7 @@ impl Controller for Autoscaling {
     }
 
     fn plan(&self, snapshot: &Snapshot, now: Timestamp) -> Plan {
-        let Decision { plan, history } = horizontalpodautoscaler::plan(snapshot, now);
+        let AutoscalerPlan { plan, history } = horizontalpodautoscaler::plan(snapshot, now);
         let key = ObjectKey {
             namespace: snapshot.autoscaler.metadata.namespace.clone().unwrap_or_default(),
             name: object::name(&snapshot.autoscaler.metadata).to_owned(),
@@ -161,7 +163,7 @@ impl Controller for Autoscaling {
         plan
     }
 
-    fn on_outcome(&self, key: &ObjectKey, outcome: &Outcome) {
+    fn on_outcome(&self, key: &ObjectKey, outcome: &PlanOutcome) {
         if let Some(history) = self.histories.lock().get_mut(key) {
             history
                 .record_outcome(outcome.written, outcome.failure.as_ref().map(|failure| failure.message()));

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_pki::Credential;
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::ingress::{self, Snapshot};
@@ -98,10 +98,10 @@ pub(crate) fn class_driver(client: &kube::Client, informers: &Informers) -> Driv
 }
 
 /// Whether a Node change affects the gateways' addresses. Most changes, such as heartbeats, do not.
-pub(crate) fn affects_gateway_addresses(change: &Change<Node>) -> bool {
+pub(crate) fn affects_gateway_addresses(change: &Delta<Node>) -> bool {
     match change {
-        Change::Updated { old, new } => GatewayNode::of(old) != GatewayNode::of(new),
-        Change::Added(node) | Change::Deleted(node) => has_gateway(node),
+        Delta::Updated { old, new } => GatewayNode::of(old) != GatewayNode::of(new),
+        Delta::Added(node) | Delta::Deleted(node) => has_gateway(node),
     }
 }
 

@@ -2,7 +2,7 @@
 //! and addresses.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::loadbalancer::{self, Snapshot, is_relevant, node_address};
 use coracle_plan::services::{SERVICE_NAME, service_of_slice, slice_index_keys};
@@ -40,8 +40,8 @@ pub(crate) fn driver(
         .workers(1)
         .watch(&balanced, |_, queue| queue.add(ALL))
         .watch(&nodes, |change, queue| match change {
-            Change::Updated { old, new } if node_address(old) == node_address(new) => {}
-            Change::Added(node) | Change::Deleted(node) if node_address(node).is_none() => {}
+            Delta::Updated { old, new } if node_address(old) == node_address(new) => {}
+            Delta::Added(node) | Delta::Deleted(node) if node_address(node).is_none() => {}
             _ => queue.add(ALL),
         })
         .watch(&slices, move |change, queue| {

@@ -1,7 +1,7 @@
 //! The `local-path` StorageClass: watches for nodes that offer local volumes.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::localpath::{self, Snapshot};
 use coracle_plan::storage::local_path;
@@ -22,9 +22,9 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Loc
     Driver::new(client.clone(), controller).workers(1).depends_on(&classes).watch(&nodes, |change, queue| {
         let offers = |node: &Node| local_path::directory(node).is_some();
         let is_relevant = match change {
-            Change::Added(node) => offers(node),
-            Change::Updated { old, new } => offers(new) && !offers(old),
-            Change::Deleted(_) => false,
+            Delta::Added(node) => offers(node),
+            Delta::Updated { old, new } => offers(new) && !offers(old),
+            Delta::Deleted(_) => false,
         };
         if is_relevant {
             queue.add(ObjectKey::new("", local_path::CLASS));

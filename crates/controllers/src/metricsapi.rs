@@ -2,7 +2,7 @@
 //! ClusterRole.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::metricsapi::{self, API_SERVICE, READER, Snapshot, is_scrapable};
 use jiff::Timestamp;
@@ -33,22 +33,22 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Met
             }
         })
         .watch(&services, move |change, queue| {
-            if matches!(change, Change::Deleted(_)) {
+            if matches!(change, Delta::Deleted(_)) {
                 queue.add(key());
             }
         })
         .watch(&roles, move |change, queue| {
-            if matches!(change, Change::Deleted(role) if role.metadata.name.as_deref() == Some(READER)) {
+            if matches!(change, Delta::Deleted(role) if role.metadata.name.as_deref() == Some(READER)) {
                 queue.add(key());
             }
         })
 }
 
-fn became_scrapable(change: &Change<Node>) -> bool {
+fn became_scrapable(change: &Delta<Node>) -> bool {
     match change {
-        Change::Added(node) => is_scrapable(node),
-        Change::Updated { old, new } => is_scrapable(new) && !is_scrapable(old),
-        Change::Deleted(_) => false,
+        Delta::Added(node) => is_scrapable(node),
+        Delta::Updated { old, new } => is_scrapable(new) && !is_scrapable(old),
+        Delta::Deleted(_) => false,
     }
 }
 

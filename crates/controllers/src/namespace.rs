@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use coracle_client::driver::{Controller, Driver, Outcome, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::driver::{Controller, Driver, PlanOutcome, SnapshotError};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::{Plan, ResourceType};
 use coracle_plan::controllers::namespace::{self, Snapshot};
 use coracle_plan::object;
@@ -55,7 +55,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Nam
             }
         })
         .watch(&pods, move |change, queue| {
-            let Change::Deleted(pod) = change else { return };
+            let Delta::Deleted(pod) = change else { return };
             let Some(name) = pod.metadata.namespace.as_deref() else { return };
             let namespace = known.get(None, name);
             if namespace.is_some_and(|namespace| object::is_deleting(&namespace.metadata)) {
@@ -129,7 +129,7 @@ impl Controller for Namespaces {
         namespace::plan(snapshot, now)
     }
 
-    fn on_outcome(&self, key: &ObjectKey, outcome: &Outcome) {
+    fn on_outcome(&self, key: &ObjectKey, outcome: &PlanOutcome) {
         let mut refusals = self.delete_failures.lock();
         match &outcome.failure {
             Some(failure) if failure.verb == "delete" => {

@@ -1,7 +1,7 @@
 //! Node IPAM: watches nodes. One key and one worker cover all of them, so that no CIDR is allocated twice.
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::nodeipam::{self, Range, Snapshot};
 use jiff::Timestamp;
@@ -19,7 +19,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, range: Range)
     let controller = NodeIpam { nodes: nodes.clone(), range };
     Driver::new(client.clone(), controller).workers(1).watch(&nodes, |change, queue| {
         // A deletion frees a CIDR that another node may be waiting for.
-        let deleted = matches!(change, Change::Deleted(_));
+        let deleted = matches!(change, Delta::Deleted(_));
         if deleted || nodeipam::pod_cidrs(change.object()).is_empty() {
             queue.add(ObjectKey::new("", "all nodes"));
         }

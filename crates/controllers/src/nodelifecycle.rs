@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_clock::Clock;
 use coracle_plan::action::Plan;
 use coracle_plan::autonomy::is_node_away;
-use coracle_plan::controllers::nodelifecycle::zones::{Outcome, REVIEW_AFTER};
+use coracle_plan::controllers::nodelifecycle::zones::{DisruptionChange, REVIEW_AFTER};
 use coracle_plan::controllers::nodelifecycle::{self, EvictionPermit, Snapshot, Zones};
 use coracle_plan::scheduler::pod_info::node_name;
 use jiff::Timestamp;
@@ -103,7 +103,7 @@ pub(crate) fn driver(
     driver
         .watch(&leases, move |change, _queue| {
             let meta = &change.object().metadata;
-            let renews = !matches!(change, Change::Deleted(_));
+            let renews = !matches!(change, Delta::Deleted(_));
             if let (true, Some(LEASE_NAMESPACE), Some(name)) = (renews, meta.namespace.as_deref(), &meta.name)
             {
                 record_heartbeat(&by_lease, name, lease_clock.now());
@@ -113,27 +113,27 @@ pub(crate) fn driver(
             let node = change.object();
             let name = node.metadata.name.clone().unwrap_or_default();
             match change {
-                Change::Added(_) => {
+                Delta::Added(_) => {
                     by_status.lock().retain(|other, known| *other != name || known.deleted.is_none());
                     record_heartbeat(&by_status, &name, clock.now());
                 }
-                Change::Updated { old, new } if heartbeat(old) != heartbeat(new) => {
+                Delta::Updated { old, new } if heartbeat(old) != heartbeat(new) => {
                     record_heartbeat(&by_status, &name, clock.now());
                 }
-                Change::Updated { .. } => {}
-                Change::Deleted(_) => {
+                Delta::Updated { .. } => {}
+                Delta::Deleted(_) => {
                     if let Some(known) = by_status.lock().get_mut(&name) {
                         known.deleted = Some(Arc::clone(node));
                     }
                 }
             }
             queue.add(ObjectKey::of(&**node));
-            if !matches!(change, Change::Updated { old, new } if zone_inputs(old) == zone_inputs(new)) {
+            if !matches!(change, Delta::Updated { old, new } if zone_inputs(old) == zone_inputs(new)) {
                 queue.add_after(zone_review_key(), REVIEW_AFTER.unsigned_abs());
             }
         })
         .watch(&pods, move |change, queue| {
-            if matches!(change, Change::Deleted(_)) {
+            if matches!(change, Delta::Deleted(_)) {
                 return;
             }
             let node = node_name(change.object()).and_then(|name| known.get(None, name));
@@ -191,9 +191,9 @@ impl NodeLifecycle {
         let now = self.clock.now();
         let mut zones = self.zones.lock();
         match zones.update_eviction_rates(&self.nodes.list(), now) {
-            Outcome::Steady => {}
-            Outcome::Stopped => tracing::warn!("no node is ready: evictions are stopped"),
-            Outcome::Resumed => {
+            DisruptionChange::Steady => {}
+            DisruptionChange::Stopped => tracing::warn!("no node is ready: evictions are stopped"),
+            DisruptionChange::Resumed => {
                 tracing::info!("nodes are ready again: evictions resume");
                 self.records.lock().values_mut().for_each(|known| known.heartbeat_at = now);
             }

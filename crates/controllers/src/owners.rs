@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use coracle_client::driver::Queue;
-use coracle_client::{Change, Informer, Object, ObjectKey};
+use coracle_client::{Delta, Informer, Object, ObjectKey};
 use coracle_plan::object::{self, Labels};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
@@ -44,7 +44,7 @@ pub(crate) fn controlled_or_orphaned<K: Object>(
 }
 
 /// Enqueues the old and new controller of a changed object, if they are of `kind`.
-pub(crate) fn enqueue_controllers<K: Object>(change: &Change<K>, kind: &str, queue: &Queue<ObjectKey>) {
+pub(crate) fn enqueue_controllers<K: Object>(change: &Delta<K>, kind: &str, queue: &Queue<ObjectKey>) {
     for object in change.old().into_iter().chain([change.object()]) {
         let meta = object.meta();
         if let Some(owner) = object::controller_of(meta).filter(|owner| owner.kind == kind) {
@@ -57,7 +57,7 @@ pub(crate) fn enqueue_controllers<K: Object>(change: &Change<K>, kind: &str, que
 /// If the object is an orphan, enqueues the owners in its namespace whose selector matches, as they may adopt
 /// it.
 pub(crate) fn enqueue_adopters<K: Object, O: Object>(
-    change: &Change<K>,
+    change: &Delta<K>,
     owners: &Informer<O>,
     queue: &Queue<ObjectKey>,
     selector: impl Fn(&O) -> Option<&LabelSelector>,
@@ -69,13 +69,13 @@ pub(crate) fn enqueue_adopters<K: Object, O: Object>(
 
 /// Like [`enqueue_adopters`], with a predicate instead of a `LabelSelector`.
 pub(crate) fn enqueue_adopters_by<K: Object, O: Object>(
-    change: &Change<K>,
+    change: &Delta<K>,
     owners: &Informer<O>,
     queue: &Queue<ObjectKey>,
     wants: impl Fn(&O, Option<&Labels>) -> bool,
 ) {
     let meta = change.object().meta();
-    if matches!(change, Change::Deleted(_)) || object::controller_of(meta).is_some() {
+    if matches!(change, Delta::Deleted(_)) || object::controller_of(meta).is_some() {
         return;
     }
     for owner in owners.list_in(meta.namespace.as_deref().unwrap_or_default()) {

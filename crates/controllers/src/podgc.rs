@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_clock::Clock;
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::podgc::{self, Snapshot};
@@ -42,7 +42,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers, clock: Clock)
     Driver::new(client.clone(), controller)
         .watch(&nodes, |change, queue| {
             let node = change.object();
-            if matches!(change, Change::Deleted(_)) || podgc::is_out_of_service(node) {
+            if matches!(change, Delta::Deleted(_)) || podgc::is_out_of_service(node) {
                 queue.add(ObjectKey::of(&**node));
             }
         })

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use coracle_client::driver::{Controller, Driver, Outcome, SnapshotError};
+use coracle_client::driver::{Controller, Driver, PlanOutcome, SnapshotError};
 use coracle_client::{Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::replicaset::{self, ManageFailure, Snapshot};
@@ -68,7 +68,7 @@ impl Controller for ReplicaSets {
         replicaset::plan(snapshot, now)
     }
 
-    fn on_outcome(&self, key: &ObjectKey, outcome: &Outcome) {
+    fn on_outcome(&self, key: &ObjectKey, outcome: &PlanOutcome) {
         self.failures.record(key, outcome);
     }
 }
@@ -83,7 +83,7 @@ impl Failures {
     }
 
     /// Records the outcome of a plan.
-    pub(crate) fn record(&self, key: &ObjectKey, outcome: &Outcome) {
+    pub(crate) fn record(&self, key: &ObjectKey, outcome: &PlanOutcome) {
         let mut failures = self.0.lock();
         match &outcome.failure {
             Some(failure) if failure.kind == "Pod" && failure.verb != "patch" => {

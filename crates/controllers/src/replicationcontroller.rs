@@ -1,6 +1,6 @@
 //! ReplicationController: watches ReplicationControllers and pods.
 
-use coracle_client::driver::{Controller, Driver, Outcome, SnapshotError};
+use coracle_client::driver::{Controller, Driver, PlanOutcome, SnapshotError};
 use coracle_client::{Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::replicationcontroller::{self, Snapshot};
@@ -62,7 +62,7 @@ impl Controller for ReplicationControllers {
         replicationcontroller::plan(snapshot, now)
     }
 
-    fn on_outcome(&self, key: &ObjectKey, outcome: &Outcome) {
+    fn on_outcome(&self, key: &ObjectKey, outcome: &PlanOutcome) {
         self.failures.record(key, outcome);
     }
 }

@@ -11,10 +11,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
-use coracle_client::{Change, Informer, Informers, Object, ObjectKey};
-use coracle_plan::action::{Plan, ResourceType, Target};
+use coracle_client::{Delta, Informer, Informers, Object, ObjectKey};
+use coracle_plan::action::{Plan, ResourceType, TargetObject};
 use coracle_plan::controllers::scaletozero::{
-    self, Decision, History, ServiceSnapshot, Workload, WorkloadSnapshot, blocked_reason, can_activate,
+    self, History, ServiceSnapshot, Workload, WorkloadPlan, WorkloadSnapshot, blocked_reason, can_activate,
 };
 use coracle_plan::object;
 use coracle_plan::scale_to_zero::{ACTIVATION, REPORT_NAMESPACE, REPORTER, decode_load};
@@ -43,7 +43,7 @@ pub(crate) struct ScaleToZero {
     pods: Informer<Pod>,
     autoscalers: Informer<HorizontalPodAutoscaler>,
     reports: Informer<Lease>,
-    histories: Mutex<HashMap<Target, History>>,
+    histories: Mutex<HashMap<TargetObject, History>>,
     /// Each report's resourceVersion and when it was first seen.
     renewals: Mutex<HashMap<String, (Option<String>, Timestamp)>>,
 }
@@ -115,7 +115,7 @@ fn has_activation(service: &Service) -> bool {
     object::annotation(&service.metadata, ACTIVATION).is_some()
 }
 
-fn on_service(workloads: &Workloads, change: &Change<Service>, queue: &Queue<Key>) {
+fn on_service(workloads: &Workloads, change: &Delta<Service>, queue: &Queue<Key>) {
     let mut matters = has_activation(change.object());
     for service in change.old().into_iter().chain([change.object()]) {
         for workload in workloads.selected_by(service) {
@@ -129,9 +129,9 @@ fn on_service(workloads: &Workloads, change: &Change<Service>, queue: &Queue<Key
 }
 
 /// A pod's state affects the reason in its Services' activation annotations.
-fn on_pod(workloads: &Workloads, change: &Change<Pod>, queue: &Queue<Key>) {
+fn on_pod(workloads: &Workloads, change: &Delta<Pod>, queue: &Queue<Key>) {
     let state = |pod: &Pod| (object::is_active(pod), object::is_ready(pod), blocked_reason(pod));
-    if matches!(change, Change::Updated { old, new } if state(old) == state(new)) {
+    if matches!(change, Delta::Updated { old, new } if state(old) == state(new)) {
         return;
     }
     let meta = &change.object().metadata;
@@ -143,9 +143,9 @@ fn on_pod(workloads: &Workloads, change: &Change<Pod>, queue: &Queue<Key>) {
     }
 }
 
-fn on_report(workloads: &Workloads, change: &Change<Lease>, queue: &Queue<Key>) {
+fn on_report(workloads: &Workloads, change: &Delta<Lease>, queue: &Queue<Key>) {
     let mut changed: HashMap<&str, u32> = change.old().into_iter().flat_map(|old| decode_load(old)).collect();
-    if !matches!(change, Change::Deleted(_)) {
+    if !matches!(change, Delta::Deleted(_)) {
         for (service, concurrency) in decode_load(change.object()) {
             if changed.remove(service) != Some(concurrency) {
                 changed.insert(service, concurrency);
@@ -161,7 +161,7 @@ fn on_report(workloads: &Workloads, change: &Change<Lease>, queue: &Queue<Key>) 
     queue.add(Key::Report(object::name(&change.object().metadata).to_owned()));
 }
 
-fn on_autoscaler(workloads: &Workloads, change: &Change<HorizontalPodAutoscaler>, queue: &Queue<Key>) {
+fn on_autoscaler(workloads: &Workloads, change: &Delta<HorizontalPodAutoscaler>, queue: &Queue<Key>) {
     for autoscaler in change.old().into_iter().chain([change.object()]) {
         let (namespace, target) =
             (autoscaler.metadata.namespace.as_deref(), &autoscaler.spec.scale_target_ref);
@@ -172,7 +172,7 @@ fn on_autoscaler(workloads: &Workloads, change: &Change<HorizontalPodAutoscaler>
 }
 
 impl ScaleToZero {
-    fn workload_snapshot(&self, target: &Target) -> Option<WorkloadSnapshot> {
+    fn workload_snapshot(&self, target: &TargetObject) -> Option<WorkloadSnapshot> {
         let Some(workload) = self.workloads.get(target) else {
             self.histories.lock().remove(target);
             return None;
@@ -273,7 +273,7 @@ impl Controller for ScaleToZero {
                 scaletozero::plan_report_expiry(report, self.renewed_at(report, now), now)
             }
             Snapshot::Workload(snapshot) => {
-                let Decision { plan, history } = scaletozero::plan_workload(snapshot, now);
+                let WorkloadPlan { plan, history } = scaletozero::plan_workload(snapshot, now);
                 let target = &snapshot.workload.target;
                 match history {
                     Some(history) => self.histories.lock().insert(target.clone(), history),

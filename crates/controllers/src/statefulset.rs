@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::statefulset::{self, Snapshot};
 use coracle_plan::object;
@@ -45,7 +45,7 @@ pub(crate) fn driver(client: &kube::Client, informers: &Informers) -> Driver<Sta
         .watch(&claims, |change, queue| {
             // A new pod may be waiting for its predecessor's claim to be deleted.
             let claim = change.object();
-            if let Change::Deleted(_) = change {
+            if let Delta::Deleted(_) = change {
                 for owner in claim.metadata.owner_references.iter().flatten() {
                     if let ("Pod", Some((set, _))) = (owner.kind.as_str(), owner.name.rsplit_once('-')) {
                         queue.add(ObjectKey::new(claim.metadata.namespace.clone().unwrap_or_default(), set));

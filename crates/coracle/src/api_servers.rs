@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use coracle_client::{ApiServers, Change, Informers, ObjectKey};
+use coracle_client::{ApiServers, Delta, Informers, ObjectKey};
 use coracle_plan::services::HOST_ADDRESS;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio_util::sync::CancellationToken;
@@ -47,7 +47,7 @@ pub async fn watch(
             stop.cancelled().await;
             return Ok(());
         };
-        let (Change::Added(slice) | Change::Updated { new: slice, .. }) = change else { continue };
+        let (Delta::Added(slice) | Delta::Updated { new: slice, .. }) = change else { continue };
         // Others may write slices with that label.
         if ObjectKey::of(&*slice) != ObjectKey::new("default", "kubernetes") {
             continue;

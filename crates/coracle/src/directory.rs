@@ -2,7 +2,7 @@
 //! uplinks.
 
 use anyhow::Result;
-use coracle_client::{Change, Informers};
+use coracle_client::{Delta, Informers};
 use coracle_plan::services::directory::{format_line, parse_line};
 use coracle_plan::services::{self, NodeRouting};
 use coracle_proxy::NodeDirectory;
@@ -18,9 +18,9 @@ pub(crate) async fn publish(hub: Hub, informers: Informers, stop: CancellationTo
         let nodes = informers.get::<core::Node>();
         nodes.synced().await;
         let mut changes = nodes.subscribe();
-        let apply = |change: Change<core::Node>| {
+        let apply = |change: Delta<core::Node>| {
             let node =
-                services::node_routing(change.object()).filter(|_| !matches!(change, Change::Deleted(_)));
+                services::node_routing(change.object()).filter(|_| !matches!(change, Delta::Deleted(_)));
             let name = change.object().metadata.name.as_deref().unwrap_or_default();
             hub.publish_node_entry(name, node.as_ref().map(format_line));
             if is_gone(&change) {
@@ -41,10 +41,10 @@ pub(crate) async fn publish(hub: Hub, informers: Informers, stop: CancellationTo
 }
 
 /// Whether the Node was deleted or replaced, or is terminating. Its uplink must then reauthenticate.
-fn is_gone(change: &Change<core::Node>) -> bool {
+fn is_gone(change: &Delta<core::Node>) -> bool {
     let current = &change.object().metadata;
     let is_replaced = change.old().is_some_and(|old| old.metadata.uid != current.uid);
-    matches!(change, Change::Deleted(_)) || current.deletion_timestamp.is_some() || is_replaced
+    matches!(change, Delta::Deleted(_)) || current.deletion_timestamp.is_some() || is_replaced
 }
 
 /// Maintains an agent's copy until `stop`. If the masters offer no directory, watches all Nodes through
@@ -84,7 +84,7 @@ pub(crate) fn subscribe(uplink: Uplink, client: kube::Client, stop: Cancellation
 }
 
 /// Whether a change affects the directory. Most Node changes touch only the status.
-fn affects_directory(change: &Change<core::Node>) -> bool {
-    matches!(change, Change::Deleted(_))
+fn affects_directory(change: &Delta<core::Node>) -> bool {
+    matches!(change, Delta::Deleted(_))
         || change.old().is_none_or(|old| services::affects_routing(old, change.object()))
 }

@@ -32,7 +32,7 @@ pub const CODE_BYTES_MAX: u64 = 2 << 30;
 
 /// A compilation target.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct CompilationTarget {
     /// The processor and its features, as part of a file's name: `x86_64.avx2.bmi2`.
     pub processor: String,
     /// A hash of the compiler, its settings and the processor. Code is only usable with the same hash.
@@ -67,7 +67,7 @@ impl CodeCache {
     }
 
     /// The code compiled from `module` for `target`, if it is there and authentic.
-    pub fn get(&self, module: &Digest, target: &Target) -> Option<Vec<u8>> {
+    pub fn get(&self, module: &Digest, target: &CompilationTarget) -> Option<Vec<u8>> {
         let disk = self.disk.as_ref()?;
         let path = disk.path(module, target);
         let mut file = disk::read(&path).ok()??;
@@ -85,7 +85,7 @@ impl CodeCache {
     ///
     /// # Errors
     /// If the file cannot be written; the cache is then unchanged.
-    pub fn put(&self, module: &Digest, target: &Target, code: &[u8]) -> Result<(), DiskError> {
+    pub fn put(&self, module: &Digest, target: &CompilationTarget, code: &[u8]) -> Result<(), DiskError> {
         let Some(disk) = &self.disk else {
             return Ok(());
         };
@@ -128,11 +128,11 @@ impl CodeCache {
 }
 
 /// Parses the module and target from a cache file's name.
-fn parse_file_name(path: &Path) -> Option<(Digest, Target)> {
+fn parse_file_name(path: &Path) -> Option<(Digest, CompilationTarget)> {
     let (module, rest) = path.file_name()?.to_str()?.split_once('-')?;
     let (processor, engine) = rest.rsplit_once('-')?;
     let digest = |hex: &str| format!("sha256:{hex}").parse().ok();
-    Some((digest(module)?, Target { processor: processor.to_owned(), engine: digest(engine)? }))
+    Some((digest(module)?, CompilationTarget { processor: processor.to_owned(), engine: digest(engine)? }))
 }
 
 impl OnDisk {
@@ -155,11 +155,11 @@ impl OnDisk {
         })
     }
 
-    fn path(&self, module: &Digest, target: &Target) -> PathBuf {
+    fn path(&self, module: &Digest, target: &CompilationTarget) -> PathBuf {
         self.dir.join(format!("{}-{}-{}", module.to_hex(), target.processor, target.engine.to_hex()))
     }
 
-    fn tag(&self, module: &Digest, target: &Target, code: &[u8]) -> hmac::Tag {
+    fn tag(&self, module: &Digest, target: &CompilationTarget, code: &[u8]) -> hmac::Tag {
         let mut context = hmac::Context::with_key(&self.key);
         context.update(module.as_bytes());
         context.update(target.engine.as_bytes());
@@ -167,7 +167,7 @@ impl OnDisk {
         context.sign()
     }
 
-    fn is_authentic(&self, file: &[u8], module: &Digest, target: &Target) -> bool {
+    fn is_authentic(&self, file: &[u8], module: &Digest, target: &CompilationTarget) -> bool {
         if file.len() < HEADER_BYTES || !file.starts_with(MAGIC) {
             return false;
         }
@@ -208,8 +208,8 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    fn target(engine: &[u8]) -> Target {
-        Target { processor: "any.feature".to_owned(), engine: Digest::of(engine) }
+    fn target(engine: &[u8]) -> CompilationTarget {
+        CompilationTarget { processor: "any.feature".to_owned(), engine: Digest::of(engine) }
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub enum OpenError {
 
 /// The image that a reference resolves to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct IndexedImage {
     /// The image's id: the digest of its manifest, or of a module that was loaded.
     pub(crate) digest: Digest,
     pub(crate) size: u64,
@@ -54,7 +54,7 @@ pub(crate) struct Entry {
     pub(crate) is_local: bool,
 }
 
-pub(crate) type Images = BTreeMap<Reference, Entry>;
+pub(crate) type Images = BTreeMap<Reference, IndexedImage>;
 
 /// File metadata used to detect that the index has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -144,7 +144,8 @@ pub(crate) fn read(path: &Path) -> Result<Images, OpenError> {
         let digest = row.digest.parse().map_err(|_| corrupt())?;
         // Entries from before records existed were all loaded locally.
         let is_local = row.is_local || !row.has_record;
-        images.insert(reference, Entry { digest, size: row.size, has_record: row.has_record, is_local });
+        images
+            .insert(reference, IndexedImage { digest, size: row.size, has_record: row.has_record, is_local });
     }
     Ok(images)
 }

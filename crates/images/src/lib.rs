@@ -55,7 +55,7 @@ mod store;
 mod unpack;
 
 pub use archive::{ArchiveError, save};
-pub use code_cache::{CODE_BYTES_MAX, CodeCache, Target};
+pub use code_cache::{CODE_BYTES_MAX, CodeCache, CompilationTarget};
 pub use digest::{Digest, Hasher, InvalidDigest};
 pub use disk::DiskError;
 pub use form::{FormatError, Purpose};

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use crate::disk::{self, DiskError};
-use crate::index::{self, Entry, Images, OpenError, Stamp};
+use crate::index::{self, Images, IndexedImage, OpenError, Stamp};
 use crate::unpack::MODULE_BYTES_MAX;
 use crate::{CodeCache, Digest, InvalidReference, Reference};
 
@@ -229,7 +229,7 @@ impl Store {
             return Err(LoadError::ByDigest(name));
         }
         check_module(module, reference)?;
-        let entry = Entry {
+        let entry = IndexedImage {
             digest: Digest::of(module),
             size: module.len() as u64,
             has_record: false,
@@ -381,7 +381,7 @@ impl Store {
             let builtin = self.inner.builtins.read().contains_key(&name);
             return if builtin { Err(RemoveError::Builtin(reference.to_owned())) } else { Ok(false) };
         };
-        let is_same = |other: &Entry| other.digest == entry.digest;
+        let is_same = |other: &IndexedImage| other.digest == entry.digest;
         if !names.iter().any(|(name, other)| name.tag().is_some() && is_same(other)) {
             names.retain(|_, other| !is_same(other));
         }

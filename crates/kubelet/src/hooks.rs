@@ -5,7 +5,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 
 use crate::cri::{CallError, Runtime};
-use crate::probes::{AddressError, Outcome, http_get, resolve_address};
+use crate::probes::{AddressError, ProbeOutcome, http_get, resolve_address};
 
 /// Maximum bytes of a failed command's output included in the error.
 const OUTPUT_BYTES_MAX: usize = 1024;
@@ -50,10 +50,12 @@ pub(crate) async fn run(
             let (host, port) = resolve_address(container, ip, action.host.as_deref(), &action.port)?;
             // As upstream, any response counts as success, whatever its status.
             return match http_get(runtime, action, &host, port).await {
-                Ok(_) | Err(Outcome::Success | Outcome::Warning(_)) => Ok(()),
-                Err(Outcome::Failure(message) | Outcome::Refused(message) | Outcome::Unknown(message)) => {
-                    Err(HookError::Http(message))
-                }
+                Ok(_) | Err(ProbeOutcome::Success | ProbeOutcome::Warning(_)) => Ok(()),
+                Err(
+                    ProbeOutcome::Failure(message)
+                    | ProbeOutcome::Refused(message)
+                    | ProbeOutcome::Unknown(message),
+                ) => Err(HookError::Http(message)),
             };
         }
         if let Some(action) = &hook.sleep {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_client::Change;
+use coracle_client::Delta;
 use coracle_plan::kubelet::static_pod::{
     ManifestError, from_manifest, is_mirror, is_mirror_of, is_static, mirror_of,
 };
@@ -65,19 +65,19 @@ impl MirrorPods {
     }
 
     /// Handles a pod change if it concerns a mirror pod, and returns whether it did.
-    pub(crate) fn handle_change(self: &Arc<Self>, change: &Change<Pod>) -> bool {
+    pub(crate) fn handle_change(self: &Arc<Self>, change: &Delta<Pod>) -> bool {
         let pod = change.object();
         if !is_mirror(pod) {
             return false;
         }
         let key = key(pod);
         match change {
-            Change::Deleted(_) => self.cache.lock().remove(&key),
+            Delta::Deleted(_) => self.cache.lock().remove(&key),
             _ => self.cache.lock().insert(key.clone(), Arc::clone(pod)),
         };
         match self.pods.find(&key.0, &key.1).filter(|entry| is_static(&entry.observed().pod)) {
             Some(entry) => self.pods.wake(&entry.id.uid),
-            None if matches!(change, Change::Deleted(_)) => {}
+            None if matches!(change, Delta::Deleted(_)) => {}
             None => {
                 let (mirrors, pod) = (Arc::clone(self), Arc::clone(pod));
                 coracle_task::spawn(async move { mirrors.remove_orphan(&pod).await });
@@ -170,14 +170,14 @@ pub(crate) async fn watch(config: &Config, pods: &PodManager, mirrors: &MirrorPo
         logged = problems;
         for (uid, pod) in running.iter().filter(|(uid, _)| !desired.contains_key(*uid)) {
             tracing::info!(%uid, "the file of a static pod is gone");
-            pods.handle_change(&Change::Deleted(Arc::clone(pod)), &mut HashMap::new());
+            pods.handle_change(&Delta::Deleted(Arc::clone(pod)), &mut HashMap::new());
         }
         running.retain(|uid, _| desired.contains_key(uid));
         for (uid, pod) in desired {
             let (namespace, name) = key(&pod);
             // If a manifest changed, the old pod must terminate first.
             if !running.contains_key(&uid) && pods.find(&namespace, &name).is_none() {
-                pods.handle_change(&Change::Added(Arc::clone(&pod)), &mut HashMap::new());
+                pods.handle_change(&Delta::Added(Arc::clone(&pod)), &mut HashMap::new());
                 running.insert(uid, pod);
             }
         }

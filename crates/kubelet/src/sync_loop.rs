@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use coracle_client::{Change, Informer};
+use coracle_client::{Delta, Informer};
 use k8s_openapi::api::core::v1::Pod;
 use tokio_util::sync::CancellationToken;
 
@@ -53,13 +53,13 @@ impl SyncLoop {
         };
         // Add every pod before the first relist, which would otherwise see their sandboxes as orphans.
         for pod in pods.list() {
-            self.handle_change(&Change::Added(pod), &mut initial_list);
+            self.handle_change(&Delta::Added(pod), &mut initial_list);
         }
         for pod in restored {
             let meta = &pod.metadata;
             let known = pods.get(meta.namespace.as_deref(), meta.name.as_deref().unwrap_or_default());
             if known.is_none_or(|known| known.metadata.uid != meta.uid) {
-                self.handle_change(&Change::Deleted(pod), &mut initial_list);
+                self.handle_change(&Delta::Deleted(pod), &mut initial_list);
             }
         }
         let feed = async {
@@ -85,7 +85,7 @@ impl SyncLoop {
     }
 
     /// Dispatches a change to the mirror pods or the pod manager.
-    fn handle_change(&self, change: &Change<Pod>, initial_list: &mut HashMap<String, RuntimePod>) {
+    fn handle_change(&self, change: &Delta<Pod>, initial_list: &mut HashMap<String, RuntimePod>) {
         if !self.mirrors.handle_change(change) {
             self.pods.handle_change(change, initial_list);
         }
@@ -112,7 +112,7 @@ impl SyncLoop {
         tracing::warn!(pods = last.len(), "no API server: the pods of the last run go on");
         self.node.standalone.store(true, Ordering::Relaxed);
         for pod in &last {
-            self.pods.handle_change(&Change::Added(Arc::clone(pod)), initial_list);
+            self.pods.handle_change(&Delta::Added(Arc::clone(pod)), initial_list);
         }
         pods.synced().await;
         self.node.standalone.store(false, Ordering::Relaxed);

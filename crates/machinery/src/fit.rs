@@ -212,7 +212,7 @@ impl Walk {
         schema: &Schema,
         context: &ValueContext<'_>,
     ) -> Result<(), String> {
-        let Some(child) = schema.additional.as_ref().map(coracle_api::schema::Node::schema) else {
+        let Some(child) = schema.additional.as_ref().map(coracle_api::schema::Subschema::schema) else {
             return Ok(());
         };
         for (key, value) in map.iter_mut() {

@@ -127,7 +127,7 @@ pub enum Write {
     /// Replace an object by `object`, whose metadata holds the resourceVersion it was decided on.
     Update {
         /// The object to replace.
-        target: Target,
+        target: TargetObject,
         /// The main resource or a subresource.
         part: WrittenPart,
         /// The new value.
@@ -136,7 +136,7 @@ pub enum Write {
     /// Change some fields. Preconditions, if any, are in the patch.
     Patch {
         /// The object to patch.
-        target: Target,
+        target: TargetObject,
         /// The main resource or a subresource.
         part: WrittenPart,
         /// The patch and its type.
@@ -145,7 +145,7 @@ pub enum Write {
     /// Delete an object if the preconditions hold.
     Delete {
         /// The object to delete.
-        target: Target,
+        target: TargetObject,
         /// The uid it must have.
         uid: Option<String>,
         /// The resourceVersion it must have.
@@ -160,7 +160,7 @@ pub enum Write {
     /// Evict a pod, subject to disruption budgets.
     Evict {
         /// The pod.
-        target: Target,
+        target: TargetObject,
         /// The uid it must have.
         uid: Option<String>,
     },
@@ -204,7 +204,7 @@ impl ResourceType {
 
 /// Identifies one API object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Target {
+pub struct TargetObject {
     /// Its resource type.
     pub resource: ResourceType,
     /// Its namespace.
@@ -213,11 +213,11 @@ pub struct Target {
     pub name: String,
 }
 
-impl Target {
+impl TargetObject {
     /// Returns the target that identifies a typed object.
     pub fn of<K: TypedObject>(object: &K) -> Self {
         let meta = object.metadata();
-        Target {
+        TargetObject {
             resource: ResourceType::of::<K>(),
             namespace: meta.namespace.clone(),
             name: meta.name.clone().unwrap_or_default(),
@@ -323,12 +323,12 @@ impl Write {
 
     /// Replaces a part of a typed object, at the resourceVersion it holds.
     pub fn update_part<K: TypedObject>(object: &K, part: WrittenPart) -> Self {
-        Write::Update { target: Target::of(object), part, object: to_json(object) }
+        Write::Update { target: TargetObject::of(object), part, object: to_json(object) }
     }
 
     /// Merge-patches a typed object (not its status), adding no resourceVersion precondition.
     pub fn merge<K: TypedObject>(object: &K, patch: Value) -> Self {
-        Write::Patch { target: Target::of(object), part: WrittenPart::Main, patch: Patch::Merge(patch) }
+        Write::Patch { target: TargetObject::of(object), part: WrittenPart::Main, patch: Patch::Merge(patch) }
     }
 
     /// Server-side applies one top-level field of a cluster-scoped object.
@@ -348,7 +348,7 @@ impl Write {
         field: &str,
         value: Value,
     ) -> Self {
-        let target = Target::of(object);
+        let target = TargetObject::of(object);
         let mut object = json!({
             "apiVersion": K::API_VERSION,
             "kind": K::KIND,
@@ -361,7 +361,7 @@ impl Write {
     /// Deletes a typed object, with a uid precondition and background propagation.
     pub fn delete<K: TypedObject>(object: &K) -> Self {
         Write::Delete {
-            target: Target::of(object),
+            target: TargetObject::of(object),
             uid: object.metadata().uid.clone(),
             resource_version: None,
             propagation: Some(Propagation::Background),

@@ -203,8 +203,8 @@ pub(crate) fn claim_pods<'a, O: TypedObject>(
 }
 
 fn strategic<K: TypedObject>(object: &K, patch: Value) -> Write {
-    use crate::action::{Patch, Target, WrittenPart};
-    Write::Patch { target: Target::of(object), part: WrittenPart::Main, patch: Patch::Strategic(patch) }
+    use crate::action::{Patch, TargetObject, WrittenPart};
+    Write::Patch { target: TargetObject::of(object), part: WrittenPart::Main, patch: Patch::Strategic(patch) }
 }
 
 /// The pod's phase, `Pending` if it has none yet.

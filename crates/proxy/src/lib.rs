@@ -29,7 +29,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use coracle_client::events::Recorder;
 use coracle_client::load::Reporter;
-use coracle_client::{Change, Informer, Informers, ObjectKey, Subscription};
+use coracle_client::{Delta, Informer, Informers, ObjectKey, Subscription};
 use coracle_cri::network::v1::node_network_client::NodeNetworkClient;
 use coracle_plan::autonomy::is_autonomous;
 use coracle_plan::health_check::health_checks;
@@ -254,10 +254,10 @@ impl Changes {
     }
 }
 
-fn is_relevant(change: &Change<Node>) -> bool {
+fn is_relevant(change: &Delta<Node>) -> bool {
     match change {
-        Change::Updated { old, new } => affects_routing(old, new),
-        Change::Added(_) | Change::Deleted(_) => true,
+        Delta::Updated { old, new } => affects_routing(old, new),
+        Delta::Added(_) | Delta::Deleted(_) => true,
     }
 }
 

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use coracle_client::{Change, Informer, Informers, Subscription};
+use coracle_client::{Delta, Informer, Informers, Subscription};
 use coracle_plan::networkpolicy::{self, Rules, rules};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -146,10 +146,10 @@ impl Members {
 }
 
 /// Most pod updates change only container statuses, which policies ignore.
-fn is_relevant(change: &Change<PolicyPod>) -> bool {
+fn is_relevant(change: &Delta<PolicyPod>) -> bool {
     match change {
-        Change::Updated { old, new } => old.pod != new.pod,
-        Change::Added(_) | Change::Deleted(_) => true,
+        Delta::Updated { old, new } => old.pod != new.pod,
+        Delta::Added(_) | Delta::Deleted(_) => true,
     }
 }
 
@@ -216,7 +216,7 @@ mod tests {
         };
         let (one, same, other) = (read("1", "a"), read("2", "a"), read("3", "b"));
         assert_eq!(same.metadata.resource_version.as_deref(), Some("2"));
-        assert!(!is_relevant(&Change::Updated { old: Arc::clone(&one), new: same }));
-        assert!(is_relevant(&Change::Updated { old: one, new: other }));
+        assert!(!is_relevant(&Delta::Updated { old: Arc::clone(&one), new: same }));
+        assert!(is_relevant(&Delta::Updated { old: one, new: other }));
     }
 }

@@ -8,7 +8,7 @@
 use std::hash::{Hash, Hasher};
 use std::num::NonZeroUsize;
 
-use coracle_images::{Digest, Target};
+use coracle_images::{CompilationTarget, Digest};
 use wasmtime::{
     Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig,
     WasmBacktraceDetails,
@@ -77,15 +77,15 @@ pub(crate) fn new() -> wasmtime::Result<Engine> {
 }
 
 /// The target that compiled code must match to run on this machine.
-pub(crate) fn target(engine: &Engine) -> Target {
+pub(crate) fn target(engine: &Engine) -> CompilationTarget {
     target_of(engine, processor())
 }
 
 /// The target of code that `engine` compiles for `processor`.
-pub(crate) fn target_of(engine: &Engine, processor: String) -> Target {
+pub(crate) fn target_of(engine: &Engine, processor: String) -> CompilationTarget {
     let mut bytes = RecordingHasher(FORMAT.as_bytes().to_vec());
     engine.precompile_compatibility_hash().hash(&mut bytes);
-    Target { processor, engine: Digest::of(&bytes.0) }
+    CompilationTarget { processor, engine: Digest::of(&bytes.0) }
 }
 
 /// The optional x86-64 features that code may use, and whether this CPU has each.
@@ -138,7 +138,7 @@ pub(crate) fn compile_config() -> Config {
     config(None)
 }
 
-/// Like [`compile_config`], but targets Linux on a processor named as in [`Target::processor`].
+/// Like [`compile_config`], but targets Linux on a processor named as in [`CompilationTarget::processor`].
 ///
 /// # Errors
 /// If the architecture is unsupported or a feature is unknown.

@@ -7,7 +7,7 @@ use std::future::ready;
 use std::sync::{Arc, Weak, mpsc};
 use std::thread;
 
-use coracle_images::{Digest, Target};
+use coracle_images::{CompilationTarget, Digest};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use parking_lot::Mutex;
@@ -52,7 +52,7 @@ pub enum HostError {
 /// The shared part of every runtime in a process.
 pub(crate) struct Host {
     linkers: Linkers,
-    target: Target,
+    target: CompilationTarget,
     scheduler: CpuScheduler,
     guest_runtime: Option<Runtime>,
     compile_permits: Semaphore,

@@ -21,7 +21,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Which of a container's two streams a line came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum LogStream {
     Stdout,
     Stderr,
 }
@@ -74,7 +74,7 @@ impl ContainerLog {
     }
 
     /// Appends guest output. An incomplete line is buffered.
-    pub(crate) fn write(&self, source: Source, bytes: &[u8]) {
+    pub(crate) fn write(&self, source: LogStream, bytes: &[u8]) {
         let mut inner = self.inner.lock();
         let mut records = Vec::with_capacity(bytes.len() + 64);
         inner.split(source, bytes, &mut records);
@@ -85,7 +85,7 @@ impl ContainerLog {
     pub(crate) fn flush_partial_lines(&self) {
         let mut inner = self.inner.lock();
         let mut records = Vec::new();
-        for source in [Source::Stdout, Source::Stderr] {
+        for source in [LogStream::Stdout, LogStream::Stderr] {
             let rest = std::mem::take(inner.partial(source));
             if !rest.is_empty() {
                 push_record(&mut records, source, false, &rest);
@@ -96,14 +96,14 @@ impl ContainerLog {
 }
 
 impl Inner {
-    fn partial(&mut self, source: Source) -> &mut Vec<u8> {
+    fn partial(&mut self, source: LogStream) -> &mut Vec<u8> {
         match source {
-            Source::Stdout => &mut self.stdout,
-            Source::Stderr => &mut self.stderr,
+            LogStream::Stdout => &mut self.stdout,
+            LogStream::Stderr => &mut self.stderr,
         }
     }
 
-    fn split(&mut self, source: Source, mut bytes: &[u8], records: &mut Vec<u8>) {
+    fn split(&mut self, source: LogStream, mut bytes: &[u8], records: &mut Vec<u8>) {
         let partial = self.partial(source);
         while !bytes.is_empty() {
             let remaining = LINE_BYTES_MAX - partial.len();
@@ -182,10 +182,10 @@ impl LogFile {
     }
 }
 
-fn push_record(out: &mut Vec<u8>, source: Source, full: bool, text: &[u8]) {
+fn push_record(out: &mut Vec<u8>, source: LogStream, full: bool, text: &[u8]) {
     let source = match source {
-        Source::Stdout => "stdout",
-        Source::Stderr => "stderr",
+        LogStream::Stdout => "stdout",
+        LogStream::Stderr => "stderr",
     };
     let tag = if full { 'F' } else { 'P' };
     // Writing to a vector cannot fail.
@@ -215,9 +215,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("c/0.log");
         let log = ContainerLog::open(Some(&path)).unwrap();
-        log.write(Source::Stdout, b"one\ntw");
-        log.write(Source::Stderr, b"oops\n");
-        log.write(Source::Stdout, b"o\n\nlast");
+        log.write(LogStream::Stdout, b"one\ntw");
+        log.write(LogStream::Stderr, b"oops\n");
+        log.write(LogStream::Stdout, b"o\n\nlast");
         log.flush_partial_lines();
         assert_eq!(
             records(&path),
@@ -232,9 +232,9 @@ mod tests {
         let log = ContainerLog::open(Some(&path)).unwrap();
         let mut line = vec![b'x'; 2 * LINE_BYTES_MAX];
         line.push(b'\n');
-        log.write(Source::Stdout, &line);
+        log.write(LogStream::Stdout, &line);
         line.insert(0, b'y');
-        log.write(Source::Stdout, &line);
+        log.write(LogStream::Stdout, &line);
         let tags: Vec<_> = records(&path).iter().map(|r| (r[7..8].to_owned(), r.len() - 9)).collect();
         let full = LINE_BYTES_MAX;
         let expected = [("P", full), ("F", full), ("P", full), ("P", full), ("F", 1)];
@@ -246,14 +246,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
         let log = ContainerLog::open(Some(&path)).unwrap();
-        log.write(Source::Stdout, b"old\n");
+        log.write(LogStream::Stdout, b"old\n");
         std::fs::rename(&path, dir.path().join("0.log.2026")).unwrap();
         log.reopen().unwrap();
-        log.write(Source::Stdout, b"new\n");
+        log.write(LogStream::Stdout, b"new\n");
         assert_eq!(records(&path), ["stdout F new"]);
 
         log.inner.lock().bytes_max = 10;
-        log.write(Source::Stdout, b"newer\n");
+        log.write(LogStream::Stdout, b"newer\n");
         assert_eq!(records(&path), ["stdout F newer"]);
         assert_eq!(records(&dir.path().join("0.log.1")), ["stdout F new"]);
     }
@@ -265,20 +265,20 @@ mod tests {
         let older = dir.path().join("0.log.1");
         let log = ContainerLog::open(Some(&path)).unwrap();
         log.inner.lock().bytes_max = 10;
-        log.write(Source::Stdout, b"one\n");
+        log.write(LogStream::Stdout, b"one\n");
         // A directory at this path makes reopening fail.
         std::fs::rename(&path, &older).unwrap();
         std::fs::create_dir(&path).unwrap();
         assert!(log.reopen().is_err());
-        log.write(Source::Stdout, b"two\n");
+        log.write(LogStream::Stdout, b"two\n");
         assert_eq!(records(&older), ["stdout F one", "stdout F two"]);
         std::fs::remove_dir(&path).unwrap();
-        log.write(Source::Stdout, b"three\n");
+        log.write(LogStream::Stdout, b"three\n");
         assert_eq!(records(&path), ["stdout F three"]);
     }
 
     #[test]
     fn no_path_no_file() {
-        ContainerLog::open(None).unwrap().write(Source::Stdout, b"gone\n");
+        ContainerLog::open(None).unwrap().write(LogStream::Stdout, b"gone\n");
     }
 }

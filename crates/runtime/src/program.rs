@@ -4,7 +4,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use coracle_images::{CodeCache, Digest, ModuleInfo, Target};
+use coracle_images::{CodeCache, CompilationTarget, Digest, ModuleInfo};
 use coracle_network::BoundSocket;
 use wasmtime::component::Component;
 use wasmtime::{Engine, ExternType, InstancePre, Module, Precompiled, Store};
@@ -236,7 +236,7 @@ impl Code {
         code: &[u8],
         cache: &CodeCache,
         module: &Digest,
-        target: &Target,
+        target: &CompilationTarget,
     ) -> Result<Self, ProgramError> {
         let loaded = Self::load(engine, code).map_err(|error| ProgramError::Compile(format!("{error:#}")))?;
         // A failed cache write only costs a recompilation later.
@@ -251,7 +251,7 @@ impl Code {
         engine: &Engine,
         cache: &CodeCache,
         module: &Digest,
-        target: &Target,
+        target: &CompilationTarget,
     ) -> Option<Self> {
         let code = Self::load(engine, &cache.get(module, target)?);
         code.inspect_err(|error| tracing::warn!(%module, %error, "cached code not usable; compiling")).ok()

@@ -3,7 +3,7 @@
 
 use std::sync::OnceLock;
 
-use coracle_images::{Digest, Store, Target};
+use coracle_images::{CompilationTarget, Digest, Store};
 use futures::future::BoxFuture;
 use wasmtime::Engine;
 
@@ -37,13 +37,13 @@ pub(crate) fn compiler() -> Option<&'static dyn RemoteCompiler> {
 
 /// The name of a target in requests, such as `coracle-code-4+aarch64.lse.fp16`. wasmtime checks its own
 /// version when loading the code.
-pub(crate) fn target_name(target: &Target) -> String {
+pub(crate) fn target_name(target: &CompilationTarget) -> String {
     format!("{}+{}", engine::FORMAT, target.processor)
 }
 
 /// A cross-compilation target.
 #[derive(Debug, Clone)]
-pub struct ForeignTarget(Target);
+pub struct ForeignTarget(CompilationTarget);
 
 impl ForeignTarget {
     /// Parses the target name passed to a [`RemoteCompiler`].
@@ -61,7 +61,7 @@ impl ForeignTarget {
 
     /// The target's key in the code cache.
     #[must_use]
-    pub fn key(&self) -> &Target {
+    pub fn key(&self) -> &CompilationTarget {
         &self.0
     }
 

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use crate::host::{Host, HostError};
-use crate::node::Node;
+use crate::node::NodeRuntime;
 use crate::record::{Records, StateError};
 use crate::service::Cri;
 use crate::streaming::StreamingServer;
@@ -75,7 +75,7 @@ impl Service {
         let records = Records::open(&config.state_dir)?;
         let stop = CancellationToken::new();
         let cri = Arc::new(Cri {
-            node: Node::new(host, images.into(), fabric.clone(), records, config.allow_privileged),
+            node: NodeRuntime::new(host, images.into(), fabric.clone(), records, config.allow_privileged),
             state_dir: config.state_dir,
             streaming: StreamingServer::new(stop.clone()),
             shutdown: stop.clone(),

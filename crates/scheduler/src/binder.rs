@@ -33,13 +33,13 @@ const VOLUMES_TIMEOUT: Duration = Duration::from_secs(600);
 pub(crate) struct Binder {
     client: kube::Client,
     claims: Informer<PersistentVolumeClaim>,
-    tasks: JoinSet<Outcome>,
+    tasks: JoinSet<BindOutcome>,
     /// How many of the tasks are waiting for volumes.
     waiting: Arc<AtomicUsize>,
 }
 
 /// The result of a binding.
-pub(crate) struct Outcome {
+pub(crate) struct BindOutcome {
     pub(crate) pod: Arc<PodInfo>,
     pub(crate) node: Arc<str>,
     pub(crate) result: Result<(), BindError>,
@@ -83,7 +83,7 @@ impl Binder {
         };
         self.tasks.spawn(async move {
             let result = task.execute(actions).await;
-            Outcome { pod, node, result }
+            BindOutcome { pod, node, result }
         });
     }
 
@@ -104,7 +104,7 @@ impl Binder {
     }
 
     /// Waits for the next binding to finish; pends forever if none is in flight. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Outcome {
+    pub(crate) async fn next(&mut self) -> BindOutcome {
         loop {
             match self.tasks.join_next().await {
                 Some(Ok(outcome)) => return outcome,
@@ -115,7 +115,7 @@ impl Binder {
     }
 
     /// The next finished binding, without waiting.
-    pub(crate) fn try_next(&mut self) -> Option<Outcome> {
+    pub(crate) fn try_next(&mut self) -> Option<BindOutcome> {
         loop {
             match self.tasks.try_join_next()? {
                 Ok(outcome) => return Some(outcome),

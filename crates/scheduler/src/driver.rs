@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coracle_client::{Change, Informer, Informers, Subscription};
+use coracle_client::{Delta, Informer, Informers, Subscription};
 use coracle_plan::scheduler::cluster::Cluster;
 use coracle_plan::scheduler::framework::{ClusterEvent, Framework, NodeChange};
 use coracle_plan::scheduler::plugins::ALL;
@@ -18,7 +18,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use tracing::{debug, warn};
 
 use crate::DEFAULT_NAME;
-use crate::binder::{BindError, Binder, Outcome};
+use crate::binder::{BindError, BindOutcome, Binder};
 use crate::reporter::Reporter;
 
 /// Pods scheduled before the loop applies new changes and yields to other tasks.
@@ -44,12 +44,12 @@ struct InformersEnded;
 
 /// The event that woke the loop.
 enum Wakeup {
-    Pod(Change<Pod>),
-    Node(Change<Node>),
-    Claim(Change<PersistentVolumeClaim>),
-    Volume(Change<PersistentVolume>),
-    Class(Change<StorageClass>),
-    Bound(Outcome),
+    Pod(Delta<Pod>),
+    Node(Delta<Node>),
+    Claim(Delta<PersistentVolumeClaim>),
+    Volume(Delta<PersistentVolume>),
+    Class(Delta<StorageClass>),
+    Bound(BindOutcome),
     Deadline,
 }
 
@@ -199,10 +199,10 @@ impl Scheduler {
     }
 
     /// Applies a node change to the cache and the queue.
-    pub(crate) fn node_changed(&mut self, change: &Change<Node>) {
+    pub(crate) fn node_changed(&mut self, change: &Delta<Node>) {
         let node = match change {
-            Change::Added(node) | Change::Updated { new: node, .. } => node,
-            Change::Deleted(node) => {
+            Delta::Added(node) | Delta::Updated { new: node, .. } => node,
+            Delta::Deleted(node) => {
                 self.cluster.remove_node(node.metadata.name.as_deref().unwrap_or_default());
                 return;
             }
@@ -222,14 +222,14 @@ impl Scheduler {
         self.queue.on_event(&self.framework, &event, now);
     }
 
-    fn namespace_changed(&mut self, change: &Change<Namespace>) {
+    fn namespace_changed(&mut self, change: &Delta<Namespace>) {
         let meta = &change.object().metadata;
-        let gone = matches!(change, Change::Deleted(_));
+        let gone = matches!(change, Delta::Deleted(_));
         let labels = (!gone).then(|| meta.labels.clone().unwrap_or_default());
         self.cluster.set_namespace(meta.name.as_deref().unwrap_or_default(), labels);
     }
 
-    fn claim_changed(&mut self, change: &Change<PersistentVolumeClaim>) {
+    fn claim_changed(&mut self, change: &Delta<PersistentVolumeClaim>) {
         let meta = &change.object().metadata;
         let namespace = meta.namespace.as_deref().unwrap_or_default();
         let name = meta.name.as_deref().unwrap_or_default();
@@ -237,13 +237,13 @@ impl Scheduler {
         self.storage_changed(Some((namespace, name)));
     }
 
-    fn volume_changed(&mut self, change: &Change<PersistentVolume>) {
+    fn volume_changed(&mut self, change: &Delta<PersistentVolume>) {
         let name = change.object().metadata.name.as_deref().unwrap_or_default();
         self.cluster.storage_mut().set_volume(name, current(change));
         self.storage_changed(None);
     }
 
-    fn class_changed(&mut self, change: &Change<StorageClass>) {
+    fn class_changed(&mut self, change: &Delta<StorageClass>) {
         let name = change.object().metadata.name.as_deref().unwrap_or_default();
         self.cluster.storage_mut().set_class(name, current(change));
         self.storage_changed(None);
@@ -255,11 +255,11 @@ impl Scheduler {
     }
 
     /// Applies a pod change to the cache and the queue.
-    pub(crate) fn pod_changed(&mut self, change: &Change<Pod>) {
+    pub(crate) fn pod_changed(&mut self, change: &Delta<Pod>) {
         match change {
-            Change::Deleted(pod) => self.remove_pod(&uid(pod)),
-            Change::Added(pod) => self.upsert_pod(pod),
-            Change::Updated { old, new } => {
+            Delta::Deleted(pod) => self.remove_pod(&uid(pod)),
+            Delta::Added(pod) => self.upsert_pod(pod),
+            Delta::Updated { old, new } => {
                 // Most updates of a running pod change only its status.
                 let placed = node_name(new).is_some() && node_name(old) == node_name(new);
                 let (was, is) = (&old.metadata, &new.metadata);
@@ -399,8 +399,8 @@ impl Scheduler {
     }
 
     /// Handles the result of a binding.
-    pub(crate) fn finish_binding(&mut self, outcome: Outcome) {
-        let Outcome { pod, node, result } = outcome;
+    pub(crate) fn finish_binding(&mut self, outcome: BindOutcome) {
+        let BindOutcome { pod, node, result } = outcome;
         let now = self.now();
         self.cluster.storage_mut().forget_assumed(&pod.uid);
         match result {
@@ -428,10 +428,10 @@ impl Scheduler {
 }
 
 /// The object after a change; `None` if it was deleted.
-fn current<K>(change: &Change<K>) -> Option<Arc<K>> {
+fn current<K>(change: &Delta<K>) -> Option<Arc<K>> {
     match change {
-        Change::Added(object) | Change::Updated { new: object, .. } => Some(Arc::clone(object)),
-        Change::Deleted(_) => None,
+        Delta::Added(object) | Delta::Updated { new: object, .. } => Some(Arc::clone(object)),
+        Delta::Deleted(_) => None,
     }
 }
 

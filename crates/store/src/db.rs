@@ -24,7 +24,7 @@ const RANGES_MAX: usize = 4_096;
 
 /// The storage behind a database.
 #[derive(Debug)]
-pub(crate) enum Source {
+pub(crate) enum DatabaseSource {
     /// A file, created with mode 0600 if it is not there.
     File(PathBuf),
     /// Like `File`, but without fsync.
@@ -33,7 +33,7 @@ pub(crate) enum Source {
     Backend(Box<dyn StorageBackend>),
 }
 
-impl Source {
+impl DatabaseSource {
     /// In-memory storage, freed with the database.
     pub(crate) fn memory() -> Self {
         Self::Backend(Box::new(SparseMemory::default()))
@@ -269,10 +269,14 @@ pub(crate) struct Db {
 impl Db {
     /// Opens or creates the database. A file larger than `compact_beyond` bytes is compacted to release
     /// unused space.
-    pub(crate) fn open(source: Source, cache_bytes: usize, compact_beyond: u64) -> Result<Self, Fault> {
+    pub(crate) fn open(
+        source: DatabaseSource,
+        cache_bytes: usize,
+        compact_beyond: u64,
+    ) -> Result<Self, Fault> {
         let path = match &source {
-            Source::File(path) | Source::Unsynced(path) => Some(Arc::from(path.as_path())),
-            Source::Backend(_) => None,
+            DatabaseSource::File(path) | DatabaseSource::Unsynced(path) => Some(Arc::from(path.as_path())),
+            DatabaseSource::Backend(_) => None,
         };
         let (backend, staged) = source.open().map_err(redb::StorageError::Io)?;
         let mut db = open_database(&backend, cache_bytes)?;
@@ -425,7 +429,7 @@ mod tests {
     fn a_sync_that_succeeds_after_one_that_failed_has_everything() {
         const TABLE: redb::TableDefinition<u64, &[u8]> = redb::TableDefinition::new("t");
         let storage = Forgetful::default();
-        let db = Db::open(Source::Backend(Box::new(storage.clone())), 1 << 20, u64::MAX).unwrap();
+        let db = Db::open(DatabaseSource::Backend(Box::new(storage.clone())), 1 << 20, u64::MAX).unwrap();
         let write = |n: u64| -> Result<(), Fault> {
             let txn = db.write()?;
             txn.open_table(TABLE)?.insert(n, [n as u8; 5_000].as_slice())?;
@@ -444,7 +448,7 @@ mod tests {
         // Simulate a power loss: only durable data survives.
         let disk = storage.0.seen.lock().1.clone();
         let left = Disk { seen: Mutex::new((disk.clone(), disk)), ..Disk::default() };
-        let left = Source::Backend(Box::new(Forgetful(Arc::new(left))));
+        let left = DatabaseSource::Backend(Box::new(Forgetful(Arc::new(left))));
         let db = Db::open(left, 1 << 20, u64::MAX).unwrap();
         let txn = db.read().unwrap();
         let table = txn.open_table(TABLE).unwrap();

@@ -150,7 +150,7 @@ mod tests {
     use crate::{
         clock::ManualClock,
         datadir::{LOG_FILE, STATE_FILE},
-        db::Source,
+        db::DatabaseSource,
         disk_health::DiskHealth,
         lessor::Lessor,
         mvcc::{disk::Disk, store::FlushMode},
@@ -163,7 +163,7 @@ mod tests {
         async fn build(&self) -> Result<(tempfile::TempDir, Log, StateMachine), StorageError<TypeConfig>> {
             let dir = tempfile::tempdir().unwrap();
             let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
-            let disk = Disk::open(Source::File(dir.path().join(STATE_FILE)), 1 << 20).unwrap();
+            let disk = Disk::open(DatabaseSource::File(dir.path().join(STATE_FILE)), 1 << 20).unwrap();
             let store = Store::new(
                 disk,
                 lessor,
@@ -172,7 +172,8 @@ mod tests {
             )
             .unwrap();
             let log =
-                Log::open(Source::File(dir.path().join(LOG_FILE)), false, DiskHealth::default()).unwrap();
+                Log::open(DatabaseSource::File(dir.path().join(LOG_FILE)), false, DiskHealth::default())
+                    .unwrap();
             Ok((dir, log, StateMachine::new(store)))
         }
     }

@@ -22,7 +22,7 @@ use rand::{Rng, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 use support::{
     check,
     disk::{Disk, DiskFault, Power},
-    history::{Act, Ending, History, Incarnation, Item, Outcome, Survivor},
+    history::{Act, CallOutcome, Ending, History, Incarnation, Item, Survivor},
     perform::perform,
     sweep,
 };
@@ -161,7 +161,7 @@ impl Scenario {
     }
 
     /// Performs an operation and records it in the history.
-    async fn call(&self, kv: &dyn Kv, act: Act) -> Outcome {
+    async fn call(&self, kv: &dyn Kv, act: Act) -> CallOutcome {
         let call = self.history.lock().unwrap().begin(self.site, act.clone(), vec![self.clock_ms]);
         let outcome = perform(kv, &act).await;
         self.history.lock().unwrap().end(call, outcome.clone(), vec![self.clock_ms]);
@@ -174,7 +174,7 @@ impl Scenario {
 
     /// Reads back the store's full history and current state.
     async fn read_back(&mut self, kv: &dyn Kv) -> Result<(), PowerLost> {
-        let Outcome::Done { revision: newest, .. } = self.call(kv, Self::everything(0)).await else {
+        let CallOutcome::Done { revision: newest, .. } = self.call(kv, Self::everything(0)).await else {
             return Err(PowerLost);
         };
         let compacted = kv.status().await.map_err(|_| PowerLost)?.compact_revision;
@@ -227,7 +227,7 @@ impl Scenario {
                 return Err(PowerLost);
             }
             let known = self.history.lock().unwrap().known();
-            let Outcome::Done { revision: newest, .. } = self.call(kv, Self::everything(0)).await else {
+            let CallOutcome::Done { revision: newest, .. } = self.call(kv, Self::everything(0)).await else {
                 return Err(PowerLost);
             };
             self.read_changes(kv, known + 1, newest).await?;
@@ -257,7 +257,7 @@ impl Scenario {
         let deadline = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
         loop {
             let put = Act::Put { key: self.key(), value: self.value(), lease: 0 };
-            if let Outcome::Done { .. } = self.call(kv, put).await {
+            if let CallOutcome::Done { .. } = self.call(kv, put).await {
                 return Ok(());
             }
             if self.power.is_off() {
@@ -339,7 +339,7 @@ impl Scenario {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let known = self.history.lock().unwrap().known();
         let answer = self.call(kv, Self::everything(0)).await;
-        let Outcome::Done { revision, seen, .. } = answer else { return Err(PowerLost) };
+        let CallOutcome::Done { revision, seen, .. } = answer else { return Err(PowerLost) };
         self.read_changes(kv, known + 1, revision).await?;
         let survivor = Survivor { member: 1, revision, kvs: seen, hash: 0 };
         self.history.lock().unwrap().survivors.push(survivor);

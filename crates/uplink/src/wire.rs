@@ -50,7 +50,7 @@ impl Port {
 
 /// What a stream is opened for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Target {
+pub(crate) enum StreamTarget {
     Control(Vec<Port>),
     Offer(u64),
     Api,
@@ -58,7 +58,7 @@ pub(crate) enum Target {
     Node(String, Port),
 }
 
-impl Target {
+impl StreamTarget {
     pub(crate) fn parse(path: &str) -> Option<Self> {
         let segments: Vec<&str> = path.strip_prefix('/')?.split('/').collect();
         match segments[..] {
@@ -84,7 +84,7 @@ impl Target {
     }
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for StreamTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Control(ports) => {
@@ -99,7 +99,7 @@ impl fmt::Display for Target {
     }
 }
 
-/// Builds the error response that [`Target::error`] parses.
+/// Builds the error response that [`StreamTarget::error`] parses.
 pub(crate) fn error_response(error: &Error) -> Response<()> {
     let mut response = Response::new(());
     let (status, reason) = match error {
@@ -155,14 +155,17 @@ mod tests {
     #[test]
     fn paths_and_lines_keep_their_forms() {
         for (path, target) in [
-            ("/control/kubelet,network", Target::Control(vec![Port::Kubelet, Port::Network])),
-            ("/control/", Target::Control(Vec::new())),
-            ("/offers/7", Target::Offer(7)),
-            ("/api", Target::Api),
-            ("/directory", Target::Directory),
-            ("/nodes/a.b/network", Target::Node("a.b".into(), Port::Network)),
+            ("/control/kubelet,network", StreamTarget::Control(vec![Port::Kubelet, Port::Network])),
+            ("/control/", StreamTarget::Control(Vec::new())),
+            ("/offers/7", StreamTarget::Offer(7)),
+            ("/api", StreamTarget::Api),
+            ("/directory", StreamTarget::Directory),
+            ("/nodes/a.b/network", StreamTarget::Node("a.b".into(), Port::Network)),
         ] {
-            assert_eq!((target.to_string().as_str(), Target::parse(path)), (path, Some(target.clone())));
+            assert_eq!(
+                (target.to_string().as_str(), StreamTarget::parse(path)),
+                (path, Some(target.clone()))
+            );
         }
         for (line, notice) in [
             ("\n", Notice::Heartbeat),
@@ -176,8 +179,11 @@ mod tests {
 
     #[test]
     fn what_later_versions_add_is_ignored() {
-        assert_eq!(Target::parse("/control/gpu,kubelet"), Some(Target::Control(vec![Port::Kubelet])));
-        assert_eq!(Target::parse("/nodes/a/gpu"), None);
+        assert_eq!(
+            StreamTarget::parse("/control/gpu,kubelet"),
+            Some(StreamTarget::Control(vec![Port::Kubelet]))
+        );
+        assert_eq!(StreamTarget::parse("/nodes/a/gpu"), None);
         assert_eq!(Notice::parse("offer 7 gpu\n"), Notice::Heartbeat);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use super::{Field, Format, ListType, MapType, Node, Rules, Schema, Type, table};
+use super::{Field, Format, ListType, MapType, Rules, Schema, Subschema, Type, table};
 use crate::field::{FieldError, FieldErrors, FieldPath};
 
 /// Maximum schema nesting. Deeper schemas are rejected.
@@ -29,7 +29,7 @@ pub fn from_crd(schema: &Value) -> Result<Schema, FieldErrors> {
 fn with_object_fields(mut schema: Schema) -> Schema {
     schema.fields.retain(|f| !matches!(f.name.as_ref(), "apiVersion" | "kind" | "metadata"));
     for name in ["apiVersion", "kind"] {
-        let node = Node::inline(Schema { ty: Type::String, ..Schema::default() });
+        let node = Subschema::inline(Schema { ty: Type::String, ..Schema::default() });
         schema.fields.push(Field { name: name.into(), node, ..Field::default() });
     }
     schema.fields.push(Field { name: "metadata".into(), node: table::node(OBJECT_META), ..Field::default() });
@@ -93,7 +93,7 @@ impl Reader {
             out.fields.push(Field { name: name.clone().into(), node, required, ..Field::default() });
         }
         match object.get("additionalProperties") {
-            Some(Value::Bool(true)) => out.additional = Some(Node::default()),
+            Some(Value::Bool(true)) => out.additional = Some(Subschema::default()),
             Some(value @ Value::Object(_)) => {
                 out.additional = Some(self.node(value, &path.child("additionalProperties"), depth));
             }
@@ -104,8 +104,8 @@ impl Reader {
         }
     }
 
-    fn node(&mut self, value: &Value, path: &FieldPath<'_>, depth: usize) -> Node {
-        let mut node = Node::inline(self.schema(value, path, depth + 1));
+    fn node(&mut self, value: &Value, path: &FieldPath<'_>, depth: usize) -> Subschema {
+        let mut node = Subschema::inline(self.schema(value, path, depth + 1));
         node.default = value.get("default").cloned().map(Box::new);
         node
     }

@@ -98,9 +98,9 @@ pub struct Schema {
     /// The fields of an object, sorted by name.
     pub fields: Vec<Field>,
     /// The schema of a list's items.
-    pub items: Option<Node>,
+    pub items: Option<Subschema>,
     /// The schema of `additionalProperties`.
-    pub additional: Option<Node>,
+    pub additional: Option<Subschema>,
     /// How a list merges.
     pub list_type: ListType,
     /// How an object merges.
@@ -166,7 +166,7 @@ pub struct Rules {
 
 /// A use of a schema, as a field, item or map value, with the default that applies there.
 #[derive(Clone, Debug, Default)]
-pub struct Node {
+pub struct Subschema {
     target: Target,
     /// The default for an absent value.
     pub default: Option<Box<Value>>,
@@ -188,7 +188,7 @@ impl Default for Target {
     }
 }
 
-impl Node {
+impl Subschema {
     /// A node with a schema of its own.
     pub fn inline(schema: Schema) -> Self {
         Self { target: Target::Inline(Box::new(schema)), default: None }
@@ -221,7 +221,7 @@ pub struct Field {
     /// The name.
     pub name: Str,
     /// The schema.
-    pub node: Node,
+    pub node: Subschema,
     /// Whether the field is required.
     pub required: bool,
     /// Whether `""`, `0` or `false` counts as absent (Go's `omitempty` on a non-pointer).
@@ -252,7 +252,7 @@ impl Schema {
     pub fn child(&self, name: &str) -> Option<&Schema> {
         match self.field(name) {
             Some(field) => Some(field.schema()),
-            None => self.additional.as_ref().map(Node::schema),
+            None => self.additional.as_ref().map(Subschema::schema),
         }
     }
 
@@ -270,7 +270,7 @@ impl Schema {
 
     /// The schema of a list's items.
     pub fn item(&self) -> Option<&Schema> {
-        self.items.as_ref().map(Node::schema)
+        self.items.as_ref().map(Subschema::schema)
     }
 
     /// Whether it is a map from any name to values of one schema.

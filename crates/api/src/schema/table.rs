@@ -23,7 +23,7 @@ use std::sync::LazyLock;
 
 use flate2::read::DeflateDecoder;
 
-use super::{Field, Format, ListType, MapType, Node, PatchStrategy, Schema, Str, Target, Type};
+use super::{Field, Format, ListType, MapType, PatchStrategy, Schema, Str, Subschema, Target, Type};
 
 static BLOB: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/schema.bin"));
 
@@ -83,10 +83,10 @@ pub(super) fn by_number(number: u32) -> &'static Schema {
 }
 
 /// The node of a built-in definition, to be part of another schema.
-pub(super) fn node(definition: &str) -> Node {
+pub(super) fn node(definition: &str) -> Subschema {
     match TABLE.numbers.get(definition) {
-        Some(number) => Node { target: Target::Named(*number), default: None },
-        None => Node::default(),
+        Some(number) => Subschema { target: Target::Named(*number), default: None },
+        None => Subschema::default(),
     }
 }
 
@@ -118,7 +118,7 @@ fn field(line: &'static str) -> Field {
     let mut next = || columns.next().unwrap_or_default();
     let (name, code, flags, list, map, patch, default) =
         (next(), next(), next(), next(), next(), next(), next());
-    let mut node = Node { target: target(code, list, map), default: None };
+    let mut node = Subschema { target: target(code, list, map), default: None };
     if !default.is_empty() {
         node.default = serde_json::from_str(default).ok().map(Box::new);
     }
@@ -139,7 +139,7 @@ fn target(code: &'static str, list: &'static str, map: &'static str) -> Target {
     let shared = match code.as_bytes().first() {
         Some(b'@') => return rest.parse().map(Target::Named).unwrap_or_default(),
         Some(b'[') => {
-            let items = Some(Node { target: target(rest, "", ""), default: None });
+            let items = Some(Subschema { target: target(rest, "", ""), default: None });
             let list_type = list_type(list);
             return Target::Inline(Box::new(Schema {
                 items,
@@ -148,7 +148,7 @@ fn target(code: &'static str, list: &'static str, map: &'static str) -> Target {
             }));
         }
         Some(b'{') => {
-            let additional = Some(Node { target: target(rest, "", ""), default: None });
+            let additional = Some(Subschema { target: target(rest, "", ""), default: None });
             let map_type = if map == "atomic-map" { MapType::Atomic } else { MapType::Granular };
             return Target::Inline(Box::new(Schema {
                 additional,

@@ -72,7 +72,7 @@ impl V2Encoding {
         }
     }
 
-    fn build(self, custom: &[document::Source]) -> Vec<u8> {
+    fn build(self, custom: &[document::GroupVersionResources]) -> Vec<u8> {
         let document = document::v2(custom);
         match self {
             Self::Json => document.to_string().into_bytes(),
@@ -193,7 +193,12 @@ fn custom_versions(index: &ResourceIndex) -> BTreeSet<(String, String)> {
 }
 
 /// Collects a document's inputs: the resources and their CRDs.
-async fn source(registry: &Registry, index: &ResourceIndex, group: &str, version: &str) -> document::Source {
+async fn source(
+    registry: &Registry,
+    index: &ResourceIndex,
+    group: &str,
+    version: &str,
+) -> document::GroupVersionResources {
     let rows: Vec<_> = index
         .rows()
         .filter(|row| row.resource.group == group && row.resource.version == version)
@@ -210,7 +215,10 @@ async fn source(registry: &Registry, index: &ResourceIndex, group: &str, version
             Err(status) => tracing::debug!(name, %status, "a definition went away while it was described"),
         }
     }
-    document::Source { resources: rows.iter().map(|row| row.resource.clone()).collect(), custom }
+    document::GroupVersionResources {
+        resources: rows.iter().map(|row| row.resource.clone()).collect(),
+        custom,
+    }
 }
 
 /// `/openapi/v3/api/<v>` and `/openapi/v3/apis/<g>/<v>`.

@@ -66,8 +66,8 @@ impl FlowControl {
             (level_queue.clone(), flow.hash)
         };
         let seat = match level_queue.request_seat(flow) {
-            Ok(queue::Entry::Seat(seat)) => Some(seat),
-            Ok(queue::Entry::Wait(waiter)) => {
+            Ok(queue::SeatOrWait::Seat(seat)) => Some(seat),
+            Ok(queue::SeatOrWait::Wait(waiter)) => {
                 tokio::time::timeout(self.wait_max, waiter).await.ok().and_then(Result::ok)
             }
             Err(QueueFull) => None,

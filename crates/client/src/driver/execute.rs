@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_plan::action::{
-    Action, OutcomeEvents, Patch, Propagation, ResourceType, Severity, Target, Write, WrittenPart,
+    Action, OutcomeEvents, Patch, Propagation, ResourceType, Severity, TargetObject, Write, WrittenPart,
 };
 use futures::future::join_all;
 use http::{Method, Request};
@@ -66,7 +66,7 @@ impl Failure {
 
 /// The result of executing a plan.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub struct PlanOutcome {
     /// The number of successful writes.
     pub written: usize,
     /// The failure that ended execution early, if any.
@@ -154,8 +154,8 @@ impl Executor {
     }
 
     /// Carries out `actions` in order, up to the first failure.
-    pub async fn apply(&self, actions: Vec<Action>) -> Outcome {
-        let mut outcome = Outcome::default();
+    pub async fn apply(&self, actions: Vec<Action>) -> PlanOutcome {
+        let mut outcome = PlanOutcome::default();
         for action in actions {
             match action {
                 Action::Event { regarding, severity, reason, message } => {
@@ -175,7 +175,7 @@ impl Executor {
     }
 
     /// Slow start: one write, then two concurrently, then four …, so that a rejection costs few requests.
-    async fn slow_start_batch(&self, mut writes: Vec<Write>, outcome: &mut Outcome) {
+    async fn slow_start_batch(&self, mut writes: Vec<Write>, outcome: &mut PlanOutcome) {
         let mut width = 1;
         while !writes.is_empty() && outcome.failure.is_none() {
             let rest = writes.split_off(width.min(writes.len()));
@@ -239,7 +239,7 @@ impl Executor {
     }
 
     /// Waits until the tracked informers have observed every write of `outcome`, or until a timeout.
-    pub async fn wait_until_observed(&self, outcome: &Outcome) {
+    pub async fn wait_until_observed(&self, outcome: &PlanOutcome) {
         let deadline = Instant::now() + EXPECTATIONS_TIMEOUT;
         for expectation in &outcome.expectations {
             let resource = match expectation {
@@ -255,7 +255,7 @@ impl Executor {
     }
 }
 
-impl Outcome {
+impl PlanOutcome {
     fn record(&mut self, result: Result<Option<Expectation>, Failure>) {
         match result {
             Ok(expectation) => {
@@ -414,7 +414,7 @@ fn build(
         .body(body.to_string().into_bytes())
 }
 
-fn target_path(target: &Target, subresource: Option<&str>) -> String {
+fn target_path(target: &TargetObject, subresource: Option<&str>) -> String {
     path(&target.resource, target.namespace.as_deref(), Some(&target.name), subresource)
 }
 

@@ -29,13 +29,13 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub use execute::{Executor, Failure, Outcome, path};
+pub use execute::{Executor, Failure, PlanOutcome, path};
 pub use metrics::{Metrics, render};
 pub use queue::{BACKOFF_MAX, BACKOFF_MIN, Queue};
 use waits::Waits;
 
 use crate::events::Recorder;
-use crate::informer::{Change, Informer, Object};
+use crate::informer::{Delta, Informer, Object};
 
 /// Default number of workers per controller.
 const WORKERS_DEFAULT: usize = 8;
@@ -96,7 +96,7 @@ pub trait Controller: Send + Sync + 'static {
     fn plan(&self, snapshot: &Self::Snapshot, now: Timestamp) -> Plan;
 
     /// Called with a plan's outcome, before the key is marked done.
-    fn on_outcome(&self, _key: &Self::Key, _outcome: &Outcome) {}
+    fn on_outcome(&self, _key: &Self::Key, _outcome: &PlanOutcome) {}
 }
 
 /// Runs one [`Controller`].
@@ -147,7 +147,7 @@ impl<C: Controller> Driver<C> {
     pub fn watch<K: Object>(
         mut self,
         informer: &Informer<K>,
-        map: impl Fn(&Change<K>, &Queue<C::Key>) + Send + 'static,
+        map: impl Fn(&Delta<K>, &Queue<C::Key>) + Send + 'static,
     ) -> Self {
         self.sources.push(handle_changes(informer, &self.queue, Box::new(map)));
         self.depends_on(informer)
@@ -204,7 +204,7 @@ impl<C: Controller> Driver<C> {
 // Nothing below is generic over the controller, except `Planner`'s implementation: most controllers have
 // the same key type, and so share one compiled copy.
 
-type EventHandler<K, Key> = Box<dyn Fn(&Change<K>, &Queue<Key>) + Send>;
+type EventHandler<K, Key> = Box<dyn Fn(&Delta<K>, &Queue<Key>) + Send>;
 
 fn handle_changes<K: Object, Key: QueueKey>(
     informer: &Informer<K>,
@@ -283,7 +283,7 @@ trait Planner<Key>: Send + Sync {
         key: &'a Key,
         clock: &'a Clock,
     ) -> BoxFuture<'a, Result<Planned, SnapshotError>>;
-    fn report_outcome(&self, key: &Key, outcome: &Outcome);
+    fn report_outcome(&self, key: &Key, outcome: &PlanOutcome);
 }
 
 enum Planned {
@@ -312,7 +312,7 @@ impl<C: Controller> Planner<C::Key> for C {
         })
     }
 
-    fn report_outcome(&self, key: &C::Key, outcome: &Outcome) {
+    fn report_outcome(&self, key: &C::Key, outcome: &PlanOutcome) {
         self.on_outcome(key, outcome);
     }
 }
@@ -421,7 +421,7 @@ impl<'a> Attempt<'a> {
         ReconcileResult { is_done: false, requeue_after: None }
     }
 
-    async fn apply(&self, plan: Plan) -> Outcome {
+    async fn apply(&self, plan: Plan) -> PlanOutcome {
         if !plan.report.is_empty() {
             let Self { controller, key, .. } = self;
             tracing::debug!(controller, %key, report = ?plan.report, "planned");
@@ -430,7 +430,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Waits until the informers have observed the writes. Returns whether the whole plan succeeded.
-    async fn finish(&self, outcome: Outcome, shutdown: &CancellationToken) -> bool {
+    async fn finish(&self, outcome: PlanOutcome, shutdown: &CancellationToken) -> bool {
         tokio::select! {
             () = shutdown.cancelled() => {}
             () = self.executor.wait_until_observed(&outcome) => {}

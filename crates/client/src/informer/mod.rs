@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 pub use raw::OwnershipMetadata;
 use raw::RawObject;
 use store::{Filter, Store, decode, downcast_filtered};
-pub use subscription::{Change, Subscription};
+pub use subscription::{Delta, Subscription};
 pub use wait::await_condition;
 
 /// Back-off after a watch's first failure; doubles with each consecutive one.
@@ -308,7 +308,7 @@ impl<K: Object> Informer<K> {
         self.all_typed(self.store.by_index(index, key))
     }
 
-    /// Subscribes to changes, starting with a [`Change::Added`] for every cached object.
+    /// Subscribes to changes, starting with a [`Delta::Added`] for every cached object.
     #[must_use]
     pub fn subscribe(&self) -> Subscription<K> {
         let pending = match &self.partition {

@@ -391,7 +391,7 @@ fn revision_of(meta: &ObjectMeta) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Change, Subscription};
+    use super::super::{Delta, Subscription};
     use super::*;
     use k8s_openapi::api::core::v1::ConfigMap;
 
@@ -428,9 +428,9 @@ mod tests {
         let name = |object: &ConfigMap| object.metadata.name.clone().unwrap();
         std::iter::from_fn(|| subscription.try_next())
             .map(|change| match change {
-                Change::Added(new) => format!("+{}", name(&new)),
-                Change::Updated { new, .. } => format!("~{}", name(&new)),
-                Change::Deleted(old) => format!("-{}", name(&old)),
+                Delta::Added(new) => format!("+{}", name(&new)),
+                Delta::Updated { new, .. } => format!("~{}", name(&new)),
+                Delta::Deleted(old) => format!("-{}", name(&old)),
             })
             .collect()
     }

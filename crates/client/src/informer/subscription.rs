@@ -14,7 +14,7 @@ use super::{Object, ObjectKey};
 
 /// How an object changed since it was last delivered to this subscriber.
 #[derive(Debug)]
-pub enum Change<K> {
+pub enum Delta<K> {
     /// The object is new.
     Added(Arc<K>),
     /// The object changed and has the same UID.
@@ -28,13 +28,13 @@ pub enum Change<K> {
     Deleted(Arc<K>),
 }
 
-impl<K> Change<K> {
+impl<K> Delta<K> {
     /// The newest value known: of a deleted object, the last one.
     #[must_use]
     pub fn object(&self) -> &Arc<K> {
         match self {
-            Change::Added(object) | Change::Deleted(object) => object,
-            Change::Updated { new, .. } => new,
+            Delta::Added(object) | Delta::Deleted(object) => object,
+            Delta::Updated { new, .. } => new,
         }
     }
 
@@ -42,13 +42,13 @@ impl<K> Change<K> {
     #[must_use]
     pub fn old(&self) -> Option<&Arc<K>> {
         match self {
-            Change::Added(_) => None,
-            Change::Updated { old, .. } | Change::Deleted(old) => Some(old),
+            Delta::Added(_) => None,
+            Delta::Updated { old, .. } | Delta::Deleted(old) => Some(old),
         }
     }
 }
 
-struct Delta {
+struct PendingDelta {
     /// The last delivered state.
     old: Option<ErasedObject>,
     /// The current state.
@@ -57,7 +57,7 @@ struct Delta {
 
 struct State {
     order: VecDeque<Arc<ObjectKey>>,
-    deltas: HashMap<Arc<ObjectKey>, Delta>,
+    deltas: HashMap<Arc<ObjectKey>, PendingDelta>,
     closed: bool,
 }
 
@@ -80,7 +80,7 @@ impl DeltaQueue {
             Entry::Occupied(mut known) => known.get_mut().new = new,
             Entry::Vacant(free) => {
                 state.order.push_back(Arc::clone(free.key()));
-                free.insert(Delta { old, new });
+                free.insert(PendingDelta { old, new });
             }
         }
         drop(guard);
@@ -103,7 +103,7 @@ impl DeltaQueue {
                 // Recreated under the same name: deliver the deletion first.
                 (Some(old), Some(new)) if old.metadata().uid != new.metadata().uid => {
                     state.order.push_front(key.clone());
-                    state.deltas.insert(key, Delta { old: None, new: Some(new) });
+                    state.deltas.insert(key, PendingDelta { old: None, new: Some(new) });
                     return Ok((Some(old), None));
                 }
                 change => return Ok(change),
@@ -126,21 +126,21 @@ impl<K: Object> Subscription<K> {
 
     /// Pops the next change that passes the filter. If there is none, the error says whether the informer has
     /// stopped.
-    fn pop(&self) -> Result<Change<K>, bool> {
+    fn pop(&self) -> Result<Delta<K>, bool> {
         loop {
             let (old, new) = self.pending.pop()?;
             let seen = |erased: Option<ErasedObject>| downcast_filtered(erased?, &self.filter);
             match (seen(old), seen(new)) {
-                (Some(old), Some(new)) => return Ok(Change::Updated { old, new }),
-                (Some(old), None) => return Ok(Change::Deleted(old)),
-                (None, Some(new)) => return Ok(Change::Added(new)),
+                (Some(old), Some(new)) => return Ok(Delta::Updated { old, new }),
+                (Some(old), None) => return Ok(Delta::Deleted(old)),
+                (None, Some(new)) => return Ok(Delta::Added(new)),
                 (None, None) => {}
             }
         }
     }
 
     /// Waits for the next change; `None` once the informer has been shut down. Cancel-safe.
-    pub async fn next(&mut self) -> Option<Change<K>> {
+    pub async fn next(&mut self) -> Option<Delta<K>> {
         loop {
             match self.pop() {
                 Ok(change) => return Some(change),
@@ -151,7 +151,7 @@ impl<K: Object> Subscription<K> {
     }
 
     /// The next change, without waiting.
-    pub fn try_next(&mut self) -> Option<Change<K>> {
+    pub fn try_next(&mut self) -> Option<Delta<K>> {
         self.pop().ok()
     }
 }

@@ -76,9 +76,9 @@ async fn who_is_to_see_some_objects_hears_of_no_other() {
     assert!(some.get(Some("default"), "a").is_none() && some.get(Some("default"), "b").is_some());
     let mut changes = some.subscribe();
     let mut told = async || match changes.next().await.unwrap() {
-        Change::Added(map) => format!("+{}", map.metadata.name.as_deref().unwrap()),
-        Change::Updated { new, .. } => format!("~{}", new.metadata.name.as_deref().unwrap()),
-        Change::Deleted(map) => format!("-{}", map.metadata.name.as_deref().unwrap()),
+        Delta::Added(map) => format!("+{}", map.metadata.name.as_deref().unwrap()),
+        Delta::Updated { new, .. } => format!("~{}", new.metadata.name.as_deref().unwrap()),
+        Delta::Deleted(map) => format!("-{}", map.metadata.name.as_deref().unwrap()),
     };
     assert_eq!(told().await, "+b");
     api.put("configmaps", map("a", json!({ "is": "shown" })));
@@ -100,7 +100,7 @@ async fn a_partition_tells_what_enters_and_leaves_it() {
     let mut changes = left.subscribe();
     let mut next = async || {
         let change = changes.next().await?;
-        Some((matches!(change, Change::Added(_)), change.object().metadata.name.clone()?))
+        Some((matches!(change, Delta::Added(_)), change.object().metadata.name.clone()?))
     };
     assert_eq!(next().await, Some((true, "a".to_owned())));
     api.put("configmaps", map("b", json!({"side": "left"})));

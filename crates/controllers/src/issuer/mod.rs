@@ -12,11 +12,11 @@ use coracle_acme::certificate::names_and_validity;
 use coracle_client::driver::Executor;
 use coracle_client::events::{Recorder, Type};
 use coracle_client::gateway_api::changes;
-use coracle_client::{Change, Informer, Informers, ObjectKey};
+use coracle_client::{Delta, Informer, Informers, ObjectKey};
 use coracle_clock::Clock;
 use coracle_plan::action::Action;
 use coracle_plan::gateway::api::objects::{Gateway, GatewayClass, Objects};
-use coracle_plan::gateway::issuance::{self, Authority, Decision, Issued, Issuer, Request};
+use coracle_plan::gateway::issuance::{self, Authority, IssuanceDecision, Issued, Issuer, Request};
 use futures::stream::{StreamExt as _, select_all};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
@@ -155,9 +155,9 @@ impl IssuerLoop {
         };
         let (reason, message, until) =
             match request.decide(authority, secret.as_deref(), inspect, self.clock.now()) {
-                Decision::Keep(until) => return Some(until),
-                Decision::Refuse(reason, message) => (reason, message, None),
-                Decision::Issue { is_renewal } => {
+                IssuanceDecision::Keep(until) => return Some(until),
+                IssuanceDecision::Refuse(reason, message) => (reason, message, None),
+                IssuanceDecision::Issue { is_renewal } => {
                     match self.issue(&key, &request, is_renewal, secret.as_deref()).await {
                         Ok(()) => {
                             self.warned.remove(&key);
@@ -229,18 +229,18 @@ impl Delay {
 
 /// Whether a change can affect requests. Each pass reads all Ingresses, so status updates and those without
 /// TLS are ignored.
-fn affects_requests(change: &Change<Ingress>) -> bool {
+fn affects_requests(change: &Delta<Ingress>) -> bool {
     let has_tls = |ingress: &Arc<Ingress>| ingress.spec.as_ref().is_some_and(|spec| spec.tls.is_some());
     let is_same = |old: &Ingress, new: &Ingress| {
         old.spec == new.spec && old.metadata.annotations == new.metadata.annotations
     };
     change.old().into_iter().chain([change.object()]).any(has_tls)
-        && !matches!(change, Change::Updated { old, new } if is_same(old, new))
+        && !matches!(change, Delta::Updated { old, new } if is_same(old, new))
 }
 
 /// Any deletion counts, since a conflicting Secret may be of any type.
-fn is_relevant(change: &Change<Secret>) -> bool {
-    matches!(change, Change::Deleted(_)) || change.object().type_.as_deref() == Some("kubernetes.io/tls")
+fn is_relevant(change: &Delta<Secret>) -> bool {
+    matches!(change, Delta::Deleted(_)) || change.object().type_.as_deref() == Some("kubernetes.io/tls")
 }
 
 #[cfg(test)]
@@ -281,8 +281,8 @@ mod tests {
         assert!(issuer.reconcile(request, &secrets).await.unwrap() >= earliest);
     }
 
-    fn updated<K>(old: &Arc<K>, new: &Arc<K>) -> Change<K> {
-        Change::Updated { old: Arc::clone(old), new: Arc::clone(new) }
+    fn updated<K>(old: &Arc<K>, new: &Arc<K>) -> Delta<K> {
+        Delta::Updated { old: Arc::clone(old), new: Arc::clone(new) }
     }
 
     #[test]
@@ -297,8 +297,8 @@ mod tests {
         let labelled = ingress(json!({ "metadata": { "labels": { "k": "v" } }, "spec": spec("a") }));
         let with_status = ingress(json!({ "spec": spec("a"), "status": { "loadBalancer": {} } }));
         let rows = [
-            ("added with TLS", Change::Added(tls.clone()), true),
-            ("added without TLS", Change::Added(plain.clone()), false),
+            ("added with TLS", Delta::Added(tls.clone()), true),
+            ("added without TLS", Delta::Added(plain.clone()), false),
             ("gains TLS", updated(&plain, &tls), true),
             ("loses TLS", updated(&tls, &plain), true),
             ("spec changes with TLS", updated(&tls, &other_secret), true),
@@ -306,8 +306,8 @@ mod tests {
             ("annotations change", updated(&tls, &annotated), true),
             ("labels change", updated(&tls, &labelled), false),
             ("status changes", updated(&tls, &with_status), false),
-            ("deleted with TLS", Change::Deleted(tls), true),
-            ("deleted without TLS", Change::Deleted(plain), false),
+            ("deleted with TLS", Delta::Deleted(tls), true),
+            ("deleted without TLS", Delta::Deleted(plain), false),
         ];
         for (name, change, wakes) in rows {
             assert_eq!(affects_requests(&change), wakes, "{name}");
@@ -319,12 +319,12 @@ mod tests {
         let secret = |kind: &str| Arc::new(Secret { type_: Some(kind.to_owned()), ..Secret::default() });
         let (tls, opaque) = (secret("kubernetes.io/tls"), secret("Opaque"));
         let rows = [
-            ("TLS added", Change::Added(tls.clone()), true),
+            ("TLS added", Delta::Added(tls.clone()), true),
             ("TLS updated", updated(&tls, &tls), true),
-            ("TLS deleted", Change::Deleted(tls), true),
-            ("Opaque added", Change::Added(opaque.clone()), false),
+            ("TLS deleted", Delta::Deleted(tls), true),
+            ("Opaque added", Delta::Added(opaque.clone()), false),
             ("Opaque updated", updated(&opaque, &opaque), false),
-            ("Opaque deleted", Change::Deleted(opaque), true),
+            ("Opaque deleted", Delta::Deleted(opaque), true),
         ];
         for (name, change, wakes) in rows {
             assert_eq!(is_relevant(&change), wakes, "{name}");

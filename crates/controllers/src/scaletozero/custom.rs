@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::driver::Queue;
-use coracle_client::{Change, Informer, ObjectKey};
+use coracle_client::{Delta, Informer, ObjectKey};
 use coracle_plan::action::ResourceType;
 use coracle_plan::controllers::scaletozero::{ScalePaths, Workload};
 use coracle_plan::object;
@@ -135,8 +135,8 @@ impl CustomKinds {
     }
 
     /// Starts, replaces or stops the informer of a CRD's kind.
-    pub(super) fn on_definition(&self, change: &Change<Definition>, queue: &Queue<Key>) {
-        let scalable = change.object().scalable().filter(|_| !matches!(change, Change::Deleted(_)));
+    pub(super) fn on_definition(&self, change: &Delta<Definition>, queue: &Queue<Key>) {
+        let scalable = change.object().scalable().filter(|_| !matches!(change, Delta::Deleted(_)));
         if scalable == change.old().and_then(|old| old.scalable()) {
             return;
         }

@@ -6,8 +6,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use coracle_client::driver::Queue;
-use coracle_client::{Change, Informer, Object, ObjectKey};
-use coracle_plan::action::{ResourceType, Target};
+use coracle_client::{Delta, Informer, Object, ObjectKey};
+use coracle_plan::action::{ResourceType, TargetObject};
 use coracle_plan::controllers::scaletozero::Workload;
 use k8s_openapi::api::core::v1::Service;
 use parking_lot::RwLock;
@@ -20,7 +20,7 @@ const BY_POD_LABEL: &str = "scale-to-zero";
 /// The controller's work queue key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Key {
-    Workload(Target),
+    Workload(TargetObject),
     Service(ObjectKey),
     /// A Lease, by its name.
     Report(String),
@@ -29,7 +29,7 @@ pub(crate) enum Key {
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Workload(Target { resource, namespace, name }) => {
+            Self::Workload(TargetObject { resource, namespace, name }) => {
                 write!(f, "{} {}/{name}", resource.kind, namespace.as_deref().unwrap_or_default())
             }
             Self::Service(key) => write!(f, "Service {key}"),
@@ -78,7 +78,7 @@ impl Workloads {
         resource: ResourceType,
         informer: &Informer<K>,
         read: F,
-    ) -> impl Fn(&Change<K>, &Queue<Key>) + Send + use<K, F> {
+    ) -> impl Fn(&Delta<K>, &Queue<Key>) + Send + use<K, F> {
         let (indexed, workloads) = (read.clone(), self.clone());
         informer.add_index(BY_POD_LABEL, move |object| {
             indexed(object).map(|it| buckets(&it)).unwrap_or_default()
@@ -106,7 +106,7 @@ impl Workloads {
         }
     }
 
-    pub(super) fn get(&self, target: &Target) -> Option<Workload> {
+    pub(super) fn get(&self, target: &TargetObject) -> Option<Workload> {
         self.kinds.read().get(&target.resource)?.get(target.namespace.as_deref(), &target.name)
     }
 

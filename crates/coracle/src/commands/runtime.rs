@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use coracle_client::{Change, Informers, api_message};
+use coracle_client::{Delta, Informers, api_message};
 use coracle_cri::runtime::v1 as cri;
 use coracle_pki::tls;
 use coracle_plan::services::TUNNEL_ADDRESS;
@@ -105,7 +105,7 @@ async fn advertise_tunnel_address(
         while let Some(change) = changes.next().await {
             let advertised =
                 change.object().metadata.annotations.as_ref().and_then(|all| all.get(TUNNEL_ADDRESS));
-            if matches!(change, Change::Deleted(_)) || advertised == Some(&address) {
+            if matches!(change, Delta::Deleted(_)) || advertised == Some(&address) {
                 continue;
             }
             while let Err(error) = nodes.patch(&node_name, &PatchParams::default(), &patch).await {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use coracle_client::{Change, Informer, Informers, Object};
+use coracle_client::{Delta, Informer, Informers, Object};
 use coracle_plan::object::annotation;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
@@ -86,7 +86,7 @@ async fn watch_upgrades<K: Object>(
         let mut changes = informer.subscribe();
         while let Some(change) = changes.next().await {
             let text = |key| {
-                annotation(change.object().meta(), key).filter(|_| !matches!(change, Change::Deleted(_)))
+                annotation(change.object().meta(), key).filter(|_| !matches!(change, Delta::Deleted(_)))
             };
             let order = text(wire::ORDER).and_then(|text| serde_json::from_str(text).ok());
             let observed = UpgradeAnnotations {

@@ -51,7 +51,7 @@ pub(crate) struct State {
     pub(crate) previous: Option<Program>,
     pub(crate) trial: Option<Trial>,
     /// Oldest first.
-    pub(crate) outcomes: Vec<Outcome>,
+    pub(crate) outcomes: Vec<OrderOutcome>,
 }
 
 /// A staged binary, which is rolled back unless it meets the trial criteria.
@@ -70,18 +70,18 @@ pub(crate) struct Trial {
 
 /// The result of an order.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Outcome {
+pub(crate) struct OrderOutcome {
     pub(crate) order: String,
     pub(crate) error: Option<String>,
 }
 
 impl State {
-    pub(crate) fn outcome(&self, order: &str) -> Option<&Outcome> {
+    pub(crate) fn outcome(&self, order: &str) -> Option<&OrderOutcome> {
         self.outcomes.iter().find(|one| one.order == order)
     }
 
     pub(crate) fn record_outcome(&mut self, order: &str, error: Option<String>) {
-        self.outcomes.push(Outcome { order: order.to_owned(), error });
+        self.outcomes.push(OrderOutcome { order: order.to_owned(), error });
         self.outcomes.drain(..self.outcomes.len().saturating_sub(OUTCOMES_MAX));
     }
 

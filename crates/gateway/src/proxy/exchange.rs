@@ -21,7 +21,7 @@ use crate::body::{BodyError, IncomingBody, RequestBody, Upload};
 use crate::io::splice;
 use crate::refusal::Refusal;
 use crate::routing::{Backend, Rule};
-use crate::telemetry::{Outcome, RequestSummary};
+use crate::telemetry::{RequestOutcome, RequestSummary};
 
 /// The default idle timeout of a WebSocket or TLS stream.
 pub(crate) const TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -207,7 +207,7 @@ impl Drop for Exchange {
         }
         let telemetry = &self.connection.gateway.telemetry;
         let upstream = self.backend().and_then(|backend| backend.upstream().ok());
-        let outcome = Outcome {
+        let outcome = RequestOutcome {
             source: self.rule.as_ref().map(|rule| &rule.source),
             service: upstream.map_or("", |upstream| &upstream.port.name),
             endpoint: self.lease.as_ref().map(|lease| (lease.endpoint.host.as_str(), lease.endpoint.port)),

@@ -12,7 +12,7 @@ use hyper::upgrade::OnUpgrade;
 use smallvec::SmallVec;
 
 use super::connection::Connection;
-use super::target::Target;
+use super::target::RequestHost;
 use crate::refusal::Refusal;
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -59,7 +59,7 @@ pub(super) fn user_agent(headers: &HeaderMap) -> &str {
 pub(super) fn prepare_request(
     head: &mut Parts,
     connection: &Connection,
-    target: &Target,
+    target: &RequestHost,
 ) -> Option<OnUpgrade> {
     let headers = &mut head.headers;
     let is_h2c = |it: &HeaderValue| it.as_bytes().windows(3).any(|part| part.eq_ignore_ascii_case(b"h2c"));
@@ -123,7 +123,7 @@ pub(super) fn set_affinity_cookie(headers: &mut HeaderMap, cookie: &CookieAffini
 }
 
 /// Keeps the values from a trusted proxy; those from other clients were already removed.
-fn add_forwarded(headers: &mut HeaderMap, connection: &Connection, target: &Target) {
+fn add_forwarded(headers: &mut HeaderMap, connection: &Connection, target: &RequestHost) {
     let client = &connection.client_text;
     let is_relayed = connection.is_trusted && headers.contains_key(X_FORWARDED_FOR);
     let chain = is_relayed.then(|| joined(headers.get_all(X_FORWARDED_FOR).iter().chain([client]), b", "));

@@ -21,7 +21,7 @@ use self::exchange::{Content, Exchange};
 pub(crate) use self::exchange::{ResponseBody, TUNNEL_IDLE_TIMEOUT};
 pub(crate) use self::forward::connect_stream;
 use self::forward::{Forwarder, UpstreamResponse};
-use self::target::Target;
+use self::target::RequestHost;
 use crate::body::{IncomingBody, RequestBody};
 use crate::refusal::Refusal;
 use crate::routing::{Filter, Listener, Origin, Route, Router, Verdict};
@@ -52,7 +52,7 @@ async fn serve(
 ) -> Result<Response<Content>, Refusal> {
     let connection = Arc::clone(&exchange.connection);
     headers::check_framing(&head, &connection)?;
-    let target = Target::from_request(&mut head)?;
+    let target = RequestHost::from_request(&mut head)?;
     if let Some(reply) = connection.gateway.challenges.http01_response(target.host(), head.uri.path()) {
         return Ok(Response::new(Content::Local(reply)));
     }
@@ -142,7 +142,7 @@ fn find_listener<'a>(
 struct Filters<'a> {
     route: &'a Route,
     connection: &'a Connection,
-    target: &'a Target,
+    target: &'a RequestHost,
     mirrors: Vec<Arc<Upstream>>,
 }
 

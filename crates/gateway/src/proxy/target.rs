@@ -16,7 +16,7 @@ const HOST_BYTES_MAX: usize = 254;
 
 /// The host of a request.
 #[derive(Debug)]
-pub(super) struct Target {
+pub(super) struct RequestHost {
     /// As the client wrote it; empty for HTTP/1.0 without one.
     pub(super) authority: HeaderValue,
     /// In lower case, without a port or a final dot.
@@ -24,7 +24,7 @@ pub(super) struct Target {
     port: Option<u16>,
 }
 
-impl Target {
+impl RequestHost {
     /// Validates the request target, and rewrites it to origin form with a normalised path and one `Host`.
     pub(super) fn from_request(head: &mut Parts) -> Result<Self, Refusal> {
         if head.method == Method::CONNECT {

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use coracle_plan::gateway::table::{self, CookieAffinity, ServicePort, Source, Timeouts};
+use coracle_plan::gateway::table::{self, CookieAffinity, RuleSource, ServicePort, Timeouts};
 use http::StatusCode;
 
 use super::filter::Filter;
@@ -13,7 +13,7 @@ use crate::upstream::Upstream;
 /// See [`table::Rule`].
 #[derive(Debug)]
 pub(crate) struct Rule {
-    pub(crate) source: Source,
+    pub(crate) source: RuleSource,
     pub(crate) filters: Vec<Filter>,
     pub(crate) backends: Vec<Backend>,
     pub(crate) timeouts: Timeouts,

@@ -13,7 +13,7 @@ use arc_swap::ArcSwap;
 use coracle_client::events::{Recorder, Type};
 use coracle_client::gateway_api::{self, GatewayApi};
 use coracle_client::load::Reporter;
-use coracle_client::{Change, Informer, Informers, Object, Subscription};
+use coracle_client::{Delta, Informer, Informers, Object, Subscription};
 use coracle_plan::gateway::api::{Purpose, Translation};
 use coracle_plan::gateway::nodes::OpenPorts;
 use coracle_plan::gateway::table::{Listener, Protocol};
@@ -199,15 +199,15 @@ impl Sync {
 
     /// Applies a Secret change and returns whether the table may need a rebuild: listeners need their
     /// certificates, and challenges their ports.
-    fn apply_secret(&self, change: Change<Secret>) -> bool {
+    fn apply_secret(&self, change: Delta<Secret>) -> bool {
         let GatewayState { certificates, challenges, .. } = &*self.gateway;
         let had_challenges = !challenges.is_empty();
         match change {
-            Change::Deleted(secret) => {
+            Delta::Deleted(secret) => {
                 challenges.remove(&secret);
                 certificates.remove(&secret);
             }
-            Change::Added(secret) | Change::Updated { new: secret, .. } => {
+            Delta::Added(secret) | Delta::Updated { new: secret, .. } => {
                 challenges.insert(&secret);
                 certificates.insert(secret);
             }
@@ -272,16 +272,16 @@ impl Sync {
 }
 
 /// Whether the change affects routing; a status update does not.
-fn changes_routes(change: &Change<Ingress>) -> bool {
+fn changes_routes(change: &Delta<Ingress>) -> bool {
     match change {
-        Change::Updated { old, new } => {
+        Delta::Updated { old, new } => {
             old.spec != new.spec || old.metadata.annotations != new.metadata.annotations
         }
-        Change::Added(_) | Change::Deleted(_) => true,
+        Delta::Added(_) | Delta::Deleted(_) => true,
     }
 }
 
-async fn next_change<K: Object>(subscription: &mut Option<Subscription<K>>) -> Option<Change<K>> {
+async fn next_change<K: Object>(subscription: &mut Option<Subscription<K>>) -> Option<Delta<K>> {
     match subscription {
         Some(subscription) => subscription.next().await,
         None => std::future::pending().await,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use coracle_client::{Change, Informer, Informers, ObjectKey, Subscription};
+use coracle_client::{Delta, Informer, Informers, ObjectKey, Subscription};
 use coracle_plan::gateway::table::ServicePort;
 use coracle_plan::scale_to_zero::Activation;
 use coracle_plan::services::{SERVICE_NAME, service_of_slice, service_routing, slice_index_keys};
@@ -68,7 +68,7 @@ impl Services {
             change = self.services.next() => {
                 let change = change?;
                 self.upstreams.for_service(&ObjectKey::of(&**change.object())).for_each(refresh);
-                return Some(!matches!(change, Change::Updated { old, new } if old.spec == new.spec));
+                return Some(!matches!(change, Delta::Updated { old, new } if old.spec == new.spec));
             }
             change = self.slices.next() => {
                 let change = change?;
@@ -81,7 +81,7 @@ impl Services {
             change = self.policies.next() => {
                 let (change, mut added_or_deleted) = (change?, false);
                 for change in [change].into_iter().chain(std::iter::from_fn(|| self.policies.try_next())) {
-                    added_or_deleted |= !matches!(change, Change::Updated { .. });
+                    added_or_deleted |= !matches!(change, Delta::Updated { .. });
                 }
                 self.upstreams.all().filter(|_| added_or_deleted).for_each(refresh);
             }

@@ -9,7 +9,7 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 
 use serde_json::json;
 
-use super::{Outcome, RequestSummary, text};
+use super::{RequestOutcome, RequestSummary, text};
 
 /// Maximum queued lines; further ones are dropped rather than delay requests.
 const LINES_MAX: usize = 8192;
@@ -35,7 +35,7 @@ impl AccessLog {
         Ok(Self(sender))
     }
 
-    pub(super) fn write(&self, request: &RequestSummary, outcome: &Outcome<'_>) {
+    pub(super) fn write(&self, request: &RequestSummary, outcome: &RequestOutcome<'_>) {
         let line = json!({
             "time": jiff::Timestamp::try_from(request.time).unwrap_or_default().to_string(),
             "client": request.client,

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
-use coracle_plan::gateway::table::Source;
+use coracle_plan::gateway::table::RuleSource;
 use coracle_plan::gateway::{CONTROLLER, NAMESPACE};
 use parking_lot::Mutex;
 
-use super::Outcome;
+use super::RequestOutcome;
 
 const PREFIX: &str = "nginx_ingress_controller";
 /// Histogram bounds in seconds: the Prometheus defaults plus two smaller ones.
@@ -47,19 +47,19 @@ impl Metrics {
             r#"controller_class="{CONTROLLER}",controller_namespace="{NAMESPACE}",controller_pod="{node_name}""#
         );
         let unrouted = Arc::default();
-        let routes = Mutex::new([(labels(&Source::default(), ""), Arc::clone(&unrouted))].into());
+        let routes = Mutex::new([(labels(&RuleSource::default(), ""), Arc::clone(&unrouted))].into());
         Self { node_labels, routes, unrouted }
     }
 
-    pub(crate) fn for_route(&self, source: &Source, service: &str) -> Arc<RouteMetrics> {
+    pub(crate) fn for_route(&self, source: &RuleSource, service: &str) -> Arc<RouteMetrics> {
         Arc::clone(self.routes.lock().entry(labels(source, service)).or_default())
     }
 
     /// Drops the series of all objects except `sources`.
-    pub(crate) fn retain(&self, sources: &mut dyn Iterator<Item = &Source>) {
+    pub(crate) fn retain(&self, sources: &mut dyn Iterator<Item = &RuleSource>) {
         let mut routes = self.routes.lock();
         let mut before = std::mem::take(&mut *routes);
-        for start in sources.map(source_labels).chain([source_labels(&Source::default())]) {
+        for start in sources.map(source_labels).chain([source_labels(&RuleSource::default())]) {
             let matching = before.range(start.clone()..).take_while(|(labels, _)| labels.starts_with(&start));
             let keys: Vec<String> = matching.map(|(labels, _)| labels.clone()).collect();
             routes.extend(keys.iter().filter_map(|labels| before.remove_entry(labels)));
@@ -82,7 +82,7 @@ impl Metrics {
 }
 
 impl RouteMetrics {
-    pub(crate) fn observe(&self, outcome: &Outcome<'_>) {
+    pub(crate) fn observe(&self, outcome: &RequestOutcome<'_>) {
         let mut all = self.0.lock();
         let index = all.iter().position(|(status, _)| *status == outcome.status).unwrap_or_else(|| {
             all.reserve_exact(1);
@@ -101,11 +101,11 @@ impl RouteMetrics {
 }
 
 /// Names of objects need no escaping.
-fn source_labels(source: &Source) -> String {
+fn source_labels(source: &RuleSource) -> String {
     format!(r#"kind="{}",namespace="{}",ingress="{}""#, source.kind, source.namespace, source.name)
 }
 
-fn labels(source: &Source, service: &str) -> String {
+fn labels(source: &RuleSource, service: &str) -> String {
     format!(r#"{},service="{service}""#, source_labels(source))
 }
 

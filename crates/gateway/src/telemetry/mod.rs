@@ -8,7 +8,7 @@ mod spans;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
-use coracle_plan::gateway::table::Source;
+use coracle_plan::gateway::table::RuleSource;
 use http::{HeaderValue, Method, Uri, Version};
 
 pub(crate) use self::access_log::AccessLog;
@@ -39,8 +39,8 @@ pub(crate) struct RequestSummary {
 
 /// The outcome of a request.
 #[derive(Debug)]
-pub(crate) struct Outcome<'a> {
-    pub(crate) source: Option<&'a Source>,
+pub(crate) struct RequestOutcome<'a> {
+    pub(crate) source: Option<&'a RuleSource>,
     /// Empty where none was chosen.
     pub(crate) service: &'a str,
     pub(crate) endpoint: Option<(&'a str, u16)>,
@@ -63,7 +63,7 @@ impl Telemetry {
         self.access_log.is_some() || self.exporter.is_some()
     }
 
-    pub(crate) fn record(&self, request: &RequestSummary, outcome: &Outcome<'_>) {
+    pub(crate) fn record(&self, request: &RequestSummary, outcome: &RequestOutcome<'_>) {
         if let Some(log) = &self.access_log {
             log.write(request, outcome);
         }

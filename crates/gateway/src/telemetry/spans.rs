@@ -13,7 +13,7 @@ use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::{Outcome, RequestSummary, text};
+use super::{RequestOutcome, RequestSummary, text};
 use crate::body::RequestBody;
 use crate::io::BoxIo;
 use crate::network::Network;
@@ -84,7 +84,7 @@ impl Exporter {
         Some(SpanContext { trace_id, id, parent_id })
     }
 
-    pub(super) fn export(&self, request: &RequestSummary, outcome: &Outcome<'_>) {
+    pub(super) fn export(&self, request: &RequestSummary, outcome: &RequestOutcome<'_>) {
         let (Some(context), Ok(runtime)) = (&request.span, tokio::runtime::Handle::try_current()) else {
             return;
         };
@@ -113,7 +113,7 @@ fn parse(traceparent: &str) -> Option<(u128, u64, bool)> {
     is_valid.then_some((trace_id, u64::try_from(parent_id).ok()?, flags & 1 == 1))
 }
 
-fn span(context: &SpanContext, request: &RequestSummary, outcome: &Outcome<'_>) -> Value {
+fn span(context: &SpanContext, request: &RequestSummary, outcome: &RequestOutcome<'_>) -> Value {
     let start = request.time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let route = outcome.source.map(|source| format!("{}/{}", source.namespace, source.name));
     let client = request.client.to_string();

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ImageInfo, Inner, Loaded, OpenError, ReadError, Store};
 use crate::disk::{self, DiskError};
-use crate::index::Entry;
+use crate::index::IndexedImage;
 use crate::oci::{Platform, RunConfig};
 use crate::unpack::link_or_copy;
 use crate::{Digest, Reference};
@@ -213,9 +213,10 @@ impl Store {
         let text =
             serde_json::to_vec(&record).map_err(Into::into).map_err(DiskError::new("encode", &path))?;
         disk::replace(&path, &[&text])?;
-        let entry = Entry { digest: id, size, has_record: true, is_local };
+        let entry = IndexedImage { digest: id, size, has_record: true, is_local };
         let known = Arc::make_mut(&mut loaded.images);
-        let replaced: Vec<Entry> = names.into_iter().filter_map(|name| known.insert(name, entry)).collect();
+        let replaced: Vec<IndexedImage> =
+            names.into_iter().filter_map(|name| known.insert(name, entry)).collect();
         self.inner.save(&mut loaded)?;
         for old in replaced {
             self.inner.delete_unshared_content(&mut loaded, &old)?;
@@ -266,7 +267,7 @@ impl Inner {
     pub(super) fn delete_unshared_content(
         &self,
         loaded: &mut Loaded,
-        image: &Entry,
+        image: &IndexedImage,
     ) -> Result<(), DiskError> {
         let id = image.digest;
         if loaded.images.values().any(|entry| entry.digest == id) {
@@ -277,7 +278,7 @@ impl Inner {
             self.code.remove(&id);
             return Ok(());
         };
-        let parts = |entry: &Entry| {
+        let parts = |entry: &IndexedImage| {
             let record = entry.has_record.then(|| read_record(&dir, &entry.digest).ok()).flatten();
             let record = record.into_iter();
             let parts =

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
-use coracle_client::{Change, Informer, api_message};
+use coracle_client::{Delta, Informer, api_message};
 use coracle_plan::kubelet::eviction::Pressures;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams, PostParams};
@@ -173,7 +173,7 @@ impl NodeReporter {
             tokio::select! {
                 change = changes.next() => match change {
                     // Someone else deleted the Node: register again.
-                    Some(Change::Deleted(_)) => {
+                    Some(Delta::Deleted(_)) => {
                         Box::pin(self.register(&mut state)).await;
                         continue;
                     }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_client::Change;
+use coracle_client::Delta;
 use coracle_client::events::Type;
 use coracle_cri::runtime::v1 as cri;
 use coracle_plan::kubelet::admission;
@@ -126,16 +126,16 @@ impl PodManager {
     }
 
     /// Applies a change of the pods bound to this node. `start` is the runtime's listing at start-up.
-    pub(crate) fn handle_change(&self, change: &Change<Pod>, start: &mut HashMap<String, RuntimePod>) {
+    pub(crate) fn handle_change(&self, change: &Delta<Pod>, start: &mut HashMap<String, RuntimePod>) {
         match change {
-            Change::Added(pod) => self.upsert(pod, start),
-            Change::Updated { old, new } => {
+            Delta::Added(pod) => self.upsert(pod, start),
+            Delta::Updated { old, new } => {
                 if old.metadata.uid != new.metadata.uid {
                     self.handle_delete(old);
                 }
                 self.upsert(new, start);
             }
-            Change::Deleted(pod) => self.handle_delete(pod),
+            Delta::Deleted(pod) => self.handle_delete(pod),
         }
     }
 

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use super::Outcome;
+use super::ProbeOutcome;
 use crate::cri::Runtime;
 
 /// A byte stream into a pod.
@@ -37,11 +37,11 @@ impl std::fmt::Display for DialError {
 
 impl DialError {
     /// Converts to a probe outcome whose message starts with `context`.
-    pub(super) fn outcome(self, context: &str) -> Outcome {
+    pub(super) fn outcome(self, context: &str) -> ProbeOutcome {
         match self {
-            Self::Refused(message) => Outcome::Refused(format!("{context}: {message}")),
-            Self::Failed(message) => Outcome::Failure(format!("{context}: {message}")),
-            Self::Unavailable(message) => Outcome::Unknown(format!("{context}: {message}")),
+            Self::Refused(message) => ProbeOutcome::Refused(format!("{context}: {message}")),
+            Self::Failed(message) => ProbeOutcome::Failure(format!("{context}: {message}")),
+            Self::Unavailable(message) => ProbeOutcome::Unknown(format!("{context}: {message}")),
         }
     }
 }

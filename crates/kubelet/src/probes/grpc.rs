@@ -5,39 +5,42 @@ use coracle_cri::health::v1::health_check_response::ServingStatus;
 use coracle_cri::health::v1::health_client::HealthClient;
 use tonic::Code;
 
-use super::Outcome;
+use super::ProbeOutcome;
 use super::dial::{Connection, dial};
 use crate::cri::Runtime;
 
 /// Checks the health of `service` at `host:port`.
-pub(super) async fn probe(runtime: &Runtime, service: &str, host: &str, port: u16) -> Outcome {
+pub(super) async fn probe(runtime: &Runtime, service: &str, host: &str, port: u16) -> ProbeOutcome {
     match dial(runtime, host, port).await {
         Ok(stream) => check(stream, service, &format!("{host}:{port}")).await,
         Err(error) => error.outcome(&format!("dial tcp {host}:{port}")),
     }
 }
 
-async fn check(stream: Box<dyn Connection>, service: &str, address: &str) -> Outcome {
+async fn check(stream: Box<dyn Connection>, service: &str, address: &str) -> ProbeOutcome {
     let channel = match coracle_cri::connect_over(stream).await {
         Ok(channel) => channel,
         Err(error) => {
-            return Outcome::Failure(format!("timeout: failed to connect service {address:?}: {error}"));
+            return ProbeOutcome::Failure(format!("timeout: failed to connect service {address:?}: {error}"));
         }
     };
     let request = HealthCheckRequest { service: service.to_owned() };
     match HealthClient::new(channel).check(request).await {
         Ok(response) => match response.get_ref().status() {
-            ServingStatus::Serving => Outcome::Success,
-            status => {
-                Outcome::Failure(format!("service unhealthy (responded with {:?})", status.as_str_name()))
-            }
+            ServingStatus::Serving => ProbeOutcome::Success,
+            status => ProbeOutcome::Failure(format!(
+                "service unhealthy (responded with {:?})",
+                status.as_str_name()
+            )),
         },
         Err(status) if status.code() == Code::Unimplemented => {
             let message = status.message();
-            Outcome::Failure(format!("this server does not implement the grpc health protocol: {message}"))
+            ProbeOutcome::Failure(format!(
+                "this server does not implement the grpc health protocol: {message}"
+            ))
         }
         Err(status) => {
-            Outcome::Failure(format!("rpc error: code = {:?}: {}", status.code(), status.message()))
+            ProbeOutcome::Failure(format!("rpc error: code = {:?}: {}", status.code(), status.message()))
         }
     }
 }
@@ -69,9 +72,9 @@ mod tests {
     #[tokio::test]
     async fn the_service_says_how_it_is() {
         let rows = [
-            ("", Outcome::Success),
-            ("busy", Outcome::Failure("service unhealthy (responded with \"NOT_SERVING\")".into())),
-            ("none", Outcome::Failure("rpc error: code = NotFound: unknown service".into())),
+            ("", ProbeOutcome::Success),
+            ("busy", ProbeOutcome::Failure("service unhealthy (responded with \"NOT_SERVING\")".into())),
+            ("none", ProbeOutcome::Failure("rpc error: code = NotFound: unknown service".into())),
         ];
         for (service, expected) in rows {
             let (near, far) = tokio::io::duplex(4096);

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::HTTPGetAction;
 use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use tokio_rustls::TlsConnector;
 
-use super::Outcome;
+use super::ProbeOutcome;
 use super::dial::{Connection, DialError, dial, request_first_line};
 use super::http_target::HttpTarget;
 use crate::cri::Runtime;
@@ -27,7 +27,7 @@ const REDIRECTS_MAX: usize = 10;
 const BODY_BYTES_MAX: usize = 10 << 10;
 
 /// Runs the probe against `host:port`.
-pub(super) async fn probe(runtime: &Runtime, action: &HTTPGetAction, host: &str, port: u16) -> Outcome {
+pub(super) async fn probe(runtime: &Runtime, action: &HTTPGetAction, host: &str, port: u16) -> ProbeOutcome {
     match get(runtime, action, host, port).await {
         // The status line alone has no `Location`.
         Ok(status) if status.is_redirection() => {
@@ -47,7 +47,7 @@ pub(crate) async fn get(
     action: &HTTPGetAction,
     host: &str,
     port: u16,
-) -> Result<StatusCode, Outcome> {
+) -> Result<StatusCode, ProbeOutcome> {
     let target = HttpTarget::of(action, host, port);
     let request = request(action, &target).map_err(invalid)?;
     if !target.is_https
@@ -64,7 +64,7 @@ pub(crate) async fn get(
 
 /// Repeats the request and follows same-host redirects. A redirect to another host succeeds with a warning
 /// event, since another host's response says nothing about the container.
-async fn follow_redirects(runtime: &Runtime, action: &HTTPGetAction, mut target: HttpTarget) -> Outcome {
+async fn follow_redirects(runtime: &Runtime, action: &HTTPGetAction, mut target: HttpTarget) -> ProbeOutcome {
     for _ in 0..=REDIRECTS_MAX {
         let response = match fetch(runtime, action, &target).await {
             Ok(response) => response,
@@ -77,7 +77,7 @@ async fn follow_redirects(runtime: &Runtime, action: &HTTPGetAction, mut target:
             Some(next) if next.host == target.host => target = next,
             _ => {
                 let message = format!("Probe terminated redirects, Response body: {}", response.body);
-                return Outcome::Warning(message);
+                return ProbeOutcome::Warning(message);
             }
         }
     }
@@ -88,13 +88,13 @@ async fn fetch(
     runtime: &Runtime,
     action: &HTTPGetAction,
     target: &HttpTarget,
-) -> Result<ProbeResponse, Outcome> {
+) -> Result<ProbeResponse, ProbeOutcome> {
     let request = request(action, target).map_err(invalid)?;
     let stream = connect(runtime, target).await?;
     send(stream, request).await.map_err(|error| failure(target, error))
 }
 
-async fn connect(runtime: &Runtime, target: &HttpTarget) -> Result<Box<dyn Connection>, Outcome> {
+async fn connect(runtime: &Runtime, target: &HttpTarget) -> Result<Box<dyn Connection>, ProbeOutcome> {
     let dialled = dial(runtime, &target.host, target.port).await;
     let stream = dialled.map_err(|error| dial_failure(target, error))?;
     if !target.is_https {
@@ -103,16 +103,16 @@ async fn connect(runtime: &Runtime, target: &HttpTarget) -> Result<Box<dyn Conne
     connect_tls(stream, &target.host).await.map_err(|why| failure(target, why))
 }
 
-fn invalid(error: http::Error) -> Outcome {
-    Outcome::Unknown(format!("the request is invalid: {error}"))
+fn invalid(error: http::Error) -> ProbeOutcome {
+    ProbeOutcome::Unknown(format!("the request is invalid: {error}"))
 }
 
-fn dial_failure(target: &HttpTarget, error: DialError) -> Outcome {
+fn dial_failure(target: &HttpTarget, error: DialError) -> ProbeOutcome {
     error.outcome(&format!("Get \"{}\": dial tcp {}:{}", target.url(), target.host, target.port))
 }
 
-fn failure(target: &HttpTarget, error: impl Display) -> Outcome {
-    Outcome::Failure(format!("Get \"{}\": {error}", target.url()))
+fn failure(target: &HttpTarget, error: impl Display) -> ProbeOutcome {
+    ProbeOutcome::Failure(format!("Get \"{}\": {error}", target.url()))
 }
 
 /// Serialises a bodyless request as HTTP/1.1.
@@ -212,11 +212,11 @@ async fn read_response(
     Ok(ProbeResponse { status, location, body: String::from_utf8_lossy(&bytes).into_owned() })
 }
 
-fn status_outcome(status: StatusCode) -> Outcome {
+fn status_outcome(status: StatusCode) -> ProbeOutcome {
     if status.is_success() {
-        Outcome::Success
+        ProbeOutcome::Success
     } else {
-        Outcome::Failure(format!("HTTP probe failed with statuscode: {}", status.as_u16()))
+        ProbeOutcome::Failure(format!("HTTP probe failed with statuscode: {}", status.as_u16()))
     }
 }
 
@@ -287,8 +287,8 @@ mod tests {
     #[tokio::test]
     async fn the_status_decides() {
         for (line, expected) in [
-            ("204 No Content", Outcome::Success),
-            ("503 Busy", Outcome::Failure("HTTP probe failed with statuscode: 503".into())),
+            ("204 No Content", ProbeOutcome::Success),
+            ("503 Busy", ProbeOutcome::Failure("HTTP probe failed with statuscode: 503".into())),
         ] {
             let (near, mut far) = tokio::io::duplex(4096);
             let server = tokio::spawn(async move {

@@ -45,7 +45,7 @@ pub(crate) struct ProbeKey {
 
 /// The outcome of one probe run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum ProbeOutcome {
     Success,
     /// A success that also produces a warning event.
     Warning(String),
@@ -194,7 +194,7 @@ async fn run_one(prober: &Prober, key: ProbeKey) {
     let now = prober.clock.now();
     let period = Duration::from_secs(u64::try_from(timing.period_s).unwrap_or(1));
     let age_ms = now.as_millisecond().saturating_sub(target.started_at.as_millisecond());
-    if matches!(outcome, Outcome::Refused(_))
+    if matches!(outcome, ProbeOutcome::Refused(_))
         && timing.initial_delay_s == 0
         && key.kind != ProbeKind::Liveness
         && let Some(delay) = prober.warm_up_delay(&key, age_ms)
@@ -203,22 +203,22 @@ async fn run_one(prober: &Prober, key: ProbeKey) {
         return;
     }
     let result = match &outcome {
-        Outcome::Success | Outcome::Warning(_) => "successful",
-        Outcome::Failure(_) | Outcome::Refused(_) => "failed",
-        Outcome::Unknown(_) => "unknown",
+        ProbeOutcome::Success | ProbeOutcome::Warning(_) => "successful",
+        ProbeOutcome::Failure(_) | ProbeOutcome::Refused(_) => "failed",
+        ProbeOutcome::Unknown(_) => "unknown",
     };
     *prober.counts.lock().entry((key.clone(), result)).or_default() += 1;
     let success = match outcome {
-        Outcome::Success => Some(true),
-        Outcome::Warning(message) => {
+        ProbeOutcome::Success => Some(true),
+        ProbeOutcome::Warning(message) => {
             record_event(prober, &entry, &key, &target, ("ProbeWarning", "warning"), &message);
             Some(true)
         }
-        Outcome::Failure(message) | Outcome::Refused(message) => {
+        ProbeOutcome::Failure(message) | ProbeOutcome::Refused(message) => {
             record_event(prober, &entry, &key, &target, ("Unhealthy", "failed"), &message);
             Some(false)
         }
-        Outcome::Unknown(message) => {
+        ProbeOutcome::Unknown(message) => {
             record_event(prober, &entry, &key, &target, ("Unhealthy", "errored"), &message);
             None
         }
@@ -270,7 +270,7 @@ fn target(entry: &PodEntry, key: &ProbeKey) -> Option<Target> {
     })
 }
 
-async fn execute(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timing) -> Outcome {
+async fn execute(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timing) -> ProbeOutcome {
     let timeout = Duration::from_secs(timing.timeout_s);
     let probe = &target.probe;
     let timed_out = || timeout_message(probe, &target.endpoint(), timing);
@@ -281,24 +281,24 @@ async fn execute(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timi
                 .exec(&key.container_id, vec![key.kind.title().to_owned()], timeout)
                 .await
             {
-                Ok(done) if done.exit_code == 0 => Outcome::Success,
-                Ok(_) => Outcome::Failure("as the container's stage says".to_owned()),
-                Err(error) => Outcome::Unknown(error.to_string()),
+                Ok(done) if done.exit_code == 0 => ProbeOutcome::Success,
+                Ok(_) => ProbeOutcome::Failure("as the container's stage says".to_owned()),
+                Err(error) => ProbeOutcome::Unknown(error.to_string()),
             };
         }
         if let Some(action) = &probe.http_get {
             return match target.address(action.host.as_deref(), &action.port) {
                 Ok((host, port)) => http::probe(&prober.runtime, action, &host, port).await,
-                Err(error) => Outcome::Unknown(error.to_string()),
+                Err(error) => ProbeOutcome::Unknown(error.to_string()),
             };
         }
         if let Some(action) = &probe.tcp_socket {
             return match target.address(action.host.as_deref(), &action.port) {
                 Ok((host, port)) => match dial::dial(&prober.runtime, &host, port).await {
-                    Ok(_) => Outcome::Success,
+                    Ok(_) => ProbeOutcome::Success,
                     Err(error) => error.outcome(&format!("dial tcp {host}:{port}")),
                 },
-                Err(error) => Outcome::Unknown(error.to_string()),
+                Err(error) => ProbeOutcome::Unknown(error.to_string()),
             };
         }
         if let Some(action) = &probe.grpc {
@@ -306,29 +306,29 @@ async fn execute(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timi
             return match target.address(None, &IntOrString::Int(action.port)) {
                 Ok((host, port)) => match grpc::probe(&prober.runtime, service, &host, port).await {
                     // Report a timeout, because upstream keeps retrying until the deadline.
-                    Outcome::Refused(_) => Outcome::Refused(timed_out()),
+                    ProbeOutcome::Refused(_) => ProbeOutcome::Refused(timed_out()),
                     outcome => outcome,
                 },
-                Err(error) => Outcome::Unknown(error.to_string()),
+                Err(error) => ProbeOutcome::Unknown(error.to_string()),
             };
         }
         if let Some(action) = &probe.exec {
             let command = action.command.clone().unwrap_or_default();
             return match prober.runtime.exec(&key.container_id, command, timeout).await {
-                Ok(done) if done.exit_code == 0 => Outcome::Success,
+                Ok(done) if done.exit_code == 0 => ProbeOutcome::Success,
                 Ok(done) => {
                     let text = [done.stdout, done.stderr].concat();
-                    Outcome::Failure(String::from_utf8_lossy(&text).into_owned())
+                    ProbeOutcome::Failure(String::from_utf8_lossy(&text).into_owned())
                 }
-                Err(error) if error.is_timeout() => Outcome::Failure(timed_out()),
-                Err(error) => Outcome::Unknown(error.to_string()),
+                Err(error) if error.is_timeout() => ProbeOutcome::Failure(timed_out()),
+                Err(error) => ProbeOutcome::Unknown(error.to_string()),
             };
         }
-        Outcome::Unknown("it says neither httpGet nor tcpSocket nor grpc nor exec".to_owned())
+        ProbeOutcome::Unknown("it says neither httpGet nor tcpSocket nor grpc nor exec".to_owned())
     };
     match tokio::time::timeout(timeout, check).await {
         Ok(outcome) => outcome,
-        Err(_) => Outcome::Failure(timed_out()),
+        Err(_) => ProbeOutcome::Failure(timed_out()),
     }
 }
 

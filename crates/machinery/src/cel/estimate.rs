@@ -12,7 +12,7 @@ mod tests;
 use std::rc::Rc;
 
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedExpr, LiteralValue, operators};
-use coracle_api::schema::{Node, Schema, Type as Json};
+use coracle_api::schema::{Schema, Subschema, Type as Json};
 
 use super::check::{common_type, field_type, resolve_overload};
 use super::functions::overloads;
@@ -121,7 +121,7 @@ fn max_elements(schema: &Schema) -> u64 {
     match schema.ty {
         Json::Array => limit(|rules| rules.max_items)
             .unwrap_or_else(|| fitting(schema.item().map_or(1, min_json_bytes).saturating_add(1))),
-        Json::Object => match schema.additional.as_ref().filter(|_| schema.is_map()).map(Node::schema) {
+        Json::Object => match schema.additional.as_ref().filter(|_| schema.is_map()).map(Subschema::schema) {
             // Two quotes, a key of two characters, a colon and a comma.
             Some(value) => limit(|rules| rules.max_properties)
                 .unwrap_or_else(|| fitting(min_json_bytes(value).saturating_add(6))),

@@ -2,7 +2,7 @@
 
 use coracle_api::field::{ErrorType, FieldError, FieldErrors, FieldPath};
 use coracle_api::meta::text;
-use coracle_api::schema::{Node, Schema};
+use coracle_api::schema::{Schema, Subschema};
 use serde_json::Value;
 
 use super::ERRORS_MAX;
@@ -42,7 +42,7 @@ impl Rules {
     /// Compiles the rules of a schema.
     #[must_use]
     pub fn compile(schema: &Schema) -> Self {
-        let below = |node: &Option<Node>| {
+        let below = |node: &Option<Subschema>| {
             let rules =
                 node.as_ref().map(|node| Self::compile(node.schema())).filter(|rules| !rules.is_empty());
             rules.map(Box::new)

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use super::changes::Changes;
 use super::check::check;
 use super::conflict::{Conflict, conflict_status};
-use super::entries::{Entry, Managers, Operation};
+use super::entries::{ManagerEntry, Managers, Operation};
 use super::last_applied;
 use super::merge::merge;
 use super::owned::field_set;
@@ -154,7 +154,7 @@ impl ApplyRequest<'_> {
         let time = if object == *self.live { last.and_then(|owner| owner.time) } else { self.writer.time() };
         if !fields.is_empty() {
             let api_version = self.writer.api_version.to_owned();
-            managers.0.insert(id, Entry { api_version, time, fields, unparsed: None });
+            managers.0.insert(id, ManagerEntry { api_version, time, fields, unparsed: None });
         }
         Ok((object, managers))
     }
@@ -164,7 +164,7 @@ impl ApplyRequest<'_> {
     fn prune_last_applied(
         &self,
         merged: Value,
-        last: Option<&Entry>,
+        last: Option<&ManagerEntry>,
         managers: &Managers,
         applied_fields: &FieldSet,
     ) -> Value {

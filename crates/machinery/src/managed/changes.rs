@@ -7,7 +7,7 @@ use coracle_api::schema::Schema;
 use serde_json::Value;
 
 use super::compare::{Comparison, compare};
-use super::entries::{Entry, Managers};
+use super::entries::{ManagerEntry, Managers};
 use super::reset::strip_unowned;
 use super::set::FieldSet;
 use super::shape::FieldContext;
@@ -64,7 +64,7 @@ impl Changes {
 
     /// Removes the changed and removed fields from a manager's entry. Most writes do not overlap it, so its
     /// fields stay unparsed.
-    pub(super) fn subtract_from(&self, owner: &mut Entry) {
+    pub(super) fn subtract_from(&self, owner: &mut ManagerEntry) {
         let comparison = self.comparison(&owner.api_version);
         let sets = [&comparison.changed, &comparison.removed];
         if owner.unparsed.as_ref().is_some_and(|text| !sets.iter().any(|set| set.may_intersect(text))) {

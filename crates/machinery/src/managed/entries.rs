@@ -67,7 +67,7 @@ impl ManagerId {
 
 /// One manager's entry.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Entry {
+pub(super) struct ManagerEntry {
     pub(super) api_version: String,
     /// As stored; none for a manager that never changed anything.
     pub(super) time: Option<String>,
@@ -76,7 +76,7 @@ pub(super) struct Entry {
     pub(super) unparsed: Option<String>,
 }
 
-impl Entry {
+impl ManagerEntry {
     /// Parses `unparsed` into `fields`; `None` if it is invalid.
     pub(super) fn parse_fields(&mut self) -> Option<()> {
         if let Some(text) = self.unparsed.take() {
@@ -88,7 +88,7 @@ impl Entry {
 
 /// All managers of an object.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Managers(pub(super) BTreeMap<ManagerId, Entry>);
+pub(super) struct Managers(pub(super) BTreeMap<ManagerId, ManagerEntry>);
 
 impl Managers {
     pub(super) fn is_empty(&self) -> bool {
@@ -98,7 +98,7 @@ impl Managers {
     /// Reads entries; `None` when one of them is not valid.
     pub(super) fn decode(entries: &Value) -> Option<Self> {
         let mut all = Self::decode_lazy(entries)?;
-        all.0.values_mut().try_for_each(Entry::parse_fields)?;
+        all.0.values_mut().try_for_each(ManagerEntry::parse_fields)?;
         Some(all)
     }
 
@@ -126,7 +126,7 @@ impl Managers {
                 ..ManagerId::new("-", operation, api_version, text("subresource"))
             };
             let time = Some(text("time")).filter(|time| !time.is_empty()).map(str::to_owned);
-            all.insert(id, Entry { api_version: api_version.to_owned(), time, fields, unparsed });
+            all.insert(id, ManagerEntry { api_version: api_version.to_owned(), time, fields, unparsed });
         }
         Some(Self(all))
     }
@@ -136,7 +136,7 @@ impl Managers {
         stored(object).and_then(Self::decode).unwrap_or_default()
     }
 
-    /// Like [`Managers::from_object`], but defers parsing each entry's fields to [`Entry::parse_fields`].
+    /// Like [`Managers::from_object`], but defers parsing the fields to [`ManagerEntry::parse_fields`].
     pub(super) fn from_object_lazy(object: &Value) -> Self {
         stored(object).and_then(Self::decode_lazy).unwrap_or_default()
     }
@@ -150,7 +150,7 @@ impl Managers {
         if self.is_empty() {
             return Value::Null;
         }
-        let mut entries: Vec<(ManagerId, Entry)> = self.0.into_iter().collect();
+        let mut entries: Vec<(ManagerId, ManagerEntry)> = self.0.into_iter().collect();
         entries.sort_by(order);
         entries.into_iter().map(encode).collect()
     }
@@ -204,11 +204,11 @@ fn stored(object: &Value) -> Option<&Value> {
     object.get("metadata")?.get("managedFields")
 }
 
-fn seconds(owner: &Entry) -> i64 {
+fn seconds(owner: &ManagerEntry) -> i64 {
     owner.time.as_deref().and_then(time::parse).map_or(i64::MIN, |time| time.as_second())
 }
 
-fn order((a, a_owner): &(ManagerId, Entry), (b, b_owner): &(ManagerId, Entry)) -> Ordering {
+fn order((a, a_owner): &(ManagerId, ManagerEntry), (b, b_owner): &(ManagerId, ManagerEntry)) -> Ordering {
     a.operation
         .cmp(&b.operation)
         .then_with(|| seconds(a_owner).cmp(&seconds(b_owner)))
@@ -217,7 +217,7 @@ fn order((a, a_owner): &(ManagerId, Entry), (b, b_owner): &(ManagerId, Entry)) -
         .then_with(|| a.subresource.cmp(&b.subresource))
 }
 
-fn encode((id, owner): (ManagerId, Entry)) -> Value {
+fn encode((id, owner): (ManagerId, ManagerEntry)) -> Value {
     let texts = [
         ("apiVersion", Some(owner.api_version)),
         ("fieldsType", Some(FIELDS_TYPE.to_owned())),

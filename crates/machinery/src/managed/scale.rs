@@ -7,7 +7,7 @@ use coracle_api::Status;
 use serde_json::Value;
 
 use super::conflict::{Conflict, conflict_status};
-use super::entries::{Entry, Managers, Operation};
+use super::entries::{ManagerEntry, Managers, Operation};
 use super::set::FieldSet;
 use super::update::Writer;
 
@@ -77,7 +77,7 @@ fn release(managers: &mut Managers, path: &[String]) {
 }
 
 fn assign(managers: &mut Managers, path: &[String], writer: &Writer<'_>, operation: Operation) {
-    let owner = Entry {
+    let owner = ManagerEntry {
         api_version: writer.api_version.to_owned(),
         time: None,
         fields: FieldSet::from_path(path),

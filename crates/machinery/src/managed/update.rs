@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use super::changes::Changes;
-use super::entries::{Entry, ManagerId, Managers, Operation};
+use super::entries::{ManagerEntry, ManagerId, Managers, Operation};
 use super::reset::ResetFields;
 use crate::convert;
 
@@ -72,7 +72,7 @@ pub(super) fn track(managers: &mut Managers, old: &Value, new: &Value, schema: &
     let taken = changes.into_writer_version();
     if !taken.is_empty() {
         let time = writer.time();
-        let owner = managers.0.entry(writer.id(Operation::Update)).or_insert_with(|| Entry {
+        let owner = managers.0.entry(writer.id(Operation::Update)).or_insert_with(|| ManagerEntry {
             api_version: writer.api_version.to_owned(),
             time: None,
             fields: super::set::FieldSet::default(),

@@ -18,7 +18,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::{Value, json};
 
-use crate::action::{Patch, Plan, Propagation, Target, Write, WrittenPart};
+use crate::action::{Patch, Plan, Propagation, TargetObject, Write, WrittenPart};
 use crate::reason::Reason;
 pub use graph::{Graph, Object, Observed};
 
@@ -58,7 +58,7 @@ impl AbsentOwner {
 
 /// The plan for one object, and the other objects to enqueue.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Decision {
+pub struct CollectionPlan {
     /// What to do.
     pub plan: Plan,
     /// The uids of other objects to enqueue.
@@ -86,8 +86,8 @@ pub struct OwnerLookups<'a> {
 
 /// Plans for the object with this uid. It is not collected while one of its owners is unknown.
 #[must_use]
-pub fn plan(graph: &Graph, uid: &str, lookups: OwnerLookups<'_>) -> Decision {
-    let mut decision = Decision::default();
+pub fn plan(graph: &Graph, uid: &str, lookups: OwnerLookups<'_>) -> CollectionPlan {
+    let mut decision = CollectionPlan::default();
     let Some(object) = graph.object(uid) else { return decision };
     if object.deleting && object.orphan {
         orphan_dependents(graph, object, &mut decision.plan);
@@ -174,7 +174,7 @@ fn orphan_dependents(graph: &Graph, object: &Object, plan: &mut Plan) {
 }
 
 /// Removes the `foregroundDeletion` finalizer once no dependent blocks the deletion.
-fn wait_for_dependents(graph: &Graph, object: &Object, decision: &mut Decision) {
+fn wait_for_dependents(graph: &Graph, object: &Object, decision: &mut CollectionPlan) {
     let mut blocked = false;
     for dependent in graph.dependents(&object.uid) {
         let reference = dependent.owners.iter().find(|owner| owner.uid == object.uid);
@@ -250,8 +250,8 @@ impl Object {
         }
     }
 
-    fn target(&self) -> Target {
-        Target {
+    fn target(&self) -> TargetObject {
+        TargetObject {
             resource: (*self.resource).clone(),
             namespace: self.namespace.clone(),
             name: self.name.clone(),

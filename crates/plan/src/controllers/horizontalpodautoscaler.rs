@@ -22,7 +22,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::Value;
 
-use crate::action::{Plan, ResourceType, Severity, Target, Write, WrittenPart};
+use crate::action::{Plan, ResourceType, Severity, TargetObject, Write, WrittenPart};
 use crate::object;
 use crate::reason::Reason;
 use metrics::{MetricError, Proposal, ReplicaCalculator};
@@ -80,7 +80,7 @@ impl ScaleHistory {
 
 /// A plan and the updated history.
 #[derive(Clone, Debug)]
-pub struct Decision {
+pub struct AutoscalerPlan {
     /// What to do.
     pub plan: Plan,
     /// For the next [`Snapshot`].
@@ -89,9 +89,9 @@ pub struct Decision {
 
 /// Plans one reconcile of an autoscaler.
 #[must_use]
-pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
+pub fn plan(snapshot: &Snapshot, now: Timestamp) -> AutoscalerPlan {
     let autoscaler = &*snapshot.autoscaler;
-    let mut decision = Decision { plan: Plan::default(), history: snapshot.history.clone() };
+    let mut decision = AutoscalerPlan { plan: Plan::default(), history: snapshot.history.clone() };
     if object::is_deleting(&autoscaler.metadata) {
         return decision;
     }
@@ -116,7 +116,7 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
         changed.status = Some(status);
         Write::update_status(&changed)
     });
-    let Decision { plan, history } = &mut decision;
+    let AutoscalerPlan { plan, history } = &mut decision;
     let Some(Rescale { write: scale, message: event_message }) = change else {
         write.into_iter().for_each(|write| plan.write(write));
         return decision;
@@ -186,7 +186,7 @@ impl Reconcile<'_> {
         self.history.changes.push((self.now, desired - current));
         let mut scale = scale.clone();
         scale.spec.get_or_insert_default().replicas = Some(desired);
-        let target = Target {
+        let target = TargetObject {
             resource: resource.clone(),
             namespace: scale.metadata.namespace.clone(),
             name: object::name(&scale.metadata).to_owned(),

@@ -13,7 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition, NamespaceStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 
-use crate::action::{Action, Plan, Propagation, ResourceType, Target, Write, WrittenPart};
+use crate::action::{Action, Plan, Propagation, ResourceType, TargetObject, Write, WrittenPart};
 use crate::object;
 use crate::reason::Reason;
 
@@ -125,7 +125,7 @@ fn deletions(namespace: &str, contents: &[Contents]) -> Vec<Write> {
         contents.iter().flat_map(|(resource, objects)| objects.iter().map(move |meta| (resource, meta)));
     all.filter(|(_, meta)| !object::is_deleting(meta))
         .map(|(resource, meta)| Write::Delete {
-            target: Target {
+            target: TargetObject {
                 resource: resource.clone(),
                 namespace: Some(namespace.to_owned()),
                 name: object::name(meta).to_owned(),

@@ -18,7 +18,7 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, PodCondition, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 
-use crate::action::{Patch, Plan, Severity, Target, Write, WrittenPart};
+use crate::action::{Patch, Plan, Severity, TargetObject, Write, WrittenPart};
 use crate::autonomy;
 use crate::object;
 use crate::reason::Reason;
@@ -166,7 +166,7 @@ fn not_ready(pod: &Pod, reason: &str, now: Timestamp) -> Write {
         "metadata": { "uid": pod.metadata.uid },
         "status": { "conditions": [condition] },
     });
-    Write::Patch { target: Target::of(pod), part: WrittenPart::Status, patch: Patch::Strategic(patch) }
+    Write::Patch { target: TargetObject::of(pod), part: WrittenPart::Status, patch: Patch::Strategic(patch) }
 }
 
 /// The patch that syncs the node's taints with its conditions, if needed. `NoExecute` taints are only set if

@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
-use crate::action::{Patch, Plan, Target, TypedObject, Write, WrittenPart};
+use crate::action::{Patch, Plan, TargetObject, TypedObject, Write, WrittenPart};
 
 /// What a decision depends on.
 #[derive(Clone, Debug)]
@@ -63,5 +63,5 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
 /// Merge-patches an object's status, with its uid as the only precondition.
 fn status_patch<K: TypedObject>(object: &K, status: Value) -> Write {
     let patch = json!({ "metadata": { "uid": object.metadata().uid }, "status": status });
-    Write::Patch { target: Target::of(object), part: WrittenPart::Status, patch: Patch::Merge(patch) }
+    Write::Patch { target: TargetObject::of(object), part: WrittenPart::Status, patch: Patch::Merge(patch) }
 }

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
 
-use crate::action::{Patch, Plan, Target, Write, WrittenPart};
+use crate::action::{Patch, Plan, TargetObject, Write, WrittenPart};
 use crate::object;
 
 /// How long a node may be missing, in seconds: it may come back under its name.
@@ -69,11 +69,11 @@ fn force_delete(pod: &Pod, disruption: Option<&str>, now: Timestamp, plan: &mut 
             "metadata": { "uid": pod.metadata.uid },
             "status": { "phase": "Failed", "conditions": conditions },
         });
-        let (target, patch) = (Target::of(pod), Patch::Strategic(patch));
+        let (target, patch) = (TargetObject::of(pod), Patch::Strategic(patch));
         plan.write(Write::Patch { target, part: WrittenPart::Status, patch });
     }
     plan.write(Write::Delete {
-        target: Target::of(pod),
+        target: TargetObject::of(pod),
         uid: pod.metadata.uid.clone(),
         resource_version: None,
         propagation: None,

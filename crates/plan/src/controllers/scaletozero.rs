@@ -15,12 +15,12 @@ mod workload;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 
-pub use replicas::{Decision, History, WorkloadSnapshot, plan_workload};
+pub use replicas::{History, WorkloadPlan, WorkloadSnapshot, plan_workload};
 pub use service::{ServiceSnapshot, blocked_reason, can_activate, plan_service};
 pub use settings::IDLE_TIME;
 pub use workload::{ScalePaths, Workload};
 
-use crate::action::{Plan, Target, Write};
+use crate::action::{Plan, TargetObject, Write};
 use crate::scale_to_zero::REPORT_TTL;
 
 /// Deletes a report that has not changed for its time to live, so that the load of a dead node stops counting.
@@ -34,7 +34,7 @@ pub fn plan_report_expiry(report: &Lease, seen_at: Timestamp, now: Timestamp) ->
         return plan;
     }
     plan.write(Write::Delete {
-        target: Target::of(report),
+        target: TargetObject::of(report),
         uid: report.metadata.uid.clone(),
         resource_version: report.metadata.resource_version.clone(),
         propagation: None,

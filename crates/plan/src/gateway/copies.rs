@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::NAMESPACE;
 use super::table::{Reference, ReferenceKind};
-use crate::action::{Patch, Plan, ResourceType, Target, Write, WrittenPart};
+use crate::action::{Patch, Plan, ResourceType, TargetObject, Write, WrittenPart};
 use crate::object;
 
 /// Key of the certificate chain, PEM.
@@ -124,7 +124,7 @@ fn apply<K: k8s_openapi::Resource>(namespace: Option<&str>, mut object: Value) -
     object["apiVersion"] = K::API_VERSION.into();
     object["kind"] = K::KIND.into();
     object["metadata"]["name"] = NAMESPACE.into();
-    let target = Target {
+    let target = TargetObject {
         resource: ResourceType::of::<K>(),
         namespace: namespace.map(str::to_owned),
         name: NAMESPACE.to_owned(),

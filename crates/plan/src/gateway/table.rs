@@ -161,7 +161,7 @@ pub enum ValueMatch {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rule {
     /// The object that defines the rule, for metrics and logs.
-    pub source: Source,
+    pub source: RuleSource,
     /// Applied in order, until one produces a response.
     pub filters: Vec<Filter>,
     /// One is chosen by weight. If none has a weight above 0, the response is 500.
@@ -176,7 +176,7 @@ pub struct Rule {
 
 /// The object that a rule is from.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub struct Source {
+pub struct RuleSource {
     /// `Ingress`, `HTTPRoute`, `GRPCRoute` or `TLSRoute`.
     pub kind: &'static str,
     /// Its namespace.

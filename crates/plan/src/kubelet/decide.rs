@@ -24,7 +24,7 @@ pub(super) enum TerminationCause {
 
 /// What to do with one container.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Decision<'a> {
+pub(super) enum ContainerAction<'a> {
     /// It runs as it should.
     Keep,
     /// It has exited and will not restart.
@@ -42,7 +42,7 @@ pub(super) enum Decision<'a> {
 }
 
 /// A container with its kind and decision.
-pub(super) type ContainerDecision<'a> = (ContainerKind, &'a Container, Decision<'a>);
+pub(super) type ContainerDecision<'a> = (ContainerKind, &'a Container, ContainerAction<'a>);
 
 /// A pod view with its most frequent lookups resolved.
 #[derive(Clone, Copy)]
@@ -118,8 +118,8 @@ impl<'a> Cx<'a> {
             .map(|(kind, container)| {
                 let decision = match self.stop_if_stray(container) {
                     Some(stop) => stop,
-                    None if kind == ContainerKind::Init && init_passed => Decision::Done,
-                    None if blocked && kind != ContainerKind::Ephemeral => Decision::Blocked,
+                    None if kind == ContainerKind::Init && init_passed => ContainerAction::Done,
+                    None if blocked && kind != ContainerKind::Ephemeral => ContainerAction::Blocked,
                     None => self.decide(kind, container),
                 };
                 blocked |= match kind {
@@ -163,15 +163,15 @@ impl<'a> Cx<'a> {
 
     /// Stops a container that runs outside the pod's sandbox, is in an unknown state, or predates a restart
     /// of all containers.
-    fn stop_if_stray(&self, container: &Container) -> Option<Decision<'a>> {
+    fn stop_if_stray(&self, container: &Container) -> Option<ContainerAction<'a>> {
         let record = self.latest_record(&container.name)?;
         let restart = self.view.state.restart_all.as_ref().filter(|_| self.is_outdated(record));
         if let (ContainerPhase::Running, Some(restart)) = (record.state, restart) {
             let message = format!("Container {} ended, which restarts all containers", restart.cause);
-            return Some(Decision::Stop { id: &record.id, grace_s: Some(0), message });
+            return Some(ContainerAction::Stop { id: &record.id, grace_s: Some(0), message });
         }
         let outside = record.state == ContainerPhase::Running && !self.is_current(record);
-        (outside || record.state == ContainerPhase::Unknown).then(|| Decision::Stop {
+        (outside || record.state == ContainerPhase::Unknown).then(|| ContainerAction::Stop {
             id: &record.id,
             grace_s: Some(0),
             message: format!(
@@ -181,7 +181,7 @@ impl<'a> Cx<'a> {
         })
     }
 
-    fn decide(&self, kind: ContainerKind, container: &'a Container) -> Decision<'a> {
+    fn decide(&self, kind: ContainerKind, container: &'a Container) -> ContainerAction<'a> {
         match self.latest_record(&container.name) {
             None => self.decide_absent(kind, container),
             Some(record) => match record.state {
@@ -193,7 +193,7 @@ impl<'a> Cx<'a> {
     }
 
     /// The runtime has no such container: it never ran, or the runtime has lost it.
-    fn decide_absent(&self, kind: ContainerKind, container: &'a Container) -> Decision<'a> {
+    fn decide_absent(&self, kind: ContainerKind, container: &'a Container) -> ContainerAction<'a> {
         match status::stored_container_status(self.view.status, kind, &container.name) {
             Some(stored) if status::has_run(stored) => {
                 let exit_code = status::stored_exit_code(stored);
@@ -201,15 +201,15 @@ impl<'a> Cx<'a> {
                     let attempt = u32::try_from(stored.restart_count).unwrap_or(0);
                     self.start(container, attempt.saturating_add(1), None)
                 } else {
-                    Decision::Done
+                    ContainerAction::Done
                 }
             }
             _ => self.start(container, 0, None),
         }
     }
 
-    fn decide_running(&self, container: &Container, record: &'a ContainerRecord) -> Decision<'a> {
-        let stop = |grace_s, message| Decision::Stop { id: &record.id, grace_s, message };
+    fn decide_running(&self, container: &Container, record: &'a ContainerRecord) -> ContainerAction<'a> {
+        let stop = |grace_s, message| ContainerAction::Stop { id: &record.id, grace_s, message };
         let name = &container.name;
         if !record.hash.is_empty() && record.hash != spec_hash(container) {
             return stop(None, format!("Container {name} definition changed, will be restarted"));
@@ -220,7 +220,7 @@ impl<'a> Cx<'a> {
                 let probe = restart.kind.title().to_lowercase();
                 stop(restart.grace_s, format!("Container {name} failed {probe} probe, will be restarted"))
             }
-            None => Decision::Keep,
+            None => ContainerAction::Keep,
         }
     }
 
@@ -229,29 +229,31 @@ impl<'a> Cx<'a> {
         kind: ContainerKind,
         container: &'a Container,
         record: &'a ContainerRecord,
-    ) -> Decision<'a> {
+    ) -> ContainerAction<'a> {
         let next = record.attempt.saturating_add(1);
         // A new sandbox reruns the init containers, regardless of their earlier results.
         if kind == ContainerKind::Init && !self.is_current(record) {
             return self.start(container, next, None);
         }
         if !self.should_restart(kind, container, record.exit_code) {
-            return Decision::Done;
+            return ContainerAction::Done;
         }
         let finished = record.finished_at.unwrap_or(record.created_at);
         let crash = self.view.state.crashes.get(&container.name);
         let due = crash.and_then(|c| c.restart_at(finished).map(|until| (until, c.delay_s)));
         match due {
-            Some((until, delay_s)) if self.view.now < until => Decision::CrashBackoff { until, delay_s },
+            Some((until, delay_s)) if self.view.now < until => {
+                ContainerAction::CrashBackoff { until, delay_s }
+            }
             _ => self.start(container, next, None),
         }
     }
 
     /// Starts the container, unless it is backing off from a failed attempt.
-    fn start(&self, container: &Container, attempt: u32, remove: Option<&'a str>) -> Decision<'a> {
+    fn start(&self, container: &Container, attempt: u32, remove: Option<&'a str>) -> ContainerAction<'a> {
         match self.view.state.failures.get(&container.name) {
-            Some(failure) if failure.is_backing_off(self.view.now) => Decision::Failed(failure),
-            _ => Decision::Start { attempt, remove },
+            Some(failure) if failure.is_backing_off(self.view.now) => ContainerAction::Failed(failure),
+            _ => ContainerAction::Start { attempt, remove },
         }
     }
 

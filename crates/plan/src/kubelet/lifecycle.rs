@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Container, PodStatus};
 
 use super::action::{Action, Plan, PlannedEvent, Stop};
 use super::backoff::{Failure, PULL_ERROR_SHOWN_S, add_millis, add_seconds};
-use super::decide::{ContainerDecision, Cx, Decision, TerminationCause};
+use super::decide::{ContainerAction, ContainerDecision, Cx, TerminationCause};
 use super::probe::{ProbeKind, Timing};
 use super::reason;
 use super::resize::{self, Resize};
@@ -68,14 +68,14 @@ impl<'a> Cx<'a> {
         let prepared = self.prepare(decisions, &mut plan);
         for (_, container, decision) in decisions {
             match decision {
-                Decision::Start { attempt, remove } if prepared => {
+                ContainerAction::Start { attempt, remove } if prepared => {
                     start_actions(container, *attempt, *remove, &mut plan.actions);
                 }
-                Decision::CrashBackoff { until, .. } => {
+                ContainerAction::CrashBackoff { until, .. } => {
                     keep_earliest(&mut plan.requeue_at, *until);
                     self.announce_crash(container, *until, &mut plan);
                 }
-                Decision::Failed(failure) => self.wait_for_failure(container, failure, &mut plan),
+                ContainerAction::Failed(failure) => self.wait_for_failure(container, failure, &mut plan),
                 _ => {}
             }
         }
@@ -111,7 +111,7 @@ impl<'a> Cx<'a> {
     }
 
     fn stop_of(&self, (_, container, decision): &ContainerDecision<'a>) -> Option<Stop> {
-        let Decision::Stop { id, grace_s, message } = decision else { return None };
+        let ContainerAction::Stop { id, grace_s, message } = decision else { return None };
         Some(Stop {
             id: (*id).to_owned(),
             container: container.name.clone(),
@@ -123,11 +123,11 @@ impl<'a> Cx<'a> {
 
     /// Plans the volumes and the sandbox. Returns whether containers may be started afterwards.
     fn prepare(&self, decisions: &[ContainerDecision<'a>], plan: &mut Plan) -> bool {
-        let needs_sandbox = decisions.iter().any(|(_, _, d)| !matches!(d, Decision::Done));
+        let needs_sandbox = decisions.iter().any(|(_, _, d)| !matches!(d, ContainerAction::Done));
         let mut ready = true;
         match &self.view.state.volumes {
             Volumes::Mounted => {
-                let restarts = |(_, _, decision): &ContainerDecision<'a>| matches!(decision, Decision::Start { attempt, .. } if *attempt > 0);
+                let restarts = |(_, _, decision): &ContainerDecision<'a>| matches!(decision, ContainerAction::Start { attempt, .. } if *attempt > 0);
                 if has_dynamic_volumes(self.spec) && decisions.iter().any(restarts) {
                     plan.actions.push(Action::MountVolumes);
                 }
@@ -221,7 +221,7 @@ impl<'a> Cx<'a> {
                 || (probes.started()
                     && probes.readiness.is_some_and(|s| s.verdict.is_none())
                     && quick(container, ProbeKind::Readiness));
-            (unanswered && *decision == Decision::Keep)
+            (unanswered && *decision == ContainerAction::Keep)
                 .then(|| add_millis(record.started_at.unwrap_or(record.created_at), STATUS_HOLD_MS))
         });
         waiting.max().filter(|at| self.view.now < *at)

@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::backoff::{Failure, PULL_ERROR_SHOWN_S, add_seconds, go_duration};
 use super::conditions::{DISRUPTION_TARGET, conditions, disruption};
-use super::decide::{ContainerDecision, Cx, Decision, TerminationCause};
+use super::decide::{ContainerAction, ContainerDecision, Cx, TerminationCause};
 use super::reason;
 use super::resize::{self, Resize};
 use super::view::{ContainerKind, ContainerPhase, ContainerRecord, PodView, containers, full_name};
@@ -220,7 +220,7 @@ fn container_status(
     cx: &Cx<'_>,
     kind: ContainerKind,
     container: &Container,
-    decision: Option<&Decision<'_>>,
+    decision: Option<&ContainerAction<'_>>,
 ) -> ContainerStatus {
     let known = stored_container_status(cx.view.status, kind, &container.name);
     let latest = cx.latest_record(&container.name);
@@ -286,7 +286,7 @@ fn states(
     cx: &Cx<'_>,
     kind: ContainerKind,
     container: &Container,
-    decision: Option<&Decision<'_>>,
+    decision: Option<&ContainerAction<'_>>,
     known: Option<&ContainerStatus>,
 ) -> (ContainerState, Option<ContainerState>) {
     let waiting = || waiting_state(cx, kind, container, decision);
@@ -314,7 +314,7 @@ fn states(
             Some(lost) => {
                 let end = terminated_state(lost_termination(lost));
                 match decision {
-                    None | Some(Decision::Done) => (end, lost.last_state.clone()),
+                    None | Some(ContainerAction::Done) => (end, lost.last_state.clone()),
                     Some(_) => (waiting(), Some(end)),
                 }
             }
@@ -324,11 +324,11 @@ fn states(
 
 /// Whether an exited container is reported as waiting. `failed`: its last start failed; `outdated`: it
 /// predates a restart of all containers.
-fn is_waiting_after_exit(decision: Option<&Decision<'_>>, failed: bool, outdated: bool) -> bool {
+fn is_waiting_after_exit(decision: Option<&ContainerAction<'_>>, failed: bool, outdated: bool) -> bool {
     match decision {
-        Some(Decision::CrashBackoff { .. } | Decision::Failed(_)) => true,
-        Some(Decision::Start { .. }) => failed || outdated,
-        Some(Decision::Blocked) => outdated,
+        Some(ContainerAction::CrashBackoff { .. } | ContainerAction::Failed(_)) => true,
+        Some(ContainerAction::Start { .. }) => failed || outdated,
+        Some(ContainerAction::Blocked) => outdated,
         _ => false,
     }
 }
@@ -350,15 +350,15 @@ fn waiting_state(
     cx: &Cx<'_>,
     kind: ContainerKind,
     container: &Container,
-    decision: Option<&Decision<'_>>,
+    decision: Option<&ContainerAction<'_>>,
 ) -> ContainerState {
     let failure = cx.view.state.failures.get(&container.name);
     let (state_reason, message) = match (decision, failure) {
-        (Some(Decision::CrashBackoff { delay_s, .. }), _) => {
+        (Some(ContainerAction::CrashBackoff { delay_s, .. }), _) => {
             let message = crash_message(cx.view.pod, &container.name, *delay_s);
             (reason::CRASH_LOOP_BACK_OFF, Some(message))
         }
-        (Some(Decision::Failed(_) | Decision::Start { .. }), Some(failure)) => {
+        (Some(ContainerAction::Failed(_) | ContainerAction::Start { .. }), Some(failure)) => {
             failure_reason(failure, container, cx.view.now)
         }
         _ => (creating_reason(cx, kind), None),

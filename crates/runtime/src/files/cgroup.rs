@@ -77,7 +77,7 @@ mod tests {
         let account = Arc::new(Account::new(0, Arc::default()));
         let cgroup = directory(&account);
         let read = |name: &str| {
-            let Ok(Some(tree::Entry::File(file))) = cgroup.snapshot().unwrap().look_up(name) else {
+            let Ok(Some(tree::TreeInode::File(file))) = cgroup.snapshot().unwrap().look_up(name) else {
                 panic!("{name}")
             };
             let mut text = [0; 100];

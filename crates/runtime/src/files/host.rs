@@ -27,7 +27,7 @@ use super::{node, tree};
 
 /// A mount in a container's file system.
 pub(super) struct Mount {
-    source: Source,
+    source: MountBacking,
     writable: bool,
     /// The group that owns its files (`fsGroup`).
     group: Option<u32>,
@@ -35,7 +35,7 @@ pub(super) struct Mount {
     submounts: RwLock<Vec<Submount>>,
 }
 
-pub(super) enum Source {
+pub(super) enum MountBacking {
     /// The canonical path of a host directory.
     Directory(PathBuf),
     /// The canonical path of a host file.
@@ -64,14 +64,16 @@ struct Submount {
 }
 
 impl Mount {
-    pub(super) fn new(source: Source, writable: bool, group: Option<u32>) -> Arc<Self> {
+    pub(super) fn new(source: MountBacking, writable: bool, group: Option<u32>) -> Arc<Self> {
         Arc::new(Self { source, writable, group, submounts: RwLock::default() })
     }
 
     pub(super) fn kind(&self) -> DescriptorType {
         match self.source {
-            Source::File(_) | Source::Text(_) | Source::Opened(_, Some(_)) => DescriptorType::RegularFile,
-            Source::Device(_) | Source::HostDevice(_) => DescriptorType::CharacterDevice,
+            MountBacking::File(_) | MountBacking::Text(_) | MountBacking::Opened(_, Some(_)) => {
+                DescriptorType::RegularFile
+            }
+            MountBacking::Device(_) | MountBacking::HostDevice(_) => DescriptorType::CharacterDevice,
             _ => DescriptorType::Directory,
         }
     }
@@ -80,10 +82,10 @@ impl Mount {
     pub(super) fn open_root(self: &Arc<Self>) -> Result<FileNode> {
         let mount = || Arc::clone(self);
         match &self.source {
-            Source::Tree { root, .. } => {
+            MountBacking::Tree { root, .. } => {
                 Ok(FileNode::Directory(node::Directory::Tree(Arc::clone(root), self.writable)))
             }
-            Source::Directory(path) => {
+            MountBacking::Directory(path) => {
                 let fd = Arc::new(open_directory(path)?);
                 Ok(FileNode::Directory(node::Directory::Host(Directory {
                     mount: mount(),
@@ -91,7 +93,7 @@ impl Mount {
                     is_mount_root: true,
                 })))
             }
-            Source::File(path) => {
+            MountBacking::File(path) => {
                 let (Some(parent), Some(name)) = (path.parent(), path.file_name().and_then(|n| n.to_str()))
                 else {
                     return Err(ErrorCode::NoEntry);
@@ -100,17 +102,19 @@ impl Mount {
                     Directory { mount: mount(), fd: Arc::new(open_directory(parent)?), is_mount_root: false };
                 parent.look_up_on_host(name)?.ok_or(ErrorCode::NoEntry)
             }
-            Source::Opened(fd, name) => {
+            MountBacking::Opened(fd, name) => {
                 let directory = Directory { mount: mount(), fd: Arc::clone(fd), is_mount_root: false };
                 match name {
                     Some(name) => directory.look_up_on_host(name)?.ok_or(ErrorCode::NoEntry),
                     None => Ok(FileNode::Directory(node::Directory::Host(directory))),
                 }
             }
-            Source::Text(file) => Ok(FileNode::File(node::File::Tree(Arc::clone(file), self.writable))),
-            Source::Device(device) => Ok(FileNode::File(node::File::Device(*device))),
-            Source::HostDevice(device) => Ok(FileNode::File(node::File::HostDevice(Arc::clone(device)))),
-            Source::Generated(generated) => {
+            MountBacking::Text(file) => Ok(FileNode::File(node::File::Tree(Arc::clone(file), self.writable))),
+            MountBacking::Device(device) => Ok(FileNode::File(node::File::Device(*device))),
+            MountBacking::HostDevice(device) => {
+                Ok(FileNode::File(node::File::HostDevice(Arc::clone(device))))
+            }
+            MountBacking::Generated(generated) => {
                 Ok(FileNode::Directory(node::Directory::Tree(generated.snapshot()?, false)))
             }
         }
@@ -188,7 +192,7 @@ impl Directory {
 
     /// A read-only mount of this directory, or of the `file` in it. Submounts are preserved.
     pub(super) fn read_only_mount(&self, file: Option<String>) -> Arc<Mount> {
-        let mount = Mount::new(Source::Opened(Arc::clone(&self.fd), file), false, self.mount.group);
+        let mount = Mount::new(MountBacking::Opened(Arc::clone(&self.fd), file), false, self.mount.group);
         mount.submounts.write().clone_from(&self.mount.submounts.read());
         mount
     }
@@ -400,7 +404,7 @@ impl File {
 
     pub(super) fn permissions(&self, credentials: &Credentials) -> Permissions {
         // A single-file mount is provided by the kubelet.
-        let is_mount_root = matches!(self.parent.mount.source, Source::File(_));
+        let is_mount_root = matches!(self.parent.mount.source, MountBacking::File(_));
         self.parent.mount.permissions(&self.metadata, credentials, is_mount_root)
     }
 

@@ -54,7 +54,7 @@ use device::Device;
 pub(crate) use device::StandardStream;
 use generated::GeneratedDirectory;
 pub(crate) use host::stat_without_links;
-use host::{Mount, Source};
+use host::{Mount, MountBacking};
 pub(crate) use host_device::{HostDevice, OpenDevice};
 use node::{Directory, FileNode};
 pub(crate) use node::{NewTimes, OpenFile, Result as FileResult};
@@ -327,25 +327,25 @@ fn mount(
     group: Option<u32>,
 ) -> node::Result<()> {
     let source = match what {
-        MountSource::Directory(path) => Source::Directory(path),
-        MountSource::File(path) => Source::File(path),
+        MountSource::Directory(path) => MountBacking::Directory(path),
+        MountSource::File(path) => MountBacking::File(path),
         MountSource::Text(text) => {
             let top = Permissions::root_owned(0o755);
             let file =
                 Tree::create_root(Backing::Memory, text.len() as u64, None, top).create_file("text", None)?;
             file.open(true, false)?.write(text.as_bytes(), None)?;
-            Source::Text(file)
+            MountBacking::Text(file)
         }
-        MountSource::Device(device) => Source::Device(device),
-        MountSource::HostDevice(device) => Source::HostDevice(Arc::new(device)),
-        MountSource::Generated(directory) => Source::Generated(directory),
+        MountSource::Device(device) => MountBacking::Device(device),
+        MountSource::HostDevice(device) => MountBacking::HostDevice(Arc::new(device)),
+        MountSource::Generated(directory) => MountBacking::Generated(directory),
         MountSource::Image(image, path) => {
             let top = Permissions::root_owned(0o755);
             let top = Tree::create_root(Backing::Memory, 0, Some(image.path()), top);
-            Source::Tree { root: subdirectory(top, &path, false)?, _image: Some(image) }
+            MountBacking::Tree { root: subdirectory(top, &path, false)?, _image: Some(image) }
         }
         MountSource::Memory(volume, path) => {
-            Source::Tree { root: subdirectory(volume.0, &path, true)?, _image: None }
+            MountBacking::Tree { root: subdirectory(volume.0, &path, true)?, _image: None }
         }
     };
     let (parent, name) = target.rsplit_once('/').ok_or(types::ErrorCode::Invalid)?;

@@ -14,7 +14,7 @@ use super::device::{Device, StandardStream};
 use super::host::{self, Mount};
 use super::host_device::{HostDevice, OpenDevice, device_stat};
 use super::permissions::{Credentials, Permissions};
-use super::tree::{self, Entry};
+use super::tree::{self, TreeInode};
 
 pub(crate) type Result<T> = std::result::Result<T, ErrorCode>;
 
@@ -146,10 +146,10 @@ impl Directory {
         };
         Ok(Some(match found {
             None => return Ok(None),
-            Some(Entry::Directory(directory)) => FileNode::Directory(Self::Tree(directory, writable)),
-            Some(Entry::File(file)) => FileNode::File(File::Tree(file, writable)),
-            Some(Entry::Link(link)) => FileNode::Link(link),
-            Some(Entry::Mount(mount)) => mount.open_root()?,
+            Some(TreeInode::Directory(directory)) => FileNode::Directory(Self::Tree(directory, writable)),
+            Some(TreeInode::File(file)) => FileNode::File(File::Tree(file, writable)),
+            Some(TreeInode::Link(link)) => FileNode::Link(link),
+            Some(TreeInode::Mount(mount)) => mount.open_root()?,
         }))
     }
 
@@ -195,7 +195,7 @@ impl Directory {
     pub(super) fn set_link_times(&self, name: &str, times: NewTimes) -> Result<()> {
         match self {
             Self::Tree(directory, _) => match directory.look_up(name)? {
-                Some(Entry::Link(link)) => {
+                Some(TreeInode::Link(link)) => {
                     link.set_times(times);
                     Ok(())
                 }

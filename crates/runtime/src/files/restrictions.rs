@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::MountFailed;
 use super::device::Device;
-use super::host::{Mount, Source};
+use super::host::{Mount, MountBacking};
 use super::node::{Directory, File, FileNode, Result};
 use super::path::{BaseDirectory, is_within, resolve};
 use super::permissions::Permissions;
@@ -63,9 +63,9 @@ fn masked(node: FileNode) -> Option<Arc<Mount>> {
     match node {
         FileNode::Directory(_) => {
             let root = Tree::create_root(Backing::Memory, 0, None, Permissions::root_owned(0o555));
-            Some(Mount::new(Source::Tree { root, _image: None }, false, None))
+            Some(Mount::new(MountBacking::Tree { root, _image: None }, false, None))
         }
-        FileNode::File(_) => Some(Mount::new(Source::Device(Device::Null), true, None)),
+        FileNode::File(_) => Some(Mount::new(MountBacking::Device(Device::Null), true, None)),
         FileNode::Link(_) => None,
     }
 }
@@ -76,10 +76,10 @@ fn read_only(node: FileNode) -> Option<Arc<Mount>> {
     }
     match node {
         FileNode::Directory(Directory::Tree(root, _)) => {
-            Some(Mount::new(Source::Tree { root, _image: None }, false, None))
+            Some(Mount::new(MountBacking::Tree { root, _image: None }, false, None))
         }
         FileNode::Directory(Directory::Host(directory)) => Some(directory.read_only_mount(None)),
-        FileNode::File(File::Tree(file, _)) => Some(Mount::new(Source::Text(file), false, None)),
+        FileNode::File(File::Tree(file, _)) => Some(Mount::new(MountBacking::Text(file), false, None)),
         FileNode::File(File::Host(file)) => Some(file.read_only_mount()),
         FileNode::File(File::Device(_) | File::HostDevice(_)) | FileNode::Link(_) => None,
     }

@@ -109,14 +109,14 @@ fn image_permissions(path: &Path, (user, group): (u32, u32)) -> Result<Permissio
 
 /// A directory entry.
 #[derive(Clone)]
-pub(super) enum Entry {
+pub(super) enum TreeInode {
     Directory(Arc<Directory>),
     File(Arc<File>),
     Link(Arc<Link>),
     Mount(Arc<Mount>),
 }
 
-impl Entry {
+impl TreeInode {
     fn kind(&self) -> DescriptorType {
         match self {
             Self::Directory(_) => DescriptorType::Directory,
@@ -145,7 +145,7 @@ pub(crate) struct Directory {
 struct DirectoryState {
     /// The image directory, until its entries are loaded.
     unloaded: Option<Arc<Path>>,
-    nodes: BTreeMap<Arc<str>, Entry>,
+    nodes: BTreeMap<Arc<str>, TreeInode>,
     modified: SystemTime,
     permissions: Permissions,
     /// Set once the directory is removed; no entries can be added afterwards.
@@ -153,7 +153,7 @@ struct DirectoryState {
 }
 
 impl DirectoryState {
-    fn get(&self, name: &str) -> Result<&Entry> {
+    fn get(&self, name: &str) -> Result<&TreeInode> {
         self.nodes.get(name).ok_or(ErrorCode::NoEntry)
     }
 
@@ -168,13 +168,13 @@ impl DirectoryState {
             let path = entry.path();
             let node = if kind.is_dir() {
                 let permissions = image_permissions(&path, tree.owner)?;
-                Entry::Directory(Directory::new(tree, Some(path.into()), permissions))
+                TreeInode::Directory(Directory::new(tree, Some(path.into()), permissions))
             } else if kind.is_symlink() {
                 let Ok(target) = fs::read_link(path)?.into_os_string().into_string() else { continue };
-                Entry::Link(Link::new(target, (tree.device, tree.allocate_inode())))
+                TreeInode::Link(Link::new(target, (tree.device, tree.allocate_inode())))
             } else {
                 let content = Content::Stored { path, is_owned: false, open: None };
-                Entry::File(File::new(tree, content, None))
+                TreeInode::File(File::new(tree, content, None))
             };
             nodes.insert(name.into(), node);
         }
@@ -206,7 +206,7 @@ impl Directory {
         Ok(state)
     }
 
-    pub(super) fn look_up(&self, name: &str) -> Result<Option<Entry>> {
+    pub(super) fn look_up(&self, name: &str) -> Result<Option<TreeInode>> {
         let _guard = self.tree.rename_lock.read();
         Ok(self.lock_loaded()?.nodes.get(name).cloned())
     }
@@ -221,7 +221,7 @@ impl Directory {
     }
 
     /// Adds an entry that must not exist yet.
-    pub(super) fn add(&self, name: &str, node: Entry) -> Result<()> {
+    pub(super) fn add(&self, name: &str, node: TreeInode) -> Result<()> {
         let _guard = self.tree.rename_lock.read();
         let mut state = self.lock_loaded()?;
         if state.removed {
@@ -238,7 +238,7 @@ impl Directory {
 
     /// Mounts at `name`, replacing any existing entry.
     pub(super) fn mount(&self, name: &str, mount: Arc<Mount>) -> Result<()> {
-        self.lock_loaded()?.nodes.insert(name.into(), Entry::Mount(mount));
+        self.lock_loaded()?.nodes.insert(name.into(), TreeInode::Mount(mount));
         Ok(())
     }
 
@@ -254,33 +254,33 @@ impl Directory {
     pub(super) fn create_file(&self, name: &str, creator: Option<&Credentials>) -> Result<Arc<File>> {
         let permissions = self.permissions()?.for_new_entry(creator, false);
         let file = File::new(&self.tree, self.tree.new_content()?, Some(permissions));
-        self.add(name, Entry::File(Arc::clone(&file)))?;
+        self.add(name, TreeInode::File(Arc::clone(&file)))?;
         Ok(file)
     }
 
     pub(super) fn create_directory(&self, name: &str, creator: Option<&Credentials>) -> Result<()> {
         let permissions = self.permissions()?.for_new_entry(creator, true);
-        self.add(name, Entry::Directory(Self::new(&self.tree, None, permissions)))
+        self.add(name, TreeInode::Directory(Self::new(&self.tree, None, permissions)))
     }
 
     pub(super) fn create_link(&self, name: &str, target: &str) -> Result<()> {
         let identity = (self.tree.device, self.tree.allocate_inode());
-        self.add(name, Entry::Link(Link::new(target.to_owned(), identity)))
+        self.add(name, TreeInode::Link(Link::new(target.to_owned(), identity)))
     }
 
     pub(super) fn link(&self, name: &str, from: &Self, old_name: &str) -> Result<()> {
         match from.look_up(old_name)?.ok_or(ErrorCode::NoEntry)? {
-            Entry::File(file) => {
-                self.add(name, Entry::File(Arc::clone(&file)))?;
+            TreeInode::File(file) => {
+                self.add(name, TreeInode::File(Arc::clone(&file)))?;
                 file.inner.lock().links += 1;
                 Ok(())
             }
-            Entry::Link(link) => {
-                self.add(name, Entry::Link(Arc::clone(&link)))?;
+            TreeInode::Link(link) => {
+                self.add(name, TreeInode::Link(Arc::clone(&link)))?;
                 link.stat.lock().link_count += 1;
                 Ok(())
             }
-            Entry::Mount(_) => Err(ErrorCode::CrossDevice),
+            TreeInode::Mount(_) => Err(ErrorCode::CrossDevice),
             _ => Err(ErrorCode::NotPermitted),
         }
     }
@@ -289,9 +289,9 @@ impl Directory {
         let _guard = self.tree.rename_lock.read();
         let mut state = self.lock_loaded()?;
         match state.get(name)? {
-            Entry::Directory(_) => return Err(ErrorCode::IsDirectory),
-            Entry::Mount(_) => return Err(ErrorCode::Busy),
-            Entry::File(_) | Entry::Link(_) => {}
+            TreeInode::Directory(_) => return Err(ErrorCode::IsDirectory),
+            TreeInode::Mount(_) => return Err(ErrorCode::Busy),
+            TreeInode::File(_) | TreeInode::Link(_) => {}
         }
         let removed = state.nodes.remove(name);
         state.modified = SystemTime::now();
@@ -304,9 +304,9 @@ impl Directory {
         let _guard = self.tree.rename_lock.write();
         let mut state = self.lock_loaded()?;
         match state.get(name)? {
-            Entry::Directory(directory) => directory.mark_removed()?,
-            Entry::Mount(_) => return Err(ErrorCode::Busy),
-            Entry::File(_) | Entry::Link(_) => return Err(ErrorCode::NotDirectory),
+            TreeInode::Directory(directory) => directory.mark_removed()?,
+            TreeInode::Mount(_) => return Err(ErrorCode::Busy),
+            TreeInode::File(_) | TreeInode::Link(_) => return Err(ErrorCode::NotDirectory),
         }
         let removed = state.nodes.remove(name);
         state.modified = SystemTime::now();
@@ -318,7 +318,7 @@ impl Directory {
     pub(super) fn rename(&self, name: &str, to: &Arc<Self>, new_name: &str) -> Result<()> {
         let _guard = self.tree.rename_lock.write();
         let node = self.lock_loaded()?.get(name)?.clone();
-        if let Entry::Directory(moved) = &node
+        if let TreeInode::Directory(moved) = &node
             && moved.contains(to)
         {
             return Err(ErrorCode::Invalid);
@@ -340,7 +340,7 @@ impl Directory {
 
     /// Checks that `node` may replace the entry `name`, marking an empty directory there as removed. Returns
     /// `false` if the entry is `node` already.
-    fn prepare_replace(&self, name: &str, node: &Entry) -> Result<bool> {
+    fn prepare_replace(&self, name: &str, node: &TreeInode) -> Result<bool> {
         let state = self.lock_loaded()?;
         if state.removed {
             return Err(ErrorCode::NoEntry);
@@ -349,12 +349,14 @@ impl Directory {
         // The existing entry may be the directory that `node` is moved from.
         drop(state);
         match (node, existing) {
-            (Entry::Mount(_), _) | (_, Some(Entry::Mount(_))) => Err(ErrorCode::Busy),
+            (TreeInode::Mount(_), _) | (_, Some(TreeInode::Mount(_))) => Err(ErrorCode::Busy),
             (_, None) => Ok(true),
             (node, Some(existing)) if node.is_same(&existing) => Ok(false),
-            (Entry::Directory(_), Some(Entry::Directory(existing))) => existing.mark_removed().map(|()| true),
-            (Entry::Directory(_), Some(_)) => Err(ErrorCode::NotDirectory),
-            (_, Some(Entry::Directory(_))) => Err(ErrorCode::IsDirectory),
+            (TreeInode::Directory(_), Some(TreeInode::Directory(existing))) => {
+                existing.mark_removed().map(|()| true)
+            }
+            (TreeInode::Directory(_), Some(_)) => Err(ErrorCode::NotDirectory),
+            (_, Some(TreeInode::Directory(_))) => Err(ErrorCode::IsDirectory),
             (_, Some(_)) => Ok(true),
         }
     }
@@ -377,7 +379,7 @@ impl Directory {
                 return true;
             }
             left.extend(directory.state.lock().nodes.values().filter_map(|node| match node {
-                Entry::Directory(directory) => Some(Arc::clone(directory)),
+                TreeInode::Directory(directory) => Some(Arc::clone(directory)),
                 _ => None,
             }));
         }
@@ -385,13 +387,13 @@ impl Directory {
     }
 
     /// Updates the quota and link count for a removed entry.
-    fn release_entry(&self, node: Option<Entry>) {
+    fn release_entry(&self, node: Option<TreeInode>) {
         if node.is_some() {
             self.tree.quota.remove_entry();
         }
         match node {
-            Some(Entry::File(file)) => file.inner.lock().links -= 1,
-            Some(Entry::Link(link)) => link.stat.lock().link_count -= 1,
+            Some(TreeInode::File(file)) => file.inner.lock().links -= 1,
+            Some(TreeInode::Link(link)) => link.stat.lock().link_count -= 1,
             _ => {}
         }
     }
@@ -415,9 +417,10 @@ impl Directory {
 impl Drop for Directory {
     /// Drops iteratively, since a guest can nest directories deeply enough to overflow the stack.
     fn drop(&mut self) {
-        let mut left: Vec<Entry> = std::mem::take(&mut self.state.get_mut().nodes).into_values().collect();
+        let mut left: Vec<TreeInode> =
+            std::mem::take(&mut self.state.get_mut().nodes).into_values().collect();
         while let Some(node) = left.pop() {
-            if let Entry::Directory(directory) = node
+            if let TreeInode::Directory(directory) = node
                 && let Some(mut directory) = Arc::into_inner(directory)
             {
                 left.extend(std::mem::take(&mut directory.state.get_mut().nodes).into_values());

@@ -9,7 +9,7 @@ use coracle_cri::runtime::v1::{
 };
 
 use super::launch::PreparedContainer;
-use super::{Container, Node, NodeError, OBJECTS_MAX, Phase, Sandbox, new_id, now_ns};
+use super::{Container, NodeError, NodeRuntime, OBJECTS_MAX, Phase, Sandbox, new_id, now_ns};
 use crate::exit::Exit;
 use crate::log::ContainerLog;
 use crate::record::ContainerRecord;
@@ -20,7 +20,7 @@ use crate::workload::{InstanceTemplate, Sockets, Workload};
 /// How long a killed guest may take to exit: a tick, plus one bulk-memory instruction.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Node {
+impl NodeRuntime {
     /// Creates a container. Problems with its image or configuration are reported now, not at start.
     pub(crate) async fn create_container(
         self: &Arc<Self>,
@@ -270,7 +270,7 @@ impl Drop for StartGuard<'_> {
 
 /// Marks a running container as exited when dropped.
 struct ExitGuard {
-    node: Arc<Node>,
+    node: Arc<NodeRuntime>,
     container: Arc<Container>,
     started_at: i64,
     exit: Option<Exit>,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use coracle_cri::runtime::v1::{ContainerEventResponse, ContainerEventType};
 use tokio::sync::broadcast;
 
-use super::{Container, Node, Sandbox, now_ns};
+use super::{Container, NodeRuntime, Sandbox, now_ns};
 
 /// Maximum events that a subscriber may lag. Beyond that its stream fails and it must relist.
 const BACKLOG_MAX: usize = 4096;
@@ -41,7 +41,7 @@ impl Events {
     }
 }
 
-impl Node {
+impl NodeRuntime {
     pub(super) fn emit_container_event(&self, container: &Container, event: ContainerEventType) {
         let sandbox = self.sandbox(&container.sandbox_id).ok();
         self.emit_event(&container.id, event, sandbox.as_deref());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use coracle_cri::runtime::v1::ContainerConfig;
 use coracle_images::{Image, ImageInfo, ReadError};
 
-use super::{Container, Node, NodeError, Sandbox};
+use super::{Container, NodeError, NodeRuntime, Sandbox};
 use crate::dns;
 use crate::files::{ContainerFs, Layout, Restrictions};
 use crate::identity::Identity;
@@ -35,7 +35,7 @@ impl fmt::Debug for PreparedContainer {
     }
 }
 
-impl Node {
+impl NodeRuntime {
     /// Prepares container `id` from `image`, requested as `name`. Also returns the configuration with the
     /// image's defaults applied. Host files that it needs go next to the container's directory.
     pub(super) async fn prepare_container(

@@ -35,7 +35,7 @@ use crate::streaming::StreamingError;
 const OBJECTS_MAX: usize = 50_000;
 
 /// The runtime's state for one node.
-pub(crate) struct Node {
+pub(crate) struct NodeRuntime {
     pub(crate) host: Arc<Host>,
     pub(crate) images: Store,
     /// Pulls images into the store.
@@ -85,7 +85,7 @@ pub(crate) enum NodeError {
     State(#[from] StateError),
 }
 
-impl Node {
+impl NodeRuntime {
     pub(crate) fn new(
         host: Arc<Host>,
         puller: Puller,

@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering;
 use ipnet::IpNet;
 
 use super::containers::log_path;
-use super::{Container, Node, Sandbox, now_ns, sandbox_name};
+use super::{Container, NodeRuntime, Sandbox, now_ns, sandbox_name};
 use crate::account::PodAccount;
 use crate::exit::Exit;
 use crate::record::{ContainerRecord, SandboxRecord};
 
-impl Node {
+impl NodeRuntime {
     pub(super) fn restore(&self) {
         if let Some(cidr) = self.records.pod_cidr().and_then(|text| text.parse::<IpNet>().ok()) {
             self.fabric.set_pod_cidr(cidr);

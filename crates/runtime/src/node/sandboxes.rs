@@ -11,14 +11,14 @@ use coracle_cri::runtime::v1::{
 use coracle_cri::{HOST_ALIASES, HOSTNAMES};
 use coracle_network::{AttachSpec, HostPort, PodNet};
 
-use super::{Node, NodeError, OBJECTS_MAX, Sandbox, new_id, now_ns, sandbox_name};
+use super::{NodeError, NodeRuntime, OBJECTS_MAX, Sandbox, new_id, now_ns, sandbox_name};
 use crate::account::PodAccount;
 use crate::dns;
 use crate::files::proc::SYSCTLS;
 use crate::record::SandboxRecord;
 use crate::spec::SpecError;
 
-impl Node {
+impl NodeRuntime {
     /// Creates a sandbox and attaches it to the network (CRI `RunPodSandbox`).
     pub(crate) fn run_sandbox(
         &self,

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
 use crate::exec::ExecError;
-use crate::node::{Node, NodeError};
+use crate::node::{NodeError, NodeRuntime};
 use crate::streaming::{StreamingError, StreamingServer};
 
 /// Items in one message of a streamed list.
@@ -26,7 +26,7 @@ const ITEMS_PER_MESSAGE: usize = 200;
 
 /// The services of one node.
 pub(crate) struct Cri {
-    pub(crate) node: Arc<Node>,
+    pub(crate) node: Arc<NodeRuntime>,
     /// Where the runtime keeps its state, for statistics of the file system.
     pub(crate) state_dir: PathBuf,
     pub(crate) streaming: StreamingServer,

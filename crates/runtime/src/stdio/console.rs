@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::Pipe;
 use super::pipe::PIPE_BYTES;
-use crate::log::{ContainerLog, Source};
+use crate::log::{ContainerLog, LogStream};
 
 /// How long a client's pipe may stay full before the client is detached.
 const STALL_MAX: Duration = Duration::from_secs(30);
@@ -57,10 +57,10 @@ struct Client {
 }
 
 impl Pipes {
-    fn pipe(&self, source: Source) -> &Pipe {
+    fn pipe(&self, source: LogStream) -> &Pipe {
         match source {
-            Source::Stdout => &self.stdout,
-            Source::Stderr => &self.stderr,
+            LogStream::Stdout => &self.stdout,
+            LogStream::Stderr => &self.stderr,
         }
     }
 
@@ -109,14 +109,14 @@ impl Console {
     }
 
     /// Writes to the log and to all attached clients.
-    pub(crate) fn write(&self, source: Source, bytes: &Bytes) {
+    pub(crate) fn write(&self, source: LogStream, bytes: &Bytes) {
         self.log.write(source, bytes);
         let clients = self.clients.lock();
         clients.iter().flatten().for_each(|client| client.pipes.pipe(source).push(bytes.clone()));
     }
 
     /// As [`Pipe::writable_bytes`] of the fullest pipe.
-    pub(super) fn writable_bytes(&self, source: Source) -> usize {
+    pub(super) fn writable_bytes(&self, source: LogStream) -> usize {
         let clients = self.clients.lock();
         clients
             .iter()
@@ -127,7 +127,7 @@ impl Console {
     }
 
     /// Ready once every client has room or is detached. Stalls are only detected when this is polled again.
-    pub(super) fn poll_writable(&self, source: Source, cx: &Context<'_>) -> Poll<()> {
+    pub(super) fn poll_writable(&self, source: LogStream, cx: &Context<'_>) -> Poll<()> {
         let mut waiting = false;
         for client in self.clients.lock().iter_mut().flatten() {
             if client.pipes.pipe(source).poll_writable(cx).is_ready() {
@@ -169,12 +169,12 @@ mod tests {
     #[tokio::test]
     async fn everybody_attached_sees_what_is_written_from_then_on() {
         let console = console();
-        console.write(Source::Stdout, &"before".into());
+        console.write(LogStream::Stdout, &"before".into());
         let (a, b) = (console.attach().unwrap(), console.attach().unwrap());
-        console.write(Source::Stdout, &"out".into());
-        console.write(Source::Stderr, &"err".into());
+        console.write(LogStream::Stdout, &"out".into());
+        console.write(LogStream::Stderr, &"err".into());
         drop(b);
-        console.write(Source::Stdout, &"more".into());
+        console.write(LogStream::Stdout, &"more".into());
         console.finish();
         assert_eq!(
             [a.stdout.recv(99).await, a.stdout.recv(99).await],
@@ -188,15 +188,15 @@ mod tests {
         let console = console();
         let slow = console.attach().unwrap();
         let cx = Context::from_waker(Waker::noop());
-        console.write(Source::Stdout, &vec![0; PIPE_BYTES].into());
+        console.write(LogStream::Stdout, &vec![0; PIPE_BYTES].into());
         assert!(
-            console.writable_bytes(Source::Stdout) == 0
-                && console.poll_writable(Source::Stdout, &cx).is_pending()
+            console.writable_bytes(LogStream::Stdout) == 0
+                && console.poll_writable(LogStream::Stdout, &cx).is_pending()
         );
-        assert!(console.poll_writable(Source::Stderr, &cx).is_ready());
+        assert!(console.poll_writable(LogStream::Stderr, &cx).is_ready());
         console.clients.lock().as_mut().unwrap()[0].full_since = Instant::now().checked_sub(STALL_MAX);
-        assert!(console.poll_writable(Source::Stdout, &cx).is_ready());
-        assert!(console.writable_bytes(Source::Stdout) == PIPE_BYTES && slow.stdout.take(1).is_none());
+        assert!(console.poll_writable(LogStream::Stdout, &cx).is_ready());
+        assert!(console.writable_bytes(LogStream::Stdout) == PIPE_BYTES && slow.stdout.take(1).is_none());
     }
 
     #[test]

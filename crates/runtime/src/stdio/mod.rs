@@ -25,7 +25,7 @@ pub(crate) use pipe::{Closed, PIPE_BYTES, Pipe, PipeReader, PipeWriter, pipe_pai
 pub(crate) use terminal::{Terminal, process_output};
 
 use crate::files::OpenFile;
-use crate::log::Source;
+use crate::log::LogStream;
 
 /// How often a blocked writer polls again.
 const REPOLL_PERIOD: Duration = Duration::from_secs(5);
@@ -55,7 +55,7 @@ pub(crate) enum Stdin {
 /// The destination of an instance's stdout or stderr.
 #[derive(Clone)]
 pub(crate) enum Sink {
-    Console(Arc<Console>, Source),
+    Console(Arc<Console>, LogStream),
     /// To a client.
     Pipe(Pipe),
     /// A pipe to other processes.

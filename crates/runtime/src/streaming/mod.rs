@@ -33,7 +33,7 @@ use crate::exec::Command;
 use crate::workload::Workload;
 use handshake::{NegotiatedProtocol, Purpose, negotiate};
 pub(crate) use remote_command::RequestedStreams;
-use remote_command::Target;
+use remote_command::SessionTarget;
 
 /// How long a streaming URL is valid.
 const TICKET_TTL: Duration = Duration::from_secs(60);
@@ -197,12 +197,12 @@ impl StreamingServer {
 async fn serve(io: BoxIo, session: Session, protocol: &NegotiatedProtocol) {
     let (target, requested) = match session {
         Session::Exec { workload, command, requested } => {
-            (workload.upgrade().map(|workload| Target::Exec { workload, command }), requested)
+            (workload.upgrade().map(|workload| SessionTarget::Exec { workload, command }), requested)
         }
         Session::Attach { workload, stdin_once, requested } => {
             let target = |workload: Arc<Workload>| {
                 let attachment = workload.console().attach();
-                Target::Attach { workload, stdin_once, attachment }
+                SessionTarget::Attach { workload, stdin_once, attachment }
             };
             (workload.upgrade().map(target), requested)
         }
@@ -210,5 +210,5 @@ async fn serve(io: BoxIo, session: Session, protocol: &NegotiatedProtocol) {
             return port_forward::serve(io, protocol.framing, net, &ports).await;
         }
     };
-    remote_command::serve(io, protocol, requested, target.unwrap_or(Target::Gone)).await;
+    remote_command::serve(io, protocol, requested, target.unwrap_or(SessionTarget::Gone)).await;
 }

@@ -49,7 +49,7 @@ pub(crate) struct RequestedStreams {
 }
 
 /// What a session connects the client to.
-pub(super) enum Target {
+pub(super) enum SessionTarget {
     Exec {
         workload: Arc<Workload>,
         command: Command,
@@ -79,7 +79,7 @@ pub(super) async fn serve(
     io: BoxIo,
     protocol: &NegotiatedProtocol,
     requested: RequestedStreams,
-    target: Target,
+    target: SessionTarget,
 ) {
     let version = protocol.version;
     let Framing::WebSocket { base64 } = protocol.framing else {
@@ -168,14 +168,14 @@ async fn accept_streams(
     Some(Client { stdin, stdout, stderr, error: error?, _streams: all })
 }
 
-async fn run_session(client: Client, version: u8, requested: RequestedStreams, target: Target) {
+async fn run_session(client: Client, version: u8, requested: RequestedStreams, target: SessionTarget) {
     let outcome = match target {
-        Target::Exec { workload, command } => execute(&client, requested, &workload, command).await,
-        Target::Attach { workload, stdin_once, attachment: Ok(attachment) } => {
+        SessionTarget::Exec { workload, command } => execute(&client, requested, &workload, command).await,
+        SessionTarget::Attach { workload, stdin_once, attachment: Ok(attachment) } => {
             attach(&client, &workload, stdin_once, attachment).await
         }
-        Target::Attach { attachment: Err(reason), .. } => Err(reason.to_owned()),
-        Target::Gone => Err("the container has ended".to_owned()),
+        SessionTarget::Attach { attachment: Err(reason), .. } => Err(reason.to_owned()),
+        SessionTarget::Gone => Err("the container has ended".to_owned()),
     };
     for output in [&client.stdout, &client.stderr].into_iter().flatten() {
         output.finish("").await;

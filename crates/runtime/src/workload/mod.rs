@@ -23,7 +23,7 @@ use crate::files::ContainerFs;
 use crate::guest::{Capabilities, Guest};
 use crate::host::Host;
 use crate::http::TrustStore;
-use crate::log::Source;
+use crate::log::LogStream;
 use crate::process::{MAIN_PID, Process, ProcessTable, Signals};
 use crate::program::{Command, Program};
 use crate::spawn::Spawner;
@@ -176,9 +176,9 @@ impl Workload {
         let sink = |source| Sink::Console(Arc::clone(&self.console), source);
         Stdio {
             stdin: self.console.stdin().cloned().map_or(Stdin::Empty, Stdin::Pipe),
-            stdout: sink(Source::Stdout),
+            stdout: sink(LogStream::Stdout),
             // With a TTY, stderr is merged into stdout.
-            stderr: sink(if self.console.tty() { Source::Stdout } else { Source::Stderr }),
+            stderr: sink(if self.console.tty() { LogStream::Stdout } else { LogStream::Stderr }),
             tty: self.console.tty(),
         }
     }

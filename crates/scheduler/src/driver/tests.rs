@@ -67,14 +67,14 @@ fn amounts(all: &[(&str, &str)]) -> BTreeMap<String, Quantity> {
     all.iter().map(|(name, amount)| ((*name).to_owned(), Quantity((*amount).to_owned()))).collect()
 }
 
-fn node(name: &str, cpu: &str) -> Change<Node> {
+fn node(name: &str, cpu: &str) -> Delta<Node> {
     let mut node = Node::default();
     node.metadata.name = Some(name.to_owned());
     node.status = Some(NodeStatus {
         allocatable: Some(amounts(&[("cpu", cpu), ("memory", "64Gi"), ("pods", "5000")])),
         ..NodeStatus::default()
     });
-    Change::Added(Arc::new(node))
+    Delta::Added(Arc::new(node))
 }
 
 fn pod(name: &str, cpu: &str) -> Pod {
@@ -88,8 +88,8 @@ fn pod(name: &str, cpu: &str) -> Pod {
     pod
 }
 
-fn added(pod: Pod) -> Change<Pod> {
-    Change::Added(Arc::new(pod))
+fn added(pod: Pod) -> Delta<Pod> {
+    Delta::Added(Arc::new(pod))
 }
 
 /// Schedules and binds until `pods` bindings have finished.
@@ -132,7 +132,7 @@ async fn a_bound_pod_is_not_tried_again_before_the_informer_knows() {
     settle(&mut scheduler, 1).await;
     let mut touched = pod("p", "1");
     touched.metadata.labels = Some(BTreeMap::from([("a".to_owned(), "b".to_owned())]));
-    let change = Change::Updated { old: Arc::new(pod("p", "1")), new: Arc::new(touched) };
+    let change = Delta::Updated { old: Arc::new(pod("p", "1")), new: Arc::new(touched) };
     scheduler.pod_changed(&change);
     assert!(scheduler.queue.is_empty());
 
@@ -200,7 +200,7 @@ async fn only_waiting_pods_of_this_scheduler_are_taken() {
         running.status = None;
         running
     });
-    scheduler.pod_changed(&Change::Updated { old: before, new: Arc::new(done) });
+    scheduler.pod_changed(&Delta::Updated { old: before, new: Arc::new(done) });
     assert_eq!(requested(&scheduler), 0, "a finished pod takes nothing");
 }
 
@@ -226,7 +226,7 @@ async fn a_more_important_pod_takes_the_place_of_another() {
         (&json!("DisruptionTarget"), &json!("PreemptionByScheduler"))
     );
     assert_eq!(written.to("/pods/more/status")[0]["status"]["nominatedNodeName"], "a");
-    scheduler.pod_changed(&Change::Deleted(Arc::new(less)));
+    scheduler.pod_changed(&Delta::Deleted(Arc::new(less)));
     settle(&mut scheduler, 1).await;
     assert_eq!(written.to("/binding")[0]["target"]["name"], "a");
 }

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     datadir::{DataDir, LOG_FILE, OpenError, STATE_FILE},
-    db::{Source, blocking},
+    db::{DatabaseSource, blocking},
     disk_health::DiskHealth,
     fault::Fault,
     lessor::Lessor,
@@ -353,12 +353,14 @@ async fn open_storage(
     disk_health: DiskHealth,
 ) -> Result<Files, OpenError> {
     let (log, state) = match storage {
-        Storage::Dir(dir) => (Source::File(dir.join(LOG_FILE)), Source::File(dir.join(STATE_FILE))),
-        Storage::Unsynced(dir) => {
-            (Source::Unsynced(dir.join(LOG_FILE)), Source::Unsynced(dir.join(STATE_FILE)))
+        Storage::Dir(dir) => {
+            (DatabaseSource::File(dir.join(LOG_FILE)), DatabaseSource::File(dir.join(STATE_FILE)))
         }
-        Storage::Memory => (Source::memory(), Source::memory()),
-        Storage::Backends { log, state } => (Source::Backend(log), Source::Backend(state)),
+        Storage::Unsynced(dir) => {
+            (DatabaseSource::Unsynced(dir.join(LOG_FILE)), DatabaseSource::Unsynced(dir.join(STATE_FILE)))
+        }
+        Storage::Memory => (DatabaseSource::memory(), DatabaseSource::memory()),
+        Storage::Backends { log, state } => (DatabaseSource::Backend(log), DatabaseSource::Backend(state)),
     };
     let log = blocking(inline, move || Log::open(log, inline, disk_health));
     let state = blocking(inline, move || Disk::open(state, cache_bytes));

@@ -15,7 +15,7 @@ use crate::{
     clock::ManualClock,
     codec::Reader,
     command::{Command, Proposal},
-    db::Source,
+    db::DatabaseSource,
     disk_health::DiskHealth,
     etcd::{convert, pb::etcdserverpb as pb},
     kv::{Error, Op, TxnRequest},
@@ -76,7 +76,7 @@ pub fn request(data: &[u8]) {
 /// Encodes and decodes commands as the log would, and applies them to a store with a few keys and a lease.
 fn run(commands: Vec<Command>) {
     let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
-    let disk = Disk::open(Source::memory(), 1 << 20);
+    let disk = Disk::open(DatabaseSource::memory(), 1 << 20);
     let flushing = FlushMode { inline: true, ephemeral: true };
     let Ok(store) = disk.and_then(|disk| Store::new(disk, lessor, flushing, DiskHealth::default())) else {
         return;

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     datadir::STATE_FILE,
-    db::{Db, Source},
+    db::{DatabaseSource, Db},
     fault::Fault,
 };
 
@@ -79,7 +79,7 @@ impl Disk {
 
     fn copy_to(&self, path: &Path) -> Result<Db, Fault> {
         let view = self.view()?;
-        let new = Db::open(Source::File(path.to_owned()), self.cache_bytes, u64::MAX)?;
+        let new = Db::open(DatabaseSource::File(path.to_owned()), self.cache_bytes, u64::MAX)?;
         let txn = new.write()?;
         copy(&view.txn.open_table(REVS)?, &mut txn.open_table(REVS)?)?;
         copy(&view.txn.open_table(KEYS)?, &mut txn.open_table(KEYS)?)?;
@@ -146,7 +146,7 @@ pub(crate) struct Restorer {
 impl Restorer {
     /// Creates the state file in a directory that has none.
     pub(crate) fn new(directory: &Path, cache_bytes: usize) -> Result<Self, Fault> {
-        let db = Db::open(Source::File(directory.join(STATE_FILE)), cache_bytes, u64::MAX)?;
+        let db = Db::open(DatabaseSource::File(directory.join(STATE_FILE)), cache_bytes, u64::MAX)?;
         let txn = db.write()?;
         Ok(Self { db, txn, meta: None })
     }

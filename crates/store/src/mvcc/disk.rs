@@ -24,7 +24,7 @@ use crate::{
     codec::{DecodeError, Reader, put_bytes, put_i64, put_varint},
     command::AlarmKind,
     datadir::STATE_FILE,
-    db::{Db, Source},
+    db::{DatabaseSource, Db},
     disk_health::{DiskFile, DiskHealth},
     fault::Fault,
     kv::KeyRange,
@@ -165,7 +165,7 @@ pub(crate) struct Disk {
 
 impl Disk {
     /// Opens the file; creates its tables if it is new.
-    pub(crate) fn open(source: Source, cache_bytes: usize) -> Result<Self, Fault> {
+    pub(crate) fn open(source: DatabaseSource, cache_bytes: usize) -> Result<Self, Fault> {
         let db = Db::open(source, cache_bytes, u64::MAX)?;
         let disk = Self { db, generation: Arc::default(), cache_bytes };
         let is_new = match disk.db.read()?.open_table(META) {

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     clock::ManualClock,
     command::{Command, Proposal},
-    db::Source,
+    db::DatabaseSource,
     disk_health::DiskHealth,
     kv::{
         DeleteRequest, Error, EventKind, KeyRange, KeyValue, Op, PutRequest, RangeRequest, TxnRequest,
@@ -119,7 +119,7 @@ struct Harness<'a> {
 
 fn open(dir: &Path) -> Arc<Store> {
     let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
-    let file = Source::File(dir.join("state.redb"));
+    let file = DatabaseSource::File(dir.join("state.redb"));
     let mode = FlushMode { inline: false, ephemeral: false };
     Store::new(Disk::open(file, 1 << 20).unwrap(), lessor, mode, DiskHealth::default()).unwrap()
 }

@@ -21,7 +21,7 @@ use crate::{
     clock::ManualClock,
     command::{Command, Proposal},
     datadir::STATE_FILE,
-    db::Source,
+    db::DatabaseSource,
     disk_health::DiskHealth,
     fault::Fault,
     kv::{DeleteRequest, Error, KeyRange, Op, PutRequest, RangeRequest, TxnRequest},
@@ -31,7 +31,7 @@ use crate::{
 
 fn open(dir: Option<&Path>) -> Arc<Store> {
     let lessor = Arc::new(Lessor::new(Arc::new(ManualClock::default())));
-    let source = dir.map_or_else(Source::memory, |dir| Source::File(dir.join(STATE_FILE)));
+    let source = dir.map_or_else(DatabaseSource::memory, |dir| DatabaseSource::File(dir.join(STATE_FILE)));
     let flushing = FlushMode { inline: dir.is_none(), ephemeral: dir.is_none() };
     Store::new(Disk::open(source, 1 << 20).unwrap(), lessor, flushing, DiskHealth::default()).unwrap()
 }
@@ -106,7 +106,7 @@ fn changes(revisions: RangeInclusive<i64>) -> Memtable {
 #[test]
 fn what_came_to_the_file_unnoticed_is_written_again() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = Disk::open(Source::File(dir.path().join(STATE_FILE)), 1 << 20).unwrap();
+    let disk = Disk::open(DatabaseSource::File(dir.path().join(STATE_FILE)), 1 << 20).unwrap();
     let rows = || {
         let mut rows = Vec::new();
         let each = |_, key: &[u8], value: &[u8]| {

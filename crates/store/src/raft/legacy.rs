@@ -13,7 +13,7 @@ use super::{
     wal::{Wal, io_fault},
 };
 use crate::{
-    db::{Db, Source},
+    db::{DatabaseSource, Db},
     fault::Fault,
 };
 
@@ -35,8 +35,8 @@ pub(super) fn import(old: &Path, new: &Path) -> Result<(), Fault> {
         Err(e) if e.kind() != ErrorKind::NotFound => return Err(io_fault(e)),
         _ => {}
     }
-    let db = Db::open(Source::File(old.to_owned()), PAGE_CACHE_BYTES, u64::MAX)?;
-    copy(&db, &mut Wal::open(Source::File(new.to_owned()))?)?;
+    let db = Db::open(DatabaseSource::File(old.to_owned()), PAGE_CACHE_BYTES, u64::MAX)?;
+    copy(&db, &mut Wal::open(DatabaseSource::File(new.to_owned()))?)?;
     db.close();
     fs::remove_file(old).map_err(io_fault)?;
     let directory = old.parent().unwrap_or(Path::new("."));

@@ -28,7 +28,7 @@ use super::{
     wal::Wal,
     writer::{Job, Writer},
 };
-use crate::{datadir::LOG_FILE_FORMAT_1, db::Source, disk_health::DiskHealth, fault::Fault};
+use crate::{datadir::LOG_FILE_FORMAT_1, db::DatabaseSource, disk_health::DiskHealth, fault::Fault};
 
 /// Maximum bytes of durable entries in the cache.
 const CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -140,8 +140,8 @@ fn next_index(id: Option<&LogId>) -> u64 {
 
 impl Log {
     /// Opens the log. It is written by a thread of its own, unless `inline`.
-    pub(crate) fn open(source: Source, inline: bool, disk_health: DiskHealth) -> Result<Self, Fault> {
-        if let Source::File(path) | Source::Unsynced(path) = &source {
+    pub(crate) fn open(source: DatabaseSource, inline: bool, disk_health: DiskHealth) -> Result<Self, Fault> {
+        if let DatabaseSource::File(path) | DatabaseSource::Unsynced(path) = &source {
             legacy::import(&path.with_file_name(LOG_FILE_FORMAT_1), path)?;
         }
         let wal = Wal::open(source)?;

@@ -235,9 +235,9 @@ fn shrink(wal: &mut Wal, ring: Ring, new_ring_bytes: u64) -> Result<(), Fault> {
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) fn damaged_log(damage: &[u8]) -> Result<(), Fault> {
     use super::{LogId, Payload, Vote};
-    use crate::db::Source;
+    use crate::db::DatabaseSource;
 
-    let mut whole = Wal::open(Source::memory())?;
+    let mut whole = Wal::open(DatabaseSource::memory())?;
     let entry = |index| Entry { log_id: LogId::new_term_index(1, index), payload: Payload::Blank };
     for index in 0..8 {
         let mut batch = whole.batch();
@@ -259,9 +259,9 @@ pub(crate) fn damaged_log(damage: &[u8]) -> Result<(), Fault> {
     for damage in damage.chunks_exact(3) {
         bytes[usize::from(u16::from_le_bytes([damage[0], damage[1]])) % used] = damage[2];
     }
-    let Source::Backend(memory) = Source::memory() else { return Ok(()) };
+    let DatabaseSource::Backend(memory) = DatabaseSource::memory() else { return Ok(()) };
     memory.set_len(bytes.len() as u64).and_then(|()| memory.write(0, &bytes)).map_err(io_fault)?;
-    let opened = Wal::open(Source::Backend(memory))?;
+    let opened = Wal::open(DatabaseSource::Backend(memory))?;
     let (from, to) = {
         let index = opened.shared.index.read();
         (index.first, index.first + index.positions.len() as u64)

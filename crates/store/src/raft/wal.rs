@@ -17,7 +17,7 @@ use redb::StorageBackend;
 use super::{Entry, LogId, Vote, codec};
 use crate::{
     codec::{put_bytes, put_varint},
-    db::{SharedBackend, Source},
+    db::{DatabaseSource, SharedBackend},
     fault::Fault,
 };
 
@@ -239,8 +239,8 @@ pub(super) fn io_fault(e: std::io::Error) -> Fault {
 
 impl Wal {
     /// Opens or creates the log, discarding a torn write at its end.
-    pub(super) fn open(source: Source) -> Result<Self, Fault> {
-        let is_file = matches!(source, Source::File(_) | Source::Unsynced(_));
+    pub(super) fn open(source: DatabaseSource) -> Result<Self, Fault> {
+        let is_file = matches!(source, DatabaseSource::File(_) | DatabaseSource::Unsynced(_));
         let ring_bytes = if is_file { RING_BYTES } else { RING_BYTES_NON_FILE };
         let (backend, staged) = source.open().map_err(io_fault)?;
         let mut wal = match backend.len().map_err(io_fault)? {

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     command::{Command, Proposal},
-    db::Source,
+    db::DatabaseSource,
     fault::Fault,
     kv::{Op, PutRequest, TxnRequest},
 };
@@ -85,7 +85,7 @@ impl StorageBackend for FaultyStorage {
 
 impl FaultyStorage {
     fn open(&self) -> Result<Wal, Fault> {
-        Wal::open(Source::Backend(Box::new(self.clone())))
+        Wal::open(DatabaseSource::Backend(Box::new(self.clone())))
     }
 
     /// Simulates a power loss: all, some or none of each unsynced write's sectors survive.

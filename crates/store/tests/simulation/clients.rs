@@ -11,7 +11,7 @@ use crate::{
     node::Node,
     support::{
         entropy::mix,
-        history::{Act, Ending, Item, Outcome},
+        history::{Act, CallOutcome, Ending, Item},
         perform::perform,
     },
     world::{Phase, World},
@@ -128,7 +128,7 @@ impl Client {
                 continue;
             };
             let granted = invoke(&self.world, &node, Act::Grant { id, ttl_s }).await;
-            if !matches!(granted, Outcome::Done { .. }) {
+            if !matches!(granted, CallOutcome::Done { .. }) {
                 continue;
             }
             for _ in 0..self.rng.random_range(0..8) {
@@ -217,14 +217,14 @@ async fn next(world: &World, stream: &mut WatchStream) -> Option<Result<WatchMes
 }
 
 /// Performs an operation on a member and records it in the history.
-pub(crate) async fn invoke(world: &World, node: &Node, act: Act) -> Outcome {
+pub(crate) async fn invoke(world: &World, node: &Node, act: Act) -> CallOutcome {
     let call = world.begin(node.site(), act.clone());
     let is_read = matches!(act, Act::Read { .. });
     let request = node.with_store(move |store| Box::pin(async move { perform(&*store, &act).await }));
     let outcome = match timeout(REQUEST_TIMEOUT, request).await {
         Ok(Some(outcome)) => outcome,
-        _ if is_read => Outcome::Refused(Error::Timeout),
-        _ => Outcome::Unknown,
+        _ if is_read => CallOutcome::Refused(Error::Timeout),
+        _ => CallOutcome::Unknown,
     };
     world.end(call, outcome.clone());
     outcome

@@ -11,7 +11,7 @@ use crate::{
     node::Node,
     support::{
         entropy::mix,
-        history::{Act, Outcome, Survivor},
+        history::{Act, CallOutcome, Survivor},
     },
     world::{Order, Phase, World},
 };
@@ -181,7 +181,7 @@ pub(crate) async fn recover(world: &Rc<World>) {
         }
         let everything =
             Act::Read { range: coracle_store::KeyRange::prefix(""), revision: 0, serializable: true };
-        let Outcome::Done { revision, seen, .. } = invoke(world, node, everything).await else {
+        let CallOutcome::Done { revision, seen, .. } = invoke(world, node, everything).await else {
             return world.fail(format!("{} does not tell what it holds", node.host));
         };
         let hashed = node.with_store(move |store| Box::pin(async move { store.hash_kv(revision).await }));
@@ -202,7 +202,7 @@ async fn serves(world: &World, node: &Node) -> bool {
             tries += 1;
             let value = format!("healed-{}-{tries}", node.host);
             let put = Act::Put { key: format!("healed/{}", node.host), value, lease: 0 };
-            if let Outcome::Done { .. } = invoke(world, node, put).await {
+            if let CallOutcome::Done { .. } = invoke(world, node, put).await {
                 return true;
             }
         }
@@ -218,7 +218,7 @@ async fn await_lease_expiry(world: &World) -> Option<i64> {
         let everything =
             Act::Read { range: coracle_store::KeyRange::prefix(""), revision: 0, serializable: false };
         let answer = invoke(world, &world.nodes[0], everything).await;
-        if let Outcome::Done { revision, seen, .. } = answer
+        if let CallOutcome::Done { revision, seen, .. } = answer
             && seen.iter().all(|kv| kv.lease == 0)
         {
             return Some(revision);

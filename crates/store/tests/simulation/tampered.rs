@@ -7,7 +7,7 @@ use coracle_store::{Error, Event, EventKind, KeyRange, KeyValue};
 
 use crate::support::{
     check::{ViolationKind, check},
-    history::{Act, Ending, History, Incarnation, Item, Outcome, Survivor, Tick},
+    history::{Act, CallOutcome, Ending, History, Incarnation, Item, Survivor, Tick},
 };
 
 const SITE: Incarnation = Incarnation { member: 1, start: 1 };
@@ -62,7 +62,7 @@ impl Honest {
     }
 
     fn end(&mut self, call: usize, took: bool, seen: Vec<KeyValue>) {
-        let outcome = Outcome::Done { revision: self.revision, changed: took, seen };
+        let outcome = CallOutcome::Done { revision: self.revision, changed: took, seen };
         self.history.end(call, outcome, vec![self.clock_ms]);
     }
 
@@ -83,7 +83,7 @@ impl Honest {
 
     fn plain(&mut self, act: Act) -> usize {
         let call = self.begin(act);
-        let done = Outcome::Done { revision: 0, changed: false, seen: Vec::new() };
+        let done = CallOutcome::Done { revision: 0, changed: false, seen: Vec::new() };
         self.history.end(call, done, vec![self.clock_ms]);
         call
     }
@@ -147,7 +147,7 @@ fn honest() -> (History, Calls) {
     store.write(&[("r/d", Some(("seven", 0)))]);
     store.begin(Act::Put { key: "r/d".into(), value: "eight".into(), lease: 0 });
     let refused = store.begin(Act::Put { key: "r/d".into(), value: "nine".into(), lease: 99 });
-    store.history.end(refused, Outcome::Refused(Error::LeaseNotFound), vec![store.clock_ms]);
+    store.history.end(refused, CallOutcome::Refused(Error::LeaseNotFound), vec![store.clock_ms]);
     store.read("r/d", false);
 
     store.watched(KeyRange::prefix("r/"), 3, 0);
@@ -172,7 +172,7 @@ fn verdict(tamper: impl FnOnce(&mut History, &Calls)) -> BTreeSet<ViolationKind>
 }
 
 fn answer(history: &mut History, call: usize, revision: i64, took: bool, seen: Vec<KeyValue>) {
-    history.calls[call].outcome = Outcome::Done { revision, changed: took, seen };
+    history.calls[call].outcome = CallOutcome::Done { revision, changed: took, seen };
 }
 
 /// The key-value of a revision's first event.
@@ -262,7 +262,7 @@ fn a_repeated_revision_is_refused() {
         events[0].kv.mod_revision = 11;
         events[0].kv.version += 1;
         history.revisions.insert(11, crate::support::history::Revision { seen, clocks, events });
-        assert_eq!(history.calls[calls.happened].outcome, Outcome::Unknown);
+        assert_eq!(history.calls[calls.happened].outcome, CallOutcome::Unknown);
     });
     assert!(two.contains(&ViolationKind::RepeatedRevision), "{two:?}");
 }
@@ -281,7 +281,7 @@ fn a_write_before_its_time_is_refused() {
 #[test]
 fn what_was_refused_or_never_asked_for_must_not_happen() {
     let refused = verdict(|history, calls| {
-        history.calls[calls.happened].outcome = Outcome::Refused(Error::NoLeader);
+        history.calls[calls.happened].outcome = CallOutcome::Refused(Error::NoLeader);
     });
     assert!(refused.contains(&ViolationKind::Unasked), "{refused:?}");
     let invented = verdict(|history, calls| {
@@ -331,7 +331,7 @@ fn an_early_end_of_a_lease_is_refused() {
     });
     assert_eq!(not_renewed, BTreeSet::from([ViolationKind::EarlyLeaseEnd]));
     let denied = verdict(|history, calls| {
-        history.calls[calls.renewal].outcome = Outcome::Refused(Error::LeaseNotFound);
+        history.calls[calls.renewal].outcome = CallOutcome::Refused(Error::LeaseNotFound);
     });
     assert_eq!(denied, BTreeSet::from([ViolationKind::EarlyLeaseEnd]));
 }
@@ -376,7 +376,7 @@ fn a_refusal_without_reason_is_refused() {
     let refusal = verdict(|history, calls| {
         let Act::Read { revision, .. } = &mut history.calls[calls.late_read].act else { unreachable!() };
         *revision = 4;
-        history.calls[calls.late_read].outcome = Outcome::Refused(Error::FutureRevision);
+        history.calls[calls.late_read].outcome = CallOutcome::Refused(Error::FutureRevision);
     });
     assert_eq!(refusal, BTreeSet::from([ViolationKind::WrongRefusal]));
 }

@@ -11,7 +11,7 @@ use coracle_store::{Event, KeyRange};
 use crate::{
     clock::TrueTime,
     node::Node,
-    support::history::{Act, CallId, Clocks, Ending, History, Incarnation, Item, Outcome, WatchId},
+    support::history::{Act, CallId, CallOutcome, Clocks, Ending, History, Incarnation, Item, WatchId},
     trace::Trace,
 };
 
@@ -89,7 +89,7 @@ impl World {
         id
     }
 
-    pub(crate) fn end(&self, call: CallId, outcome: Outcome) {
+    pub(crate) fn end(&self, call: CallId, outcome: CallOutcome) {
         self.note(format_args!("call {call} done: {outcome:?}"));
         let clocks = self.clocks();
         self.history.borrow_mut().end(call, outcome, clocks);

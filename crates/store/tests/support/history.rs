@@ -36,7 +36,7 @@ pub(crate) enum Act {
 
 /// The outcome of a call.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Outcome {
+pub(crate) enum CallOutcome {
     /// No response, or an error that leaves the outcome open.
     Unknown,
     /// The call had no effect.
@@ -67,17 +67,17 @@ pub(crate) struct Call {
     pub(crate) act: Act,
     pub(crate) begin: Tick,
     pub(crate) clocks_at_begin: Clocks,
-    /// When the call completed; the maximum tick for [`Outcome::Unknown`].
+    /// When the call completed; the maximum tick for [`CallOutcome::Unknown`].
     pub(crate) end: Tick,
     pub(crate) clocks_at_end: Clocks,
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: CallOutcome,
 }
 
 impl Call {
     /// The revision in the response.
     pub(crate) fn revision(&self) -> Option<i64> {
         match self.outcome {
-            Outcome::Done { revision, .. } if revision > 0 => Some(revision),
+            CallOutcome::Done { revision, .. } if revision > 0 => Some(revision),
             _ => None,
         }
     }
@@ -85,7 +85,7 @@ impl Call {
     /// The revision that the call is known to have created.
     pub(crate) fn written_revision(&self) -> Option<i64> {
         match self.outcome {
-            Outcome::Done { revision, changed: true, .. } => Some(revision),
+            CallOutcome::Done { revision, changed: true, .. } => Some(revision),
             _ => None,
         }
     }
@@ -184,16 +184,16 @@ impl History {
             clocks_at_begin: clocks,
             end: Tick::MAX,
             clocks_at_end: Clocks::new(),
-            outcome: Outcome::Unknown,
+            outcome: CallOutcome::Unknown,
         });
         self.calls.len() - 1
     }
 
-    pub(crate) fn end(&mut self, call: CallId, outcome: Outcome, clocks: Clocks) {
+    pub(crate) fn end(&mut self, call: CallId, outcome: CallOutcome, clocks: Clocks) {
         let tick = self.tick();
         let call = &mut self.calls[call];
         call.clocks_at_end = clocks;
-        call.end = if outcome == Outcome::Unknown { Tick::MAX } else { tick };
+        call.end = if outcome == CallOutcome::Unknown { Tick::MAX } else { tick };
         call.outcome = outcome;
     }
 

@@ -6,10 +6,10 @@ use coracle_store::{
     PutRequest, RangeRequest, TxnRequest, TxnResponse,
 };
 
-use super::history::{Act, Outcome};
+use super::history::{Act, CallOutcome};
 
 /// Sends the request and returns its outcome.
-pub(crate) async fn perform(kv: &dyn Kv, act: &Act) -> Outcome {
+pub(crate) async fn perform(kv: &dyn Kv, act: &Act) -> CallOutcome {
     match act {
         Act::Put { key, value, lease } => {
             let put = PutRequest { lease: *lease, ..PutRequest::new(key.clone(), value.clone()) };
@@ -31,9 +31,9 @@ pub(crate) async fn perform(kv: &dyn Kv, act: &Act) -> Outcome {
                 ..RangeRequest::new(range.clone())
             };
             match kv.range(request).await {
-                Ok(read) => Outcome::Done { revision: read.revision, changed: false, seen: read.kvs },
+                Ok(read) => CallOutcome::Done { revision: read.revision, changed: false, seen: read.kvs },
                 // A failed read never has an effect.
-                Err(e) => Outcome::Refused(e),
+                Err(e) => CallOutcome::Refused(e),
             }
         }
         Act::Compact { revision } => plain(kv.compact(*revision).await),
@@ -60,7 +60,7 @@ fn swap(key: &str, expect: Option<&str>, value: &str) -> TxnRequest {
     }
 }
 
-fn wrote(answer: Result<TxnResponse, Error>) -> Outcome {
+fn wrote(answer: Result<TxnResponse, Error>) -> CallOutcome {
     let answer = match answer {
         Ok(answer) => answer,
         Err(e) => return failed(e),
@@ -77,18 +77,18 @@ fn wrote(answer: Result<TxnResponse, Error>) -> Outcome {
             OpResponse::Put(_) | OpResponse::Txn(_) => {}
         }
     }
-    Outcome::Done { revision: answer.revision, changed, seen }
+    CallOutcome::Done { revision: answer.revision, changed, seen }
 }
 
-fn plain<T>(answer: Result<T, Error>) -> Outcome {
+fn plain<T>(answer: Result<T, Error>) -> CallOutcome {
     match answer {
-        Ok(_) => Outcome::Done { revision: 0, changed: false, seen: Vec::new() },
+        Ok(_) => CallOutcome::Done { revision: 0, changed: false, seen: Vec::new() },
         Err(e) => failed(e),
     }
 }
 
 /// Classifies a write's error as a definite rejection or an unknown outcome.
-fn failed(error: Error) -> Outcome {
+fn failed(error: Error) -> CallOutcome {
     match error {
         Error::Compacted { .. }
         | Error::FutureRevision
@@ -97,7 +97,7 @@ fn failed(error: Error) -> Outcome {
         | Error::LeaseExists
         | Error::KeyNotFound
         | Error::NoLeader
-        | Error::NoSpace => Outcome::Refused(error),
-        _ => Outcome::Unknown,
+        | Error::NoSpace => CallOutcome::Refused(error),
+        _ => CallOutcome::Unknown,
     }
 }

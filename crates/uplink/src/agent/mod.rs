@@ -21,7 +21,7 @@ use crate::directory::Directory;
 use crate::error::Error;
 use crate::stream::BoxIo;
 use crate::tcp::{API_DEAD_PEER_TIMEOUT, connect};
-use crate::wire::{Port, Target};
+use crate::wire::{Port, StreamTarget};
 
 /// The accept backlog of each port; further streams are closed.
 const BACKLOG_MAX: usize = 128;
@@ -160,7 +160,7 @@ impl Uplink {
         Box::pin(async move {
             match self.settled_state().await {
                 State::Unsupported(masters) => connect_any(&masters).await,
-                state => Ok(Box::new(state.opener()?.open(&Target::Api).await?) as BoxIo),
+                state => Ok(Box::new(state.opener()?.open(&StreamTarget::Api).await?) as BoxIo),
             }
         })
     }
@@ -174,7 +174,8 @@ impl Uplink {
             match self.settled_state().await {
                 State::Local(open) => open(node.to_owned(), port).await,
                 state => {
-                    Ok(Box::new(state.opener()?.open(&Target::Node(node.to_owned(), port)).await?) as BoxIo)
+                    Ok(Box::new(state.opener()?.open(&StreamTarget::Node(node.to_owned(), port)).await?)
+                        as BoxIo)
                 }
             }
         })
@@ -190,7 +191,7 @@ impl Uplink {
                 State::Unsupported(_) | State::Local(_) => return,
                 State::Connecting | State::Offline(_) => {}
                 State::Connected(opener) => {
-                    if let Ok(stream) = opener.open(&Target::Directory).await
+                    if let Ok(stream) = opener.open(&StreamTarget::Directory).await
                         && let Err(error) = directory.follow(Box::new(stream), &mut updated).await
                     {
                         tracing::debug!(%error, "the stream of the directory broke");

@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::read_ahead::ReadAhead;
 use crate::stream::{BoxIo, Stream};
 use crate::tcp::{self, bare_host, connect};
-use crate::wire::{self, Notice, Port, Target};
+use crate::wire::{self, Notice, Port, StreamTarget};
 
 /// A heartbeat that is unanswered for this long makes the master suspect...
 const HEARTBEAT_GRACE_MIN: Duration = Duration::from_millis(2500);
@@ -49,13 +49,13 @@ pub(super) struct Opener {
 }
 
 impl Opener {
-    pub(super) async fn open(&self, target: &Target) -> Result<Stream, Error> {
+    pub(super) async fn open(&self, target: &StreamTarget) -> Result<Stream, Error> {
         let (_, stream) = self.request(target).await?;
-        let is_relay = matches!(target, Target::Node(..) | Target::Offer(_));
+        let is_relay = matches!(target, StreamTarget::Node(..) | StreamTarget::Offer(_));
         Ok(if is_relay { stream.with_guard(self.relays.subscribe()) } else { stream })
     }
 
-    async fn request(&self, target: &Target) -> Result<(HeaderMap, Stream), Error> {
+    async fn request(&self, target: &StreamTarget) -> Result<(HeaderMap, Stream), Error> {
         let request = Request::post(format!("https://uplink{target}")).body(());
         let request = request.map_err(|error| Error::Refused { reason: error.to_string() })?;
         let (response, send) = self.requests.clone().ready().await?.send_request(request, false)?;
@@ -119,7 +119,7 @@ impl Session {
         }));
         let opener = Opener { master: master.into(), requests, relays: watch::Sender::default() };
         let sent_at = Instant::now();
-        let (head, control) = opener.request(&Target::Control(ports.to_vec())).await?;
+        let (head, control) = opener.request(&StreamTarget::Control(ports.to_vec())).await?;
         let uplinks = head.get(wire::UPLINKS).and_then(|count| count.to_str().ok()?.parse().ok());
         Ok(Self {
             opener,
@@ -187,7 +187,7 @@ impl Session {
 }
 
 async fn accept(opener: Opener, id: u64, port: Port, listeners: Listeners) {
-    match opener.open(&Target::Offer(id)).await {
+    match opener.open(&StreamTarget::Offer(id)).await {
         Ok(stream) => {
             if !listeners.deliver(port, Box::new(stream)) {
                 tracing::debug!(?port, "nobody accepts a stream of the uplink");

@@ -22,7 +22,7 @@ use super::{Caller, Hub};
 use crate::directory;
 use crate::error::Error;
 use crate::stream::{BoxIo, Stream};
-use crate::wire::{self, Notice, Port, Target};
+use crate::wire::{self, Notice, Port, StreamTarget};
 
 /// Maximum concurrent streams per connection; further ones wait. Enough for a node that talks to a whole
 /// fleet.
@@ -163,16 +163,16 @@ impl Connection {
     }
 
     async fn handle_stream(self: Arc<Self>, request: Request<RecvStream>, mut response: SendResponse<Bytes>) {
-        let target = Target::parse(request.uri().path());
+        let target = StreamTarget::parse(request.uri().path());
         let pending = PendingStream { receive: request.into_body(), response: &mut response };
         let served = match (&self.caller, target) {
             (Caller::Refused(reason), _) => Err(refused(reason)),
-            (_, Some(Target::Control(ports))) => self.control(&ports, pending).await,
-            (_, Some(Target::Offer(id))) => self.take_offer(id, pending),
-            (Caller::Node(_), Some(Target::Directory)) => self.directory(pending).await,
-            (Caller::Node(_), Some(Target::Api)) => self.open_api(pending),
-            (Caller::Node(_), Some(Target::Node(node, port @ Port::Network)))
-            | (Caller::Master, Some(Target::Node(node, port))) => {
+            (_, Some(StreamTarget::Control(ports))) => self.control(&ports, pending).await,
+            (_, Some(StreamTarget::Offer(id))) => self.take_offer(id, pending),
+            (Caller::Node(_), Some(StreamTarget::Directory)) => self.directory(pending).await,
+            (Caller::Node(_), Some(StreamTarget::Api)) => self.open_api(pending),
+            (Caller::Node(_), Some(StreamTarget::Node(node, port @ Port::Network)))
+            | (Caller::Master, Some(StreamTarget::Node(node, port))) => {
                 Box::pin(self.relay(&node, port, pending)).await
             }
             _ => Err(refused("this caller may not open that stream")),

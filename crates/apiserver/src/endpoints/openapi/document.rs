@@ -20,7 +20,7 @@ const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 const CONFIG_MAP: &str = "io.k8s.api.core.v1.ConfigMap";
 
 /// The inputs of one group version's document.
-pub(super) struct Source {
+pub(super) struct GroupVersionResources {
     pub(super) resources: Vec<Resource>,
     /// CRDs by plural.
     pub(super) custom: HashMap<String, Value>,
@@ -40,7 +40,7 @@ fn definitions() -> Map<String, Value> {
 }
 
 /// The OpenAPI 3.0 document of a group version.
-pub(super) fn v3(source: &Source) -> Value {
+pub(super) fn v3(source: &GroupVersionResources) -> Value {
     let definitions = definitions();
     let template = definitions.get(CONFIG_MAP).unwrap_or(&Value::Null);
     let mut schemas = Map::new();
@@ -85,7 +85,7 @@ pub(super) fn v3(source: &Source) -> Value {
 
 /// Builds the Swagger 2.0 document, with all built-in and `custom` definitions and paths, for older clients.
 /// kubectl before 1.27 and Pulumi use its paths to detect dry-run support.
-pub(super) fn v2(custom: &[Source]) -> Value {
+pub(super) fn v2(custom: &[GroupVersionResources]) -> Value {
     let mut definitions = definitions();
     let mut paths = Map::new();
     for resource in resource::builtin() {
@@ -114,7 +114,11 @@ pub(super) fn v2(custom: &[Source]) -> Value {
     document
 }
 
-fn add_custom(definitions: &mut Map<String, Value>, paths: &mut Map<String, Value>, source: &Source) {
+fn add_custom(
+    definitions: &mut Map<String, Value>,
+    paths: &mut Map<String, Value>,
+    source: &GroupVersionResources,
+) {
     let template = definitions.get(CONFIG_MAP).cloned().unwrap_or_default();
     for resource in &source.resources {
         let Some(definition) = source.custom.get(&*resource.plural) else { continue };
@@ -145,7 +149,7 @@ fn to_v2(value: &mut Value) {
 }
 
 /// A resource's schema name. Custom resources reverse the group, as in `com.example.stable.v1.CronTab`.
-fn schema_name(resource: &Resource, source: &Source) -> String {
+fn schema_name(resource: &Resource, source: &GroupVersionResources) -> String {
     if !source.custom.contains_key(&*resource.plural) {
         return resource.schema.to_string();
     }
@@ -408,7 +412,7 @@ mod tests {
         let resources = coracle_api::resource::builtin();
         let resources =
             resources.iter().filter(|r| r.group == "apps" && r.version == "v1").cloned().collect();
-        v3(&Source { resources, custom: HashMap::new() })
+        v3(&GroupVersionResources { resources, custom: HashMap::new() })
     }
 
     #[test]
@@ -494,7 +498,7 @@ mod tests {
             "type": "object", "properties": {"spec": {"type": "object", "nullable": true}, "pod": {
                 "type": "object", "x-kubernetes-embedded-resource": true}}}}}]}});
         let custom = HashMap::from([("crontabs".to_owned(), definition)]);
-        let source = Source { resources: vec![resource], custom };
+        let source = GroupVersionResources { resources: vec![resource], custom };
         let document = v3(&source);
         let schema = &document["components"]["schemas"]["com.example.stable.v1.CronTab"];
         assert_eq!(schema["properties"]["spec"]["type"], "object");

@@ -39,7 +39,7 @@ impl Default for State {
 pub(crate) struct Seat(Arc<PriorityLevelQueue>);
 
 /// The result of requesting a seat.
-pub(super) enum Entry {
+pub(super) enum SeatOrWait {
     /// The request can execute now.
     Seat(Seat),
     /// The request is queued, and will receive its seat here.
@@ -62,11 +62,11 @@ impl PriorityLevelQueue {
     ///
     /// # Errors
     /// [`QueueFull`] if its queues are full or the level has none.
-    pub(super) fn request_seat(self: &Arc<Self>, flow: u64) -> Result<Entry, QueueFull> {
+    pub(super) fn request_seat(self: &Arc<Self>, flow: u64) -> Result<SeatOrWait, QueueFull> {
         let mut state = self.0.lock();
         if state.in_use < state.seats && state.waiting.is_empty() {
             state.in_use += 1;
-            return Ok(Entry::Seat(Seat(self.clone())));
+            return Ok(SeatOrWait::Seat(Seat(self.clone())));
         }
         // With no request executing, nothing would ever dispatch a waiter.
         let queue = state.shortest_queue(flow).filter(|_| state.in_use > 0).ok_or(QueueFull)?;
@@ -83,7 +83,7 @@ impl PriorityLevelQueue {
         }
         let (waiter, wait) = oneshot::channel();
         waiting.push_back(waiter);
-        Ok(Entry::Wait(wait))
+        Ok(SeatOrWait::Wait(wait))
     }
 }
 
@@ -150,16 +150,16 @@ mod tests {
         lane
     }
 
-    fn seat(entry: Result<Entry, QueueFull>) -> Seat {
+    fn seat(entry: Result<SeatOrWait, QueueFull>) -> Seat {
         match entry {
-            Ok(Entry::Seat(seat)) => seat,
+            Ok(SeatOrWait::Seat(seat)) => seat,
             _ => panic!("no seat"),
         }
     }
 
-    fn wait(entry: Result<Entry, QueueFull>) -> oneshot::Receiver<Seat> {
+    fn wait(entry: Result<SeatOrWait, QueueFull>) -> oneshot::Receiver<Seat> {
         match entry {
-            Ok(Entry::Wait(wait)) => wait,
+            Ok(SeatOrWait::Wait(wait)) => wait,
             _ => panic!("no wait"),
         }
     }

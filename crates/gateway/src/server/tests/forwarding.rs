@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coracle_plan::gateway::table::{CookieAffinity, Filter, Source, Timeouts};
+use coracle_plan::gateway::table::{CookieAffinity, Filter, RuleSource, Timeouts};
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 
@@ -208,7 +208,7 @@ async fn requests_are_counted_logged_and_traced() {
     let log = dir.path().join("access.log");
     let otlp_endpoint = Some(format!("http://{collector}").parse().unwrap());
     let settings = Settings { access_log: Some(log.clone()), otlp_endpoint, ..Settings::default() };
-    let source = Source { kind: "Ingress", namespace: "n".into(), name: "shop".into() };
+    let source = RuleSource { kind: "Ingress", namespace: "n".into(), name: "shop".into() };
     let gateway = Gateway::start(
         vec![route(Host::Any, PathMatch::default(), Rule { source, ..rule("web") })],
         settings,

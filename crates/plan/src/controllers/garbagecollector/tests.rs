@@ -29,12 +29,12 @@ fn deleting(meta: ObjectMeta, finalizer: &str) -> ObjectMeta {
     ObjectMeta { deletion_timestamp: Some(Time(at(1))), finalizers: Some(vec![finalizer.into()]), ..meta }
 }
 
-fn writes(decision: &Decision) -> Vec<String> {
+fn writes(decision: &CollectionPlan) -> Vec<String> {
     let writes = decision.plan.writes();
     writes.map(|write| format!("{} {}", write.verb(), write.name())).collect()
 }
 
-fn decide(graph: &Graph, uid: &str, absent: &HashSet<AbsentOwner>) -> Decision {
+fn decide(graph: &Graph, uid: &str, absent: &HashSet<AbsentOwner>) -> CollectionPlan {
     plan(graph, uid, OwnerLookups { absent, present: &HashSet::new() })
 }
 

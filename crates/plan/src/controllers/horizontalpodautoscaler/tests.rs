@@ -108,7 +108,8 @@ fn sizes_follow_what_pods_use() {
 
 #[test]
 fn what_was_decided_is_told() {
-    let Decision { plan, .. } = plan(&snapshot(autoscaler(cpu(50), Value::Null), &[Some(100); 2]), at(NOW));
+    let AutoscalerPlan { plan, .. } =
+        plan(&snapshot(autoscaler(cpu(50), Value::Null), &[Some(100); 2]), at(NOW));
     assert_eq!(events(&plan), ["SuccessfulRescale"]);
     assert_eq!(plan.requeue_at, Some(at(NOW + PERIOD_S)));
     let status = status(&plan).unwrap();
@@ -171,11 +172,11 @@ fn what_cannot_be_measured_changes_nothing_and_is_told_once() {
 #[test]
 fn a_refused_change_is_told_and_tried_again() {
     let mut busy = snapshot(autoscaler(cpu(50), Value::Null), &[Some(100); 2]);
-    let Decision { mut history, .. } = plan(&busy, at(NOW));
+    let AutoscalerPlan { mut history, .. } = plan(&busy, at(NOW));
     history.record_outcome(0, Some("forbidden".into()));
     assert!(history.changes.is_empty());
     busy.history = history;
-    let Decision { plan, mut history } = plan(&busy, at(NOW + 15));
+    let AutoscalerPlan { plan, mut history } = plan(&busy, at(NOW + 15));
     assert_eq!(condition(&plan, "AbleToScale"), ("False".into(), "FailedUpdateScale".into()));
     let parts: Vec<&str> = plan.writes().map(Write::verb).collect();
     assert_eq!((parts.len(), size(&plan)), (2, Some(4)));

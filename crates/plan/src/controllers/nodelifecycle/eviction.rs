@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{Pod, Taint};
 use serde_json::json;
 
 use super::{NO_EXECUTE, Snapshot};
-use crate::action::{Patch, Plan, Severity, Target, Write, WrittenPart};
+use crate::action::{Patch, Plan, Severity, TargetObject, Write, WrittenPart};
 use crate::object;
 use crate::taint::tolerates;
 
@@ -79,7 +79,7 @@ fn delete(pod: &Pod, now: Timestamp, plan: &mut Plan) {
         "status": { "conditions": [condition] },
     });
     plan.write(Write::Patch {
-        target: Target::of(pod),
+        target: TargetObject::of(pod),
         part: WrittenPart::Status,
         patch: Patch::Strategic(patch),
     });

@@ -120,7 +120,7 @@ struct Unready {
 
 /// What a review found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum DisruptionChange {
     /// Nothing changed, except perhaps the rates of some zones.
     Steady,
     /// No node is ready any more: evictions have stopped everywhere.
@@ -138,7 +138,7 @@ pub struct Zones {
 
 impl Zones {
     /// Counts the nodes of each zone and sets its eviction rate.
-    pub fn update_eviction_rates(&mut self, nodes: &[Arc<Node>], now: Timestamp) -> Outcome {
+    pub fn update_eviction_rates(&mut self, nodes: &[Arc<Node>], now: Timestamp) -> DisruptionChange {
         let was_cut_off = self.is_fully_disrupted(|zone| zone.state != ZoneState::Initial, |zone| zone.state);
         self.count(nodes);
         let is_cut_off = self.is_fully_disrupted(|_| true, Zone::computed_state);
@@ -147,10 +147,10 @@ impl Zones {
                 (zone.state, zone.interval) = (ZoneState::FullDisruption, None);
             }
             if was_cut_off {
-                return Outcome::Steady;
+                return DisruptionChange::Steady;
             }
             self.unready.values_mut().for_each(|node| *node = Unready::default());
-            return Outcome::Stopped;
+            return DisruptionChange::Stopped;
         }
         for zone in self.zones.values_mut() {
             let state = if zone.size == 0 { ZoneState::Initial } else { zone.computed_state() };
@@ -159,7 +159,7 @@ impl Zones {
                 self.unready.values_mut().for_each(|node| node.is_reported = false);
             }
         }
-        if was_cut_off { Outcome::Resumed } else { Outcome::Steady }
+        if was_cut_off { DisruptionChange::Resumed } else { DisruptionChange::Steady }
     }
 
     /// Whether there are zones, and none of them has a ready node.
@@ -331,7 +331,7 @@ mod tests {
         ];
         for (size, unready, expected) in rows {
             let (mut zones, nodes) = (Zones::default(), zone("a", size, unready));
-            assert_eq!(zones.update_eviction_rates(&nodes, at(100)), Outcome::Steady);
+            assert_eq!(zones.update_eviction_rates(&nodes, at(100)), DisruptionChange::Steady);
             assert_eq!(admitted(&mut zones, &nodes, 100, 250), expected, "{unready} of {size}");
         }
     }
@@ -340,7 +340,7 @@ mod tests {
     fn a_dead_zone_is_emptied_while_another_lives() {
         let mut zones = Zones::default();
         let nodes = [zone("a", 3, 3), zone("b", 3, 0)].concat();
-        assert_eq!(zones.update_eviction_rates(&nodes, at(100)), Outcome::Steady);
+        assert_eq!(zones.update_eviction_rates(&nodes, at(100)), DisruptionChange::Steady);
         assert_eq!(admitted(&mut zones, &nodes, 100, 130), [100, 110, 120]);
     }
 
@@ -351,7 +351,7 @@ mod tests {
         assert_eq!(zones.request_permit(&node("a0", "a", false), at(0)), EvictionPermit::Granted);
 
         let dead = zone("a", 4, 4);
-        assert_eq!(zones.update_eviction_rates(&dead, at(100)), Outcome::Stopped);
+        assert_eq!(zones.update_eviction_rates(&dead, at(100)), DisruptionChange::Stopped);
         let EvictionPermit::Withheld { until: None, event: Some((reason, message)) } =
             zones.request_permit(&dead[0], at(100))
         else {
@@ -367,13 +367,13 @@ mod tests {
             EvictionPermit::Withheld { until: None, event: None },
             "told once"
         );
-        assert_eq!(zones.update_eviction_rates(&dead, at(105)), Outcome::Steady);
+        assert_eq!(zones.update_eviction_rates(&dead, at(105)), DisruptionChange::Steady);
         assert!(admitted(&mut zones, &dead, 100, 1000).is_empty());
 
         // They come back one by one.
-        assert_eq!(zones.update_eviction_rates(&zone("a", 4, 3), at(1000)), Outcome::Resumed);
+        assert_eq!(zones.update_eviction_rates(&zone("a", 4, 3), at(1000)), DisruptionChange::Resumed);
         assert!(admitted(&mut zones, &zone("a", 4, 3), 1000, 1100).is_empty());
-        assert_eq!(zones.update_eviction_rates(&zone("a", 4, 1), at(1100)), Outcome::Steady);
+        assert_eq!(zones.update_eviction_rates(&zone("a", 4, 1), at(1100)), DisruptionChange::Steady);
         assert_eq!(admitted(&mut zones, &zone("a", 4, 1), 1100, 1200), [1110]);
     }
 
@@ -397,7 +397,7 @@ mod tests {
         nodes.extend(zone("b", 1, 0));
         let excluded = Arc::make_mut(nodes.last_mut().unwrap());
         excluded.metadata.labels = Some(labels(&[(EXCLUDED, "")]));
-        assert_eq!(zones.update_eviction_rates(&nodes, at(0)), Outcome::Stopped);
+        assert_eq!(zones.update_eviction_rates(&nodes, at(0)), DisruptionChange::Stopped);
     }
 
     #[test]

@@ -46,7 +46,7 @@ pub struct History {
 
 /// A plan and the updated history.
 #[derive(Debug)]
-pub struct Decision {
+pub struct WorkloadPlan {
     /// What to do.
     pub plan: Plan,
     /// `None` for a workload idle at zero, which then costs no memory.
@@ -55,7 +55,7 @@ pub struct Decision {
 
 /// Scales a workload by its load.
 #[must_use]
-pub fn plan_workload(snapshot: &WorkloadSnapshot, now: Timestamp) -> Decision {
+pub fn plan_workload(snapshot: &WorkloadSnapshot, now: Timestamp) -> WorkloadPlan {
     let (workload, mut plan) = (&snapshot.workload, Plan::default());
     let mut history = History::observe(snapshot, now);
     let mut problems = workload.settings.problems.clone();
@@ -73,7 +73,7 @@ pub fn plan_workload(snapshot: &WorkloadSnapshot, now: Timestamp) -> Decision {
     }
     history.warning = warning;
     let is_at_rest = workload.replicas == 0 && desired == 0 && history.warning.is_none();
-    Decision { plan, history: (!is_at_rest).then_some(history) }
+    WorkloadPlan { plan, history: (!is_at_rest).then_some(history) }
 }
 
 impl History {

@@ -57,7 +57,7 @@ fn run(snapshot: &mut WorkloadSnapshot, loads: &[(i64, u64)]) -> Vec<(i64, i32)>
     let (mut sizes, mut next) = (Vec::new(), Some(0));
     while let Some(now) = next {
         snapshot.concurrency = loads.iter().rfind(|(since, _)| *since <= now).map(|(_, load)| *load);
-        let Decision { plan, history } = plan_workload(snapshot, at(now));
+        let WorkloadPlan { plan, history } = plan_workload(snapshot, at(now));
         snapshot.history = history;
         if let Some(patch) = patch(&plan) {
             snapshot.workload.replicas = serde_json::from_value(patch["spec"]["replicas"].clone()).unwrap();
@@ -113,7 +113,7 @@ fn a_rollout_is_not_scaled_down() {
 fn what_nothing_could_wake_keeps_its_pods() {
     let mut snapshot = WorkloadSnapshot { concurrency: None, ..snapshot(workload(1, &[], json!([]))) };
     for (now, told) in [(0, 0), (300, 1), (301, 0)] {
-        let Decision { plan, history } = plan_workload(&snapshot, at(now));
+        let WorkloadPlan { plan, history } = plan_workload(&snapshot, at(now));
         assert_eq!((patch(&plan), warnings(&plan).len()), (None, told), "{now}");
         snapshot.history = history;
     }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::settings::Settings;
-use crate::action::{ResourceType, Target};
+use crate::action::{ResourceType, TargetObject};
 use crate::object::{self, Labels};
 
 /// The condition of a workload whose pods are refused, as by a quota.
@@ -17,7 +17,7 @@ const REPLICA_FAILURE: &str = "ReplicaFailure";
 #[derive(Debug, Clone)]
 pub struct Workload {
     /// Its kind, namespace and name.
-    pub target: Target,
+    pub target: TargetObject,
     /// Its uid.
     pub uid: String,
     /// The labels of its pods, by which Services select them.
@@ -125,7 +125,7 @@ impl Workload {
     ) -> Option<Self> {
         let settings = Settings::of(meta).filter(|_| !object::is_deleting(meta))?;
         Some(Self {
-            target: Target {
+            target: TargetObject {
                 resource,
                 namespace: meta.namespace.clone(),
                 name: object::name(meta).to_owned(),

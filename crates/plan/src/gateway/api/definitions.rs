@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::objects::{GROUP, GatewayClass};
 use super::schema;
-use crate::action::{ResourceType, Target, Write, WrittenPart};
+use crate::action::{ResourceType, TargetObject, Write, WrittenPart};
 use crate::gateway::{CLASS, CONTROLLER};
 use crate::object::{annotation, name};
 
@@ -73,7 +73,7 @@ pub fn install_or_upgrade(existing: &[ObjectMeta]) -> impl Iterator<Item = Write
             None => Write::Create { resource, namespace: None, object, outcome_events: None },
             Some(old) => {
                 object["metadata"]["resourceVersion"] = json!(old.resource_version);
-                let target = Target { resource, namespace: None, name: definition.name() };
+                let target = TargetObject { resource, namespace: None, name: definition.name() };
                 Write::Update { target, part: WrittenPart::Main, object }
             }
         })

@@ -12,7 +12,7 @@ use super::parents::Parent;
 use super::references::{Referrer, Resolver};
 use super::{filters, hosts};
 use crate::action::ResourceType;
-use crate::gateway::table::{Backend, Filter, Host, Matcher, Rule, ServicePort, Source};
+use crate::gateway::table::{Backend, Filter, Host, Matcher, Rule, RuleSource, ServicePort};
 
 /// The response status for requests routed to an invalid backend.
 const NO_BACKEND: u16 = 500;
@@ -20,7 +20,7 @@ const NO_BACKEND: u16 = 500;
 /// A route of any kind.
 pub(super) struct ResolvedRoute<'a> {
     pub(super) resource: ResourceType,
-    pub(super) source: Source,
+    pub(super) source: RuleSource,
     pub(super) object: &'a Object<RouteSpec>,
     /// Its host names; [`Host::Any`] where it has none.
     pub(super) hosts: Vec<Host>,
@@ -59,7 +59,7 @@ pub(super) fn collect(objects: &Objects) -> Vec<ResolvedRoute<'_>> {
 
 impl<'a> ResolvedRoute<'a> {
     fn new<K: k8s_openapi::Resource + std::ops::Deref<Target = Object<RouteSpec>>>(object: &'a K) -> Self {
-        let source = Source {
+        let source = RuleSource {
             kind: K::KIND,
             namespace: object.namespace().to_owned(),
             name: object.name().to_owned(),
@@ -134,7 +134,7 @@ impl<'a> ResolvedRoute<'a> {
 }
 
 struct RuleTranslator<'a, 'b, 'c> {
-    source: &'b Source,
+    source: &'b RuleSource,
     parent: &'b Parent<'a>,
     policies: Option<&'b mut Policies<'a>>,
     resolver: &'b mut Resolver<'c>,

@@ -16,7 +16,7 @@ use self::annotations::Annotations;
 use super::CONTROLLER;
 use super::table::{
     Backend, BackendTls, Filter, Host, Matcher, PathChange, PathMatch, Redirect, Reference, ReferenceKind,
-    Route, Rule, ServicePort, Source, Table, Trust,
+    Route, Rule, RuleSource, ServicePort, Table, Trust,
 };
 use crate::object;
 
@@ -270,9 +270,9 @@ impl Translator<'_> {
         self.ingress.metadata.namespace.as_deref().unwrap_or_default()
     }
 
-    fn source(&self) -> Source {
+    fn source(&self) -> RuleSource {
         let name = object::name(&self.ingress.metadata).to_owned();
-        Source { kind: "Ingress", namespace: self.namespace().to_owned(), name }
+        RuleSource { kind: "Ingress", namespace: self.namespace().to_owned(), name }
     }
 
     fn report(&mut self, reason: &'static str, message: String) {

@@ -77,7 +77,7 @@ pub type CertificateInfo = (Vec<String>, Timestamp, Timestamp);
 
 /// What to do about a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Decision {
+pub enum IssuanceDecision {
     /// Keep the certificate until this renewal time.
     Keep(Timestamp),
     /// Only record a warning with this reason and message.
@@ -176,17 +176,17 @@ impl Request {
         secret: Option<&Secret>,
         inspect: fn(&[u8]) -> Option<CertificateInfo>,
         now: Timestamp,
-    ) -> Decision {
+    ) -> IssuanceDecision {
         let authority = match self.check(authority) {
             Ok(authority) => authority,
             Err(message) => {
-                return Decision::Refuse(
+                return IssuanceDecision::Refuse(
                     "CannotIssue",
                     format!("No certificate for Secret {}: {message}", self.secret),
                 );
             }
         };
-        let Some(secret) = secret else { return Decision::Issue { is_renewal: false } };
+        let Some(secret) = secret else { return IssuanceDecision::Issue { is_renewal: false } };
         let chain =
             secret.data.as_ref().and_then(|data| data.get(CERTIFICATE)).map_or(&[][..], |chain| &chain.0);
         if annotation(&secret.metadata, DIGEST) != Some(&digest(chain)) {
@@ -194,14 +194,14 @@ impl Request {
                 "Secret {} has a certificate of somebody else's; delete it to get one issued",
                 self.secret
             );
-            return Decision::Refuse("SecretNotOwned", message);
+            return IssuanceDecision::Refuse("SecretNotOwned", message);
         }
         let ours = inspect(chain).filter(|_| annotation(&secret.metadata, ISSUED_BY) == Some(authority.id));
         match ours.filter(|(hosts, ..)| self.hosts.iter().all(|host| hosts.contains(host))) {
-            None => Decision::Issue { is_renewal: false },
+            None => IssuanceDecision::Issue { is_renewal: false },
             Some((hosts, begin, end)) => match end - end.duration_since(begin) / 3 {
-                due if now < due => Decision::Keep(due),
-                _ => Decision::Issue { is_renewal: hosts.len() == self.hosts.len() },
+                due if now < due => IssuanceDecision::Keep(due),
+                _ => IssuanceDecision::Issue { is_renewal: hosts.len() == self.hosts.len() },
             },
         }
     }

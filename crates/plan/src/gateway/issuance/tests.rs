@@ -70,12 +70,13 @@ fn those_who_name_one_secret_share_a_certificate() {
 fn a_certificate_is_issued_when_it_is_missing_due_or_does_not_fit() {
     let mut replaced = stored("a b", ACME);
     replaced.data.as_mut().unwrap().insert(CERTIFICATE.into(), ByteString(b"b a".to_vec()));
-    let (new, keep) = (Some(Decision::Issue { is_renewal: false }), Some(Decision::Keep(at(60 * DAY_S))));
+    let (new, keep) =
+        (Some(IssuanceDecision::Issue { is_renewal: false }), Some(IssuanceDecision::Keep(at(60 * DAY_S))));
     for (case, secret, day, expected) in [
         ("missing", None, 0, new.clone()),
         ("fresh", Some(stored("a b", ACME)), 59, keep.clone()),
         ("has more names", Some(stored("a b c", ACME)), 59, keep),
-        ("due", Some(stored("a b", ACME)), 60, Some(Decision::Issue { is_renewal: true })),
+        ("due", Some(stored("a b", ACME)), 60, Some(IssuanceDecision::Issue { is_renewal: true })),
         ("lacks a name", Some(stored("a", ACME)), 0, new.clone()),
         ("of another authority", Some(stored("a b", CLUSTER)), 0, new),
         ("the user's", Some(Secret::default()), 99, None),
@@ -83,7 +84,7 @@ fn a_certificate_is_issued_when_it_is_missing_due_or_does_not_fit() {
     ] {
         let decision = request("a b").decide(Some(ACME), secret.as_ref(), inspect, at(day * DAY_S));
         assert_eq!(
-            Some(decision).filter(|it| !matches!(it, Decision::Refuse("SecretNotOwned", _))),
+            Some(decision).filter(|it| !matches!(it, IssuanceDecision::Refuse("SecretNotOwned", _))),
             expected,
             "{case}"
         );
@@ -101,7 +102,7 @@ fn the_clusters_authority_signs_only_names_for_development() {
         (ACME, "*.example.com", false),
     ] {
         let decision = request(names).decide(Some(authority), None, inspect, at(0));
-        assert_eq!(matches!(decision, Decision::Issue { .. }), is_issued, "{names}: {decision:?}");
+        assert_eq!(matches!(decision, IssuanceDecision::Issue { .. }), is_issued, "{names}: {decision:?}");
     }
 }
 

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use coracle_store::{Event, EventKind, KeyValue};
 
 use super::{Findings, Truth, ViolationKind};
-use crate::support::history::{Act, Call, History, Outcome};
+use crate::support::history::{Act, Call, CallOutcome, History};
 
 pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
     let owners = owners(history, truth, findings);
     for call in &history.calls {
-        if let Outcome::Done { revision, changed, seen } = &call.outcome {
+        if let CallOutcome::Done { revision, changed, seen } = &call.outcome {
             check_response(call, *revision, *changed, seen, truth, findings);
         }
         if let Some(revision) = call.written_revision()
@@ -132,7 +132,7 @@ fn explain(history: &History, truth: &Truth, owners: &BTreeMap<i64, &Call>, find
         let call = match value {
             Some(value) => std::str::from_utf8(value).ok().and_then(|value| by_value.get(value).copied()),
             None => history.calls.iter().find(|call| {
-                call.outcome == Outcome::Unknown
+                call.outcome == CallOutcome::Unknown
                     && call.begin < reported.seen
                     && !used.contains(&call.begin)
                     && matches_call(call, &reported.events)
@@ -145,7 +145,7 @@ fn explain(history: &History, truth: &Truth, owners: &BTreeMap<i64, &Call>, find
         if let Some(other) = call.written_revision() {
             let what = format!("revision {revision} repeats {other}: {call:?}");
             findings.add(ViolationKind::RepeatedRevision, what);
-        } else if call.outcome != Outcome::Unknown || call.begin > reported.seen {
+        } else if call.outcome != CallOutcome::Unknown || call.begin > reported.seen {
             findings.add(
                 ViolationKind::Unasked,
                 format!("revision {revision}, refused or before it was asked for: {call:?}"),

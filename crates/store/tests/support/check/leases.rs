@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use coracle_store::Error;
 
 use super::{Findings, Truth, ViolationKind, calls::ends_lease};
-use crate::support::history::{Act, Call, Clocks, History, Outcome, Tick};
+use crate::support::history::{Act, Call, CallOutcome, Clocks, History, Tick};
 
 /// The recorded calls of a lease.
 struct Lease<'a> {
@@ -36,7 +36,7 @@ pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
         }
     }
     for call in &history.calls {
-        if call.outcome != Outcome::Refused(Error::LeaseNotFound) {
+        if call.outcome != CallOutcome::Refused(Error::LeaseNotFound) {
             continue;
         }
         let (Act::Put { lease: id, .. } | Act::KeepAlive { id } | Act::Revoke { id }) = &call.act else {
@@ -59,14 +59,14 @@ pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
 fn leases(history: &History) -> BTreeMap<i64, Lease<'_>> {
     let mut leases = BTreeMap::new();
     for call in &history.calls {
-        if let (Act::Grant { id, ttl_s }, Outcome::Done { .. }) = (&call.act, &call.outcome) {
+        if let (Act::Grant { id, ttl_s }, CallOutcome::Done { .. }) = (&call.act, &call.outcome) {
             let ttl_ms = *ttl_s as u64 * 1_000;
             leases.insert(*id, Lease { ttl_ms, granted: call, renewals: Vec::new(), revoked: None });
         }
     }
     for call in &history.calls {
         match (&call.act, &call.outcome) {
-            (Act::KeepAlive { id }, Outcome::Done { .. }) => {
+            (Act::KeepAlive { id }, CallOutcome::Done { .. }) => {
                 if let Some(lease) = leases.get_mut(id) {
                     lease.renewals.push(call);
                 }
@@ -98,7 +98,7 @@ fn asked_to_delete(history: &History, events: &[coracle_store::Event], seen: Tic
     history.calls.iter().any(|call| {
         matches!(&call.act, Act::Delete { key } if event.kv.key == key.as_bytes())
             && call.begin < seen
-            && !matches!(call.outcome, Outcome::Refused(_))
+            && !matches!(call.outcome, CallOutcome::Refused(_))
     })
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{Findings, Truth, ViolationKind};
-use crate::support::history::{Act, Call, History, Incarnation, Item, Outcome, Tick};
+use crate::support::history::{Act, Call, CallOutcome, History, Incarnation, Item, Tick};
 
 pub(crate) fn check(history: &History, truth: &Truth, findings: &mut Findings) {
     let observed = ObservedRevisions::new(history);
@@ -69,7 +69,7 @@ fn unknown_writes(history: &History, observed: &ObservedRevisions, findings: &mu
     let unknown: BTreeMap<&[u8], &Call> = history
         .calls
         .iter()
-        .filter(|call| call.outcome == Outcome::Unknown)
+        .filter(|call| call.outcome == CallOutcome::Unknown)
         .filter_map(|call| Some((call.value()?.as_bytes(), call)))
         .collect();
     for (revision, reported) in &history.revisions {
@@ -84,7 +84,7 @@ fn unknown_writes(history: &History, observed: &ObservedRevisions, findings: &mu
 
 /// Checks rejections that depend on revisions.
 fn check_rejection(call: &Call, floor: i64, truth: &Truth, findings: &mut Findings) {
-    let Outcome::Refused(error) = &call.outcome else { return };
+    let CallOutcome::Refused(error) = &call.outcome else { return };
     let (Act::Read { revision, .. } | Act::Compact { revision }) = call.act else { return };
     let linearizable = !matches!(call.act, Act::Read { serializable: true, .. });
     match error {

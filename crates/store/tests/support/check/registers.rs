@@ -13,7 +13,7 @@ use todc_utils::{
 };
 
 use super::{Findings, ViolationKind};
-use crate::support::history::{Act, Call, History, Outcome, Tick};
+use crate::support::history::{Act, Call, CallOutcome, History, Tick};
 
 /// The prefix of the checked keys.
 pub(crate) const PREFIX: &str = "r/";
@@ -72,7 +72,7 @@ pub(crate) fn check(history: &History, findings: &mut Findings) {
     let mut keys: BTreeMap<&str, Vec<Timed>> = BTreeMap::new();
     for call in &history.calls {
         let mut end = call.end;
-        if let (Outcome::Unknown, Some(value)) = (&call.outcome, call.value()) {
+        if let (CallOutcome::Unknown, Some(value)) = (&call.outcome, call.value()) {
             match seen.get(value.as_bytes()) {
                 // The value was observed, so the write took effect by then.
                 Some(tick) => end = *tick,
@@ -112,10 +112,10 @@ fn values_seen(history: &History) -> BTreeMap<&[u8], Tick> {
 /// A call's operations on the checked keys. Skips rejected calls, which have no effect, and historical and
 /// serializable reads, which are not linearizable.
 fn operations(call: &Call) -> Vec<(&str, Operation)> {
-    if matches!(call.outcome, Outcome::Refused(_)) {
+    if matches!(call.outcome, CallOutcome::Refused(_)) {
         return Vec::new();
     }
-    let known = call.outcome != Outcome::Unknown;
+    let known = call.outcome != CallOutcome::Unknown;
     let operations = match &call.act {
         Act::Put { key, value, .. } => vec![(key.as_str(), Operation::Write(value.clone()))],
         Act::PutBoth { keys, value } => {
@@ -138,7 +138,7 @@ fn operations(call: &Call) -> Vec<(&str, Operation)> {
 }
 
 fn seen(call: &Call) -> Option<String> {
-    let Outcome::Done { seen, .. } = &call.outcome else { return None };
+    let CallOutcome::Done { seen, .. } = &call.outcome else { return None };
     seen.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
 }
 

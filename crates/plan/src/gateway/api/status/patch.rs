@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
-use crate::action::{Action, Patch, Plan, ResourceType, Target, Write, WrittenPart};
+use crate::action::{Action, Patch, Plan, ResourceType, TargetObject, Write, WrittenPart};
 use crate::gateway::CONTROLLER;
 use crate::gateway::api::objects::Object;
 
@@ -17,7 +17,7 @@ const TIME: &str = "lastTransitionTime";
 /// A pending status change. Conditions that transition have no timestamp yet.
 #[derive(Debug, Clone)]
 pub struct StatusPatch {
-    target: Target,
+    target: TargetObject,
     resource_version: Option<String>,
     status: Value,
 }
@@ -86,8 +86,11 @@ impl StatusPatch {
         if status.as_object()?.iter().all(is_current) {
             return None;
         }
-        let target =
-            Target { resource, namespace: object.metadata.namespace.clone(), name: object.name().to_owned() };
+        let target = TargetObject {
+            resource,
+            namespace: object.metadata.namespace.clone(),
+            name: object.name().to_owned(),
+        };
         Some(Self { target, resource_version: object.metadata.resource_version.clone(), status })
     }
 }
