@@ -20,6 +20,20 @@ use crate::{
 };
 
 impl Embedded {
+    /// [`Kv::range`] without boxing the future.
+    pub(crate) async fn read_range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        self.check_open()?;
+        check::range(&request)?;
+        if !request.serializable {
+            self.linearize().await?;
+        }
+        match request.range {
+            KeyRange::Key(_) => self.store.range(&request),
+            // A scan may take long and must not block the async worker.
+            _ => self.run_blocking(move |store| store.range(&request)).await,
+        }
+    }
+
     /// [`Kv::txn`] without boxing the future.
     pub(crate) async fn transact(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         self.check_open()?;
@@ -66,18 +80,7 @@ impl Embedded {
 
 impl Kv for Embedded {
     fn range(&self, request: RangeRequest) -> BoxFuture<'_, Result<RangeResponse, Error>> {
-        Box::pin(async move {
-            self.check_open()?;
-            check::range(&request)?;
-            if !request.serializable {
-                self.linearize().await?;
-            }
-            match request.range {
-                KeyRange::Key(_) => self.store.range(&request),
-                // A scan may take long and must not block the async worker.
-                _ => self.run_blocking(move |store| store.range(&request)).await,
-            }
-        })
+        Box::pin(self.read_range(request))
     }
 
     fn txn(&self, request: TxnRequest) -> BoxFuture<'_, Result<TxnResponse, Error>> {

@@ -9,7 +9,7 @@ use futures::{
     future::BoxFuture,
     stream::{self, Iter},
 };
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE, request::Parts};
 use http_body_util::{BodyExt, Either, LengthLimitError, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use prost::Message;
@@ -23,8 +23,9 @@ const PREFIX_BYTES: usize = 5;
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const OK: HeaderValue = HeaderValue::from_static("0");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-const GRPC_ENCODING: &str = "grpc-encoding";
-const GRPC_TIMEOUT: &str = "grpc-timeout";
+// A `&str` would be parsed at each lookup.
+static GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// The hyper service for a connection's gRPC calls. Clones share their state.
 #[derive(Clone)]
@@ -46,7 +47,7 @@ impl hyper::service::Service<Request<Incoming>> for Dispatcher {
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        let timeout = request.headers().get(GRPC_TIMEOUT).and_then(parse_timeout);
+        let timeout = request.headers().get(&GRPC_TIMEOUT).and_then(parse_timeout);
         let response = self.dispatch(request);
         let Some(timeout) = timeout else { return response };
         Box::pin(async move {
@@ -60,7 +61,7 @@ impl hyper::service::Service<Request<Incoming>> for Dispatcher {
 impl Dispatcher {
     fn dispatch(&self, request: Request<Incoming>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
         let (kv, bytes_max) = (self.kv.clone(), self.request_bytes_max);
-        if !request.headers().contains_key(GRPC_ENCODING) {
+        if !request.headers().contains_key(&GRPC_ENCODING) {
             match request.uri().path() {
                 "/etcdserverpb.KV/Range" => {
                     return unary(request, bytes_max, async move |metadata, message| {
@@ -96,13 +97,14 @@ where
     A: Message,
     F: Future<Output = Result<A, Status>> + Send,
 {
+    // Outside the future, which would otherwise have room for the request and for its parts.
+    let (Parts { headers, .. }, body) = request.into_parts();
     Box::pin(async move {
-        let (parts, body) = request.into_parts();
         let request = match read_message(body, bytes_max).await {
             Ok(message) => message,
             Err(status) => return Ok(error_response(status)),
         };
-        let response = call(MetadataMap::from_headers(parts.headers), request).await;
+        let response = call(MetadataMap::from_headers(headers), request).await;
         Ok(response.map_or_else(error_response, |response| ok_response(&response)))
     })
 }

@@ -1,5 +1,7 @@
 //! The `KV` service.
 
+use std::sync::Arc;
+
 use tonic::{Request, Response, Status, async_trait, metadata::MetadataMap};
 
 use super::{
@@ -12,14 +14,15 @@ use super::{
 };
 use crate::kv::{self, Error, Kv, Op, OpResponse};
 
+/// Cloned for each call, so it has one reference count where the member has five.
 #[derive(Clone)]
 pub(super) struct KvService {
-    node: EtcdMember,
+    node: Arc<EtcdMember>,
 }
 
 impl KvService {
     pub(super) fn new(node: &EtcdMember) -> Self {
-        Self { node: node.clone() }
+        Self { node: Arc::new(node.clone()) }
     }
 
     /// Runs one operation as a transaction and returns the revision and the operation's response.
@@ -37,7 +40,7 @@ impl KvService {
     ) -> Result<RangeResponse, Status> {
         self.node.check_leader(metadata)?;
         let request = convert::range_from_pb(request).map_err(into_status)?;
-        let response = self.node.store.range(request).await.map_err(into_status)?;
+        let response = self.node.store.read_range(request).await.map_err(into_status)?;
         let header = self.node.header(response.revision);
         Ok(convert::range_response_to_pb(response, header))
     }

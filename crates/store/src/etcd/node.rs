@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
+use http::HeaderName;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, metadata::MetadataMap};
 
@@ -15,7 +16,7 @@ use crate::{embedded::Embedded, kv::Error};
 pub(super) const API_VERSION: &str = "3.6.0";
 
 /// The metadata key with which a client requires the member to have a leader.
-const REQUIRE_LEADER: &str = "hasleader";
+static REQUIRE_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
 /// Cheap to clone; all clones are the same member.
 #[derive(Clone)]
@@ -82,7 +83,7 @@ impl EtcdMember {
 
 /// Whether the request must fail if the member has no leader.
 pub(super) fn requires_leader(metadata: &MetadataMap) -> bool {
-    metadata.get(REQUIRE_LEADER).is_some_and(|value| value == "true")
+    metadata.as_ref().get(&REQUIRE_LEADER).is_some_and(|value| value == "true")
 }
 
 /// `to_status` by value, for `map_err`.
