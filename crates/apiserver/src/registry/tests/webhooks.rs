@@ -506,6 +506,41 @@ async fn an_update_is_refused_by_the_first_step_that_objects() {
     }
 }
 
+#[tokio::test]
+async fn an_update_allocates_before_validation_and_charges_quota_last() {
+    let (registry, _shutdown) = registry().await;
+    let services = "/api/v1/namespaces/ns/services";
+    let service = |name: &str, label: &str, node_port: u16| {
+        json!({"metadata": {"name": name, "labels": {"v": label}},
+            "spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": node_port}]}})
+    };
+    let (taken, free) = (30_001, 30_002);
+    send(&registry, Method::POST, services, service("holder", "good", taken)).await.unwrap();
+    let internal = json!({"metadata": {"name": "a"}, "spec": {"ports": [{"port": 80}]}});
+    send(&registry, Method::POST, services, internal).await.unwrap();
+    let quotas = "/api/v1/namespaces/ns/resourcequotas";
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"services.nodeports": "1"}}});
+    send(&registry, Method::POST, quotas, quota).await.unwrap();
+    let rules = json!({"rules": [{"operations": ["UPDATE"], "apiGroups": [""], "apiVersions": ["v1"],
+        "resources": ["services"]}]});
+    let validating = configuration("ValidatingWebhookConfiguration", &serve().await, rules);
+    send(&registry, Method::POST, VALIDATING, validating).await.unwrap();
+
+    let uri = format!("{services}/a");
+    for (label, node_port, message) in [
+        ("not a label", taken, "already allocated"),
+        ("not a label", free, "metadata.labels"),
+        ("bad", free, "no bad ones"),
+        ("good", free, "exceeded quota"),
+    ] {
+        let refused = send(&registry, Method::PUT, &uri, service("a", label, node_port)).await.unwrap_err();
+        assert!(refused.message.contains(message), "{label}, {node_port}: {}", refused.message);
+    }
+    // No refused update has kept the port.
+    send(&registry, Method::DELETE, &format!("{quotas}/q"), Value::Null).await.unwrap();
+    send(&registry, Method::POST, services, service("b", "good", free)).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_conversion_response_that_is_not_an_object_is_an_error() {
     let (registry, _shutdown) = registry().await;
