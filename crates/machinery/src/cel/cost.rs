@@ -101,6 +101,20 @@ impl<'v> Bound<'v> {
         Self::known(inside.collect())
     }
 
+    /// The bound on the first variable of a comprehension over the value: a map's keys, or else the items.
+    fn key_or_item(&self) -> Self {
+        let Self::Known(values) = self else { return self.item() };
+        let keys = values.iter().filter_map(|value| value.as_object()).flat_map(|fields| fields.keys());
+        let Some(longest) = keys.map(String::len).max() else { return self.item() };
+        let key = Self::Computed(longest as u64 + 1);
+        if values.iter().any(|value| value.is_array()) { self.item().with_key(key) } else { key }
+    }
+
+    /// A bound that also covers a map's key. Only its weight matters, so a light key costs no precision.
+    fn with_key(self, key: Self) -> Self {
+        if key.weight() <= self.weight() { self } else { self.union(key) }
+    }
+
     /// A bound that covers both alternatives.
     fn union(self, other: Self) -> Self {
         match (&self, &other) {
@@ -230,13 +244,13 @@ impl<'v> Scope<'v> {
         let (range_cost, range) = self.visit(&one.iter_range);
         let (init_cost, init) = self.visit(&one.accu_init);
         let before = self.0.len();
-        let (iterations, item) = match &one.iter_range.expr {
-            Expr::Call(call) if call.func_name == "@items" => (1, range),
-            _ => (range.iterations(), range.item()),
+        let (iterations, first) = match &one.iter_range.expr {
+            Expr::Call(call) if call.func_name == "@items" => (1, range.clone()),
+            _ => (range.iterations(), range.key_or_item()),
         };
-        self.0.push((one.iter_var.clone(), item.clone()));
+        self.0.push((one.iter_var.clone(), first));
         if let Some(second) = &one.iter_var2 {
-            self.0.push((second.clone(), item));
+            self.0.push((second.clone(), range.item()));
         }
         // Start from an empty accumulator to measure what one iteration adds.
         let nothing = if init.is_collection() { Bound::empty() } else { Bound::Computed(0) };
@@ -306,8 +320,8 @@ fn call_cost<'v>(call: &CallExpr, parts: &[Bound<'v>]) -> (u64, Bound<'v>) {
             let both = one.concat(other);
             return (both.iterations() / COPIES_PER_STEP, both);
         }
-        ("@mapInsert", [operand, added @ ..]) => {
-            let added = added.iter().cloned().reduce(Bound::union).unwrap_or_else(Bound::empty);
+        ("@mapInsert", [operand, key @ .., value]) => {
+            let added = key.iter().cloned().fold(value.clone(), Bound::with_key);
             return (0, operand.concat(&Bound::items(1, added)));
         }
         (name, _) if returns_scalar(name) => return (whole() / BYTES_PER_STEP, Bound::SCALAR),

@@ -377,4 +377,31 @@ mod tests {
             assert_eq!(run(source, &object), Ok(CelValue::Bool(true)), "{source}");
         }
     }
+
+    #[test]
+    fn iterating_a_map_costs_by_its_keys_not_its_values() {
+        let long = "k".repeat(100_000);
+        let map_with = |key: &str, value: &str| {
+            let mut map: Value = (0..200).map(|n| (format!("k{n}"), "")).collect();
+            map[key] = json!(value);
+            map
+        };
+        for source in ["self.all(k, k.contains('k'))", "self.all(k, v, k.contains('k'))"] {
+            assert_eq!(run(source, &map_with("k", &long)), Ok(CelValue::Bool(true)), "{source}");
+        }
+        for source in [
+            "self.all(a, self.all(k, k.contains('k')))",
+            "self.all(a, self.transformMap(k, v, 1).all(k, k.contains('k')))",
+        ] {
+            assert_eq!(run(source, &map_with("k", "")), Ok(CelValue::Bool(true)), "{source}");
+            assert!(run(source, &map_with(&long, "")).unwrap_err().contains("cost limit"), "{source}");
+        }
+    }
+
+    #[test]
+    fn a_transformed_map_keeps_the_bounds_of_its_values() {
+        let object = json!({"a": {"text": "x".repeat(100_000), "ports": [1, 2]}});
+        let source = "self.transformMap(k, v, v).all(k, v, v.ports.all(p, p > 0))";
+        assert_eq!(run(source, &object), Ok(CelValue::Bool(true)));
+    }
 }
