@@ -60,17 +60,32 @@ async fn a_component_judges_pods_and_its_failures_follow_the_policy() -> Result<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_ephemeral_cluster_runs_a_loaded_policy_image() -> Result<()> {
-    let cluster = Cluster::start().agents(0).await?;
+    check_loaded_policy(Cluster::start().agents(0).await?, 0).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_master_runs_a_loaded_policy_image() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    check_loaded_policy(Cluster::start().agents(0).servers(2).data_dir(dir.path()).await?, 1).await
+}
+
+/// Loads a policy's image, and checks that the master with this index enforces the policy.
+async fn check_loaded_policy(cluster: Cluster, master: usize) -> Result<()> {
     cluster.load_image(include_bytes!("../../wasm-samples/prebuilt/policy.wasm"), "mine/policy:latest")?;
     let manifest = include_str!("../../wasm-samples/policy.yaml").replace("coracle.local/samples/", "mine/");
     let (definition, policy) = manifest.split_once("\n---\n").unwrap_or_default();
     cluster.apply(definition).await?;
     eventually("the policy to be taken", || cluster.apply(policy)).await?;
 
-    let pods: Api<Pod> = Api::default_namespaced(cluster.client());
+    let pods: Api<Pod> = Api::default_namespaced(cluster.client_of(master));
+    eventually("the policy to refuse a pod", || async {
+        match pods.create(&PostParams::default(), &pod("nginx")?).await {
+            Err(kube::Error::Api(status)) if status.code == 403 && status.message.contains("nginx") => Ok(()),
+            other => bail!("{other:?}"),
+        }
+    })
+    .await?;
     pods.create(&PostParams::default(), &pod("coracle.local/samples/hello:latest")?).await?;
-    let refused = pods.create(&PostParams::default(), &pod("nginx")?).await;
-    ensure!(matches!(&refused, Err(kube::Error::Api(status)) if status.code == 403), "{refused:?}");
     cluster.stop().await;
     Ok(())
 }

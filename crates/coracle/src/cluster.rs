@@ -400,6 +400,7 @@ async fn start_servers(
     let peers = PeerAddress { listen: SocketAddr::new(config.bind, 0), advertise: config.bind };
     let server = |index: u16, peering: Peering| ServerConfig {
         dir: master_dir(dir.path(), index),
+        images_dir: dir.path().join("images"),
         ephemeral: config.ephemeral,
         listen: SocketAddr::new(config.bind, if index == 0 { config.port } else { 0 }),
         advertise: None,

@@ -57,6 +57,8 @@ const NO_GROUPS: [&str; 0] = [];
 pub struct ServerConfig {
     /// The data directory, locked by the caller.
     pub dir: PathBuf,
+    /// The image store that holds admission policies. The masters of `coracle up` share it with its nodes.
+    pub images_dir: PathBuf,
     /// Keep the store in memory and the keys off the disk.
     pub ephemeral: bool,
     /// Where the API server listens; port 0 chooses one.
@@ -101,7 +103,7 @@ impl ServerConfig {
     fn policy_images(&self) -> PolicyImages {
         match &self.test_tools {
             Some(tools) => PolicyImages::Shared(tools.files.images.clone()),
-            None => PolicyImages::Directory(self.dir.join("images")),
+            None => PolicyImages::Directory(self.images_dir.clone()),
         }
     }
 

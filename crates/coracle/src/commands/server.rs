@@ -31,6 +31,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
     let config = ServerConfig {
         test_tools: None,
         dir: dir.path().to_owned(),
+        images_dir: dir.path().join("images"),
         ephemeral: false,
         listen: SocketAddr::new(arguments.bind_address, arguments.port),
         advertise: arguments.advertise_address,
