@@ -152,13 +152,17 @@ fn raise_file_limit() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
-/// Waits for SIGINT or SIGTERM.
-async fn shutdown_signal() -> Result<()> {
-    let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
-    tokio::select! {
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
+/// Waits for SIGINT or SIGTERM. The handlers are installed by this call, not by the first poll: a command calls it
+/// before it prints that it is ready, since whoever reads that may stop it at once.
+fn shutdown_signal() -> impl Future<Output = Result<()>> {
+    let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM");
+    let interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT");
+    async move {
+        let (mut terminate, mut interrupt) = (terminate?, interrupt?);
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+        Ok(())
     }
-    Ok(())
 }

@@ -137,13 +137,14 @@ async fn run(
     let mut agent = Agent::start(config, clients, images).await?;
     coracle_task::spawn(renewals.run(stop.clone()));
     coracle_task::spawn(watch_masters);
+    let shutdown = shutdown_signal();
     println!("node {} is running", agent.node_name());
     let (name, ready) = (agent.node_name().to_owned(), agent.ready());
     let upgraded = async { Some(watch_node_upgrades(launch.as_ref()?, own_node, &name, ready).await) };
     let result = tokio::select! {
         Some(staged) = upgraded => staged,
         error = agent.wait_for_failure() => Err(error),
-        signalled = shutdown_signal() => signalled,
+        signalled = shutdown => signalled,
     };
     agent.stop(stop_deadline() + grace).await;
     stop.cancel();

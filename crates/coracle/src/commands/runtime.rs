@@ -83,8 +83,9 @@ pub(super) async fn run(arguments: StandaloneRuntime) -> Result<()> {
         tasks.spawn("list of masters", api_servers::watch(servers, informers, pki_dir, stop.clone()));
         tasks.spawn("renewals", renewals.run(stop.clone()));
     }
+    let stopped = until_stopped(tasks, stop);
     println!("CRI: unix://{}", socket.display());
-    until_stopped(tasks, stop).await
+    stopped.await
 }
 
 /// Keeps the Node's tunnel address annotation up to date until `stop`. An external kubelet does not know that

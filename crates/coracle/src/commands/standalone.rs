@@ -108,14 +108,18 @@ where
     until_stopped(tasks, stop).await
 }
 
-pub(super) async fn until_stopped(mut tasks: Tasks, stop: CancellationToken) -> Result<()> {
-    let result = tokio::select! {
-        error = tasks.first_exit() => Err(error),
-        shutdown = shutdown_signal() => shutdown,
-    };
-    stop.cancel();
-    tasks.join_or_abort(stop_deadline()).await;
-    result
+/// Waits for a shutdown signal or for a task to exit, then stops the tasks. Signals are handled from this call on.
+pub(super) fn until_stopped(mut tasks: Tasks, stop: CancellationToken) -> impl Future<Output = Result<()>> {
+    let shutdown = shutdown_signal();
+    async move {
+        let result = tokio::select! {
+            error = tasks.first_exit() => Err(error),
+            signalled = shutdown => signalled,
+        };
+        stop.cancel();
+        tasks.join_or_abort(stop_deadline()).await;
+        result
+    }
 }
 
 /// Returns the kubeconfig's cluster CA as PEM, to be published to pods.

@@ -50,6 +50,7 @@ async fn serve(data_dir: &Path, arguments: StoreRun) -> Result<()> {
         }
     };
     let scheme = if arguments.etcd_listen.tls { "https" } else { "http" };
+    let shutdown = shutdown_signal();
     println!("etcd API: {scheme}://{}", server.local_addr());
     let stop = CancellationToken::new();
     let mut tasks = Tasks::default();
@@ -57,7 +58,7 @@ async fn serve(data_dir: &Path, arguments: StoreRun) -> Result<()> {
     tasks.spawn("certificates", renewals.run(stop.clone()));
     let result = tokio::select! {
         error = tasks.first_exit() => Err(error),
-        signalled = shutdown_signal() => signalled,
+        signalled = shutdown => signalled,
     };
     stop.cancel();
     tasks.join_or_abort(stop_deadline()).await;

@@ -56,11 +56,12 @@ pub(super) async fn run(arguments: UiArgs) -> Result<()> {
     }
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, arguments.port.unwrap_or(0)));
     let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
+    let shutdown = shutdown_signal();
     show(crate::console::url(listener.local_addr()?))?;
     eprintln!("forwarding to {}; the console works until this command is stopped", server.url);
     tokio::select! {
         failed = Arc::new(server).forward(listener) => failed,
-        signalled = shutdown_signal() => signalled,
+        signalled = shutdown => signalled,
     }
 }
 

@@ -19,6 +19,7 @@ mod masters;
 mod pytest;
 mod run;
 mod runtimes;
+mod signals;
 mod site;
 mod skew;
 mod stolen;

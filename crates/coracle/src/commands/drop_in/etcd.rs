@@ -66,7 +66,12 @@ async fn serve(flags: Flags, shutdown: impl Future<Output = Result<()>>) -> Resu
     config.name = flags.name;
     config.client_urls.clone_from(&flags.advertise_client_urls);
     config.quota_bytes = flags.quota_backend_bytes;
-    let store = Embedded::open(config).await.context("the store cannot be opened")?;
+    let mut shutdown = std::pin::pin!(shutdown);
+    let store = tokio::select! {
+        biased;
+        signalled = &mut shutdown => return signalled,
+        opened = Embedded::open(config) => opened.context("the store cannot be opened")?,
+    };
     let served = async {
         let config = etcd::Config {
             listen: flags.listen_client_urls,

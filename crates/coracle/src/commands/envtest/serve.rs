@@ -37,10 +37,11 @@ pub(super) async fn run(assets: &[Asset], port: u16, mut versions: Vec<String>) 
     let routes = axum::Router::new()
         .route(INDEX_PATH, get(async move || index))
         .route(ARCHIVE_PATH, get(async move || body(archive)));
+    let shutdown = shutdown_signal();
     println!("{base}{INDEX_PATH}");
     tokio::select! {
         served = axum::serve(listener, routes) => Ok(served?),
-        signalled = shutdown_signal() => signalled,
+        signalled = shutdown => signalled,
     }
 }
 

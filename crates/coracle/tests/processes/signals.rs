@@ -1,0 +1,31 @@
+//! A command that has printed that it is ready shuts down cleanly on SIGTERM.
+
+use std::process::Command;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::{coracle, spawn_until_line};
+
+/// A late handler loses the race only in some runs.
+const ATTEMPTS: usize = 20;
+
+fn assert_stops_cleanly(command: impl Fn() -> Command, ready: &str) {
+    for _ in 0..ATTEMPTS {
+        let (mut process, _) = spawn_until_line(command(), ready);
+        kill_process(Pid::from_child(&process.0), Signal::TERM).unwrap();
+        let status = process.0.wait().unwrap();
+        assert!(status.success(), "{status}");
+    }
+}
+
+#[test]
+fn the_store_handles_sigterm_once_it_is_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_stops_cleanly(|| coracle(dir.path(), &["store", "--etcd-listen", "127.0.0.1:0"]), "etcd API: ");
+}
+
+#[test]
+fn the_runtime_handles_sigterm_once_it_is_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_stops_cleanly(|| coracle(dir.path(), &["runtime", "--node-name", "n"]), "CRI: ");
+}
