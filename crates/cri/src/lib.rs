@@ -17,6 +17,7 @@
 
 mod channel;
 mod dial;
+mod grpc;
 mod services;
 mod socket;
 
