@@ -4,6 +4,10 @@ use coracle_api::status::Status;
 
 use crate::request::Verb;
 use crate::resources::ResourceRow;
+use crate::storage::{EnvelopeError, StorageError};
+
+/// The `Retry-After` of a transient failure.
+const RETRY_AFTER_S: u32 = 1;
 
 /// 404 for a resource that the group and version do not have.
 pub(crate) fn resource_not_found() -> Status {
@@ -63,4 +67,53 @@ pub(crate) fn allocation_conflict() -> Status {
 /// resourceVersion.
 pub(crate) fn internal_without_reason(message: impl Into<String>) -> Status {
     Status::failure(500, "", message)
+}
+
+/// Unavailability maps to 503 and timeouts to 504. Store errors without a status of their own are a 500 with
+/// the store's message, as in kube-apiserver.
+impl From<StorageError> for Status {
+    fn from(error: StorageError) -> Self {
+        use coracle_store::Error;
+        match &error {
+            StorageError::Store(source) => match source {
+                Error::Compacted { .. } => {
+                    Self::expired("The resourceVersion for the provided list is too old.")
+                }
+                Error::NoLeader | Error::Closed | Error::Unavailable(_) | Error::TooManyRequests => {
+                    Self::service_unavailable(source.to_string())
+                }
+                Error::Timeout | Error::LeaderChanged | Error::WatchLagging => {
+                    Self::timeout(source, RETRY_AFTER_S)
+                }
+                Error::RequestTooLarge => {
+                    Self::too_large(format!("limit is {}", coracle_store::REQUEST_BYTES_MAX))
+                }
+                _ => Self::failure(500, "", source.to_string()),
+            },
+            StorageError::Envelope(source) => Self::internal(source),
+            StorageError::TooLargeResourceVersion { .. } => Self::timeout(&error, RETRY_AFTER_S).with_cause(
+                "ResourceVersionTooLarge",
+                "Too large resource version",
+                "",
+            ),
+        }
+    }
+}
+
+impl From<EnvelopeError> for Status {
+    fn from(error: EnvelopeError) -> Self {
+        Self::internal(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_change_has_the_text_that_helm_retries_on() {
+        let status = Status::from(StorageError::Store(coracle_store::Error::LeaderChanged));
+        assert_eq!(status.code, 504);
+        assert!(status.message.ends_with("etcdserver: leader changed"), "{status}");
+    }
 }
