@@ -89,7 +89,7 @@ pub(super) async fn has_quotas(registry: &Registry, namespace: &str) -> Result<b
 /// Adds to `transaction` the quota status updates for changing an object from `old` to `new`.
 ///
 /// # Errors
-/// 403 if a quota would be exceeded, or a pod omits a resource that a quota requires.
+/// 403 if a quota would be exceeded, or a new object omits a resource that a quota requires.
 pub(super) async fn charge_quotas<'a>(
     registry: &'a Registry,
     row: &ResourceRow,
@@ -105,8 +105,8 @@ pub(super) async fn charge_quotas<'a>(
     for quota in quotas(registry, namespace).await? {
         let is_itself = row.is("", "resourcequotas") && quota.name() == meta::name(object);
         let Some(value) = quota.value().filter(|_| !is_itself) else { continue };
-        let is_new = old.is_none() && row.is("", "pods");
-        if let Some(message) = new.filter(|_| is_new).and_then(|pod| quota::missing_requirements(&value, pod))
+        if old.is_none()
+            && let Some(message) = quota::missing_requirements(&value, kind, object)
         {
             return Err(forbidden(row, object, &message));
         }

@@ -228,10 +228,14 @@ pub fn status_after_change(
     Ok(Some(json!({ "hard": quota.pointer("/status/hard"), "used": to_json(&used) })))
 }
 
-/// Returns the rejection message if a new pod does not specify the CPU or memory requests or limits that the
-/// quota constrains.
+/// Returns the rejection message if a new object of `kind` (group and plural) omits what the quota constrains.
+/// Only pods can: they must specify the CPU and memory requests and limits that it counts.
 #[must_use]
-pub fn missing_requirements(quota: &Value, pod: &Value) -> Option<String> {
+pub fn missing_requirements(quota: &Value, kind: (&str, &str), object: &Value) -> Option<String> {
+    if kind == ("", "pods") { missing_pod_requirements(quota, object) } else { None }
+}
+
+fn missing_pod_requirements(quota: &Value, pod: &Value) -> Option<String> {
     let pod_level = ["/spec/resources/requests", "/spec/resources/limits"];
     let has_pod_level = pod_level.iter().any(|at| !amounts(pod.pointer(at)).is_empty());
     if has_pod_level || !matches_scopes(quota, "pods", pod) {
@@ -303,10 +307,11 @@ mod tests {
         let freed =
             status_after_change(&quota, pods, Some(&pod("100m")), Some(&ended), now()).unwrap().unwrap();
         assert_eq!(freed["used"], json!({"pods": "1", "requests.cpu": "200m"}));
-        assert_eq!(missing_requirements(&quota, &pod("1")), None);
+        assert_eq!(missing_requirements(&quota, pods, &pod("1")), None);
         let silent = json!({"spec": {"containers": [{"name": "c"}]}});
+        assert_eq!(missing_requirements(&quota, ("example.com", "pods"), &silent), None);
         assert_eq!(
-            missing_requirements(&quota, &silent).unwrap(),
+            missing_requirements(&quota, pods, &silent).unwrap(),
             "failed quota: q: must specify requests.cpu for: c"
         );
     }
