@@ -90,7 +90,7 @@ impl Aggregation {
             Err(status) => tracing::warn!(%status, "APIServices cannot be read"),
         }
         let (this, registry, stop) = (self.clone(), registry.clone(), stop.clone());
-        coracle_task::spawn(async move {
+        tokio::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = this.run(&registry) => {}

@@ -115,9 +115,9 @@ async fn sync_watches(shared: Arc<Shared>, first: oneshot::Sender<()>) {
             if !watches.contains_key(key) {
                 let (listed, wait) = oneshot::channel();
                 let watch = if one.resource == *shared.pods.resource() {
-                    coracle_task::spawn(watch_pods(Arc::clone(&shared), listed))
+                    tokio::spawn(watch_pods(Arc::clone(&shared), listed))
                 } else {
-                    coracle_task::spawn(watch_kind(Arc::clone(&shared), one.clone(), listed))
+                    tokio::spawn(watch_kind(Arc::clone(&shared), one.clone(), listed))
                 };
                 tasks.0.push(watch.abort_handle());
                 watches.insert(key.clone(), watch);

@@ -286,7 +286,7 @@ impl Cluster {
         for index in 0..u32::from(config.agents) {
             switches.push(self.start_agent(index, proxy.clone(), &mut renewals).await?);
         }
-        coracle_task::spawn(renewals.run(self.renewals_stop.clone()));
+        tokio::spawn(renewals.run(self.renewals_stop.clone()));
         progress.report_phase("nodes are started");
         // Wait on the nodes themselves: their status in the API server may be from an earlier run.
         let ready = join_all(switches.iter().map(Switch::started));

@@ -55,7 +55,7 @@ pub(crate) fn subscribe(uplink: Uplink, client: kube::Client, stop: Cancellation
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         sender.send_replace(Some(nodes));
     };
-    coracle_task::spawn(stop.run_until_cancelled_owned(async move {
+    tokio::spawn(stop.run_until_cancelled_owned(async move {
         loop {
             uplink
                 .watch_directory(|directory| {

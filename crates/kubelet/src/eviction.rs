@@ -81,7 +81,7 @@ impl EvictionManager {
         let (config, uid, pod) =
             (Arc::clone(&self.config), entry.id.uid.clone(), Arc::clone(&entry.observed().pod));
         let measured =
-            coracle_task::spawn_blocking(move || volumes::empty_dir_usage(&config, &uid, &pod)).await;
+            tokio::task::spawn_blocking(move || volumes::empty_dir_usage(&config, &uid, &pod)).await;
         measured.unwrap_or_default()
     }
 

@@ -107,7 +107,7 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
     };
 
     // A task of its own, so that workers start while this one is busy.
-    let _workers = AbortOnDropHandle::new(coracle_task::spawn(Arc::new(kubelet.pod_workers()).run(queue)));
+    let _workers = AbortOnDropHandle::new(tokio::spawn(Arc::new(kubelet.pod_workers()).run(queue)));
     let end = async {
         shutdown.cancelled().await;
         Box::pin(shutdown::drain(&kubelet.config.settings, &kubelet.node, &kubelet.pods)).await;

@@ -80,7 +80,7 @@ impl MirrorPods {
             None if matches!(change, Delta::Deleted(_)) => {}
             None => {
                 let (mirrors, pod) = (Arc::clone(self), Arc::clone(pod));
-                coracle_task::spawn(async move { mirrors.remove_orphan(&pod).await });
+                tokio::spawn(async move { mirrors.remove_orphan(&pod).await });
             }
         }
         true
@@ -157,7 +157,7 @@ pub(crate) async fn watch(config: &Config, pods: &PodManager, mirrors: &MirrorPo
     let mut previous = PodsByPath::new();
     loop {
         let (from, node) = (dir.clone(), config.node_name.clone());
-        let read = coracle_task::spawn_blocking(move || read(&from, &node, &previous)).await;
+        let read = tokio::task::spawn_blocking(move || read(&from, &node, &previous)).await;
         let Ok(Manifests { pods: by_path, problems }) = read else { return };
         let desired: BTreeMap<String, Arc<Pod>> = by_path
             .values()

@@ -108,7 +108,7 @@ impl SyncLoop {
         }
         let config = Arc::clone(&self.config);
         let last =
-            coracle_task::spawn_blocking(move || checkpoint::load_pods(&config)).await.unwrap_or_default();
+            tokio::task::spawn_blocking(move || checkpoint::load_pods(&config)).await.unwrap_or_default();
         tracing::warn!(pods = last.len(), "no API server: the pods of the last run go on");
         self.node.standalone.store(true, Ordering::Relaxed);
         for pod in &last {
@@ -123,7 +123,7 @@ impl SyncLoop {
     async fn remove_orphaned_dirs(&self) {
         let known: HashSet<String> = self.pods.all().iter().map(|entry| entry.id.uid.clone()).collect();
         let config = Arc::clone(&self.config);
-        let task = coracle_task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             for uid in volumes::pod_uids_on_disk(&config) {
                 if known.contains(&uid) {
                     continue;

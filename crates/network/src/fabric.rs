@@ -151,7 +151,7 @@ impl Fabric {
             let tunnels = config.tunnel.as_ref().map(|tunnel| {
                 let fabric = fabric.clone();
                 let receive = move |peer, stream| {
-                    coracle_task::spawn(incoming::serve_peer_stream(fabric.clone(), peer, stream));
+                    tokio::spawn(incoming::serve_peer_stream(fabric.clone(), peer, stream));
                 };
                 Arc::new(Tunnels::new(tunnel, listener, receive, stop.clone()))
             });

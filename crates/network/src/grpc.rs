@@ -97,7 +97,7 @@ impl NodeNetwork for NodeNetworkService {
         };
         let stream = self.open(open).await?;
         let (frames, responses) = mpsc::channel(FRAMES_MAX);
-        coracle_task::spawn(relay(stream, requests, frames));
+        tokio::spawn(relay(stream, requests, frames));
         Ok(Response::new(Box::pin(ReceiverStream::new(responses)) as Self::DialStream))
     }
 

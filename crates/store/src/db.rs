@@ -368,7 +368,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     if inline {
         return Ok(work());
     }
-    coracle_task::spawn_blocking(work).await.map_err(io::Error::other)
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
 }
 
 #[cfg(test)]

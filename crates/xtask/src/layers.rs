@@ -21,10 +21,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-clock", &[]),
     ("coracle-gather", &[]),
     ("coracle-process", &[]),
-    ("coracle-task", &[]),
-    ("base2histogram", &[]),
-    ("schemars", &[]),
-    ("coracle-store", &["coracle-gather", "coracle-task"]),
+    ("coracle-store", &["coracle-gather"]),
     ("coracle-pki", &[]),
     ("coracle-acme", &["coracle-pki"]),
     ("coracle-cri", &[]),
@@ -32,7 +29,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("coracle-images", &["coracle-pki", "coracle-uplink"]),
     ("coracle-registry", &["coracle-images", "coracle-store"]),
     ("coracle-console", &["coracle-api", "coracle-images", "coracle-pki", "coracle-store"]),
-    ("coracle-network", &["coracle-cri", "coracle-pki", "coracle-uplink", "coracle-task"]),
+    ("coracle-network", &["coracle-cri", "coracle-pki", "coracle-uplink"]),
     ("coracle-client", &["coracle-api", "coracle-clock", "coracle-plan", "coracle-uplink"]),
     (
         "coracle-apiserver",
@@ -46,7 +43,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-gather",
             "coracle-cri",
             "coracle-uplink",
-            "coracle-task",
         ],
     ),
     (
@@ -58,7 +54,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-api",
             "coracle-plan",
             "coracle-client",
-            "coracle-task",
         ],
     ),
     ("coracle-scheduler", &["coracle-api", "coracle-clock", "coracle-plan", "coracle-client"]),
@@ -72,7 +67,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "coracle-cri",
             "coracle-pki",
             "coracle-uplink",
-            "coracle-task",
         ],
     ),
     ("coracle-proxy", &["coracle-api", "coracle-plan", "coracle-client", "coracle-cri"]),
@@ -120,7 +114,6 @@ struct Package {
 struct Dependency {
     name: String,
     kind: Option<String>,
-    features: Vec<String>,
 }
 
 /// Checks every crate's dependencies against the table above.
@@ -130,8 +123,7 @@ struct Dependency {
 pub fn check(root: &Path) -> Result<()> {
     let metadata = metadata(root)?;
     let graph = graph(&metadata);
-    let mut violations = check_graph(&graph);
-    violations.extend(check_dev_features(&metadata));
+    let violations = check_graph(&graph);
     if !violations.is_empty() {
         bail!("{}", violations.join("\n"));
     }
@@ -176,15 +168,6 @@ fn check_graph(graph: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
     violations
 }
 
-/// Rejects features of workspace crates enabled by dev-dependencies. The crate and its dependents would be
-/// compiled twice, for the binary and for the tests.
-fn check_dev_features(metadata: &Metadata) -> impl Iterator<Item = String> {
-    let is_ours = |name: &str| metadata.packages.iter().any(|package| package.name == name);
-    let all = metadata.packages.iter().flat_map(|package| &package.dependencies);
-    all.filter(move |it| it.kind.as_deref() == Some("dev") && is_ours(&it.name) && !it.features.is_empty())
-        .map(|it| format!("tests must not switch on features of {}: it would be compiled twice", it.name))
-}
-
 /// Runs `cargo metadata` for the workspace.
 ///
 /// # Errors
@@ -214,7 +197,7 @@ fn graph(metadata: &Metadata) -> BTreeMap<String, BTreeSet<String>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{check_dev_features, check_graph};
+    use super::check_graph;
     use std::collections::{BTreeMap, BTreeSet};
 
     fn graph(edges: &[(&str, &[&str])]) -> BTreeMap<String, BTreeSet<String>> {
@@ -238,13 +221,5 @@ mod tests {
     #[test]
     fn a_new_crate_needs_a_place() {
         assert_eq!(check_graph(&graph(&[("coracle-new", &[])])).len(), 1);
-    }
-
-    #[test]
-    fn tests_take_our_crates_as_the_program_does() {
-        let dependency = |name| serde_json::json!({"name": name, "kind": "dev", "features": ["more"]});
-        let package = serde_json::json!({"id": "a", "name": "a", "dependencies": [dependency("a"), dependency("tokio")]});
-        let metadata = serde_json::json!({"packages": [package], "workspace_members": ["a"], "target_directory": ".", "build_directory": "."});
-        assert_eq!(check_dev_features(&serde_json::from_value(metadata).expect("metadata")).count(), 1);
     }
 }

@@ -83,7 +83,7 @@ pub(super) async fn pod_connection(
 pub(crate) async fn http1_client(stream: Box<dyn Io>) -> hyper::Result<http1::SendRequest<Body>> {
     // The stream type of `Connector`, so that hyper's client is compiled once.
     let (sender, connection) = http1::handshake(TokioIo::new(Dialed(stream))).await?;
-    coracle_task::spawn(async move {
+    tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%error, "an outbound connection ended");
         }

@@ -179,7 +179,7 @@ async fn load_custom_resources(registry: &Registry, shutdown: CancellationToken)
     }
     let registry = registry.clone();
     let prefix = row.stored.prefix().to_owned();
-    coracle_task::spawn(async move {
+    tokio::spawn(async move {
         tokio::select! {
             // Check shutdown first: the store closes right after, which should not be logged as a
             // failure.

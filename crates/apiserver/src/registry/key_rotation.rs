@@ -54,7 +54,7 @@ pub(super) async fn start_key_refresh(
             }
         }
     };
-    coracle_task::spawn(async move {
+    tokio::spawn(async move {
         shutdown.run_until_cancelled(refreshing).await;
     });
     Ok(())

@@ -248,7 +248,7 @@ impl Registry {
             strategy.start(self, shutdown.clone()).await?;
         }
         let registry = self.clone();
-        coracle_task::spawn(async move {
+        tokio::spawn(async move {
             for strategy in registry.0.kinds.all_strategies() {
                 strategy.post_start(&registry).await;
             }

@@ -188,7 +188,7 @@ fn quota_changed(registry: &Registry, quota: &Value) {
         return;
     }
     let (registry, quota) = (registry.clone(), quota.clone());
-    coracle_task::spawn(async move {
+    tokio::spawn(async move {
         let (namespace, name) = (meta::namespace(&quota), meta::name(&quota));
         let log_error = |status: Status| {
             tracing::warn!(namespace, name, %status, "a quota could not be counted; its next use tries again");

@@ -353,7 +353,7 @@ async fn start_service_allocators(
         let request = coracle_store::TxnRequest { success: writes.to_vec(), ..Default::default() };
         registry.0.storage.kv.txn(request).await.map_err(|error| store_error(error.into()))?;
     }
-    coracle_task::spawn(allocators.clone().watch_claims(registry.0.storage.kv.clone(), shutdown));
+    tokio::spawn(allocators.clone().watch_claims(registry.0.storage.kv.clone(), shutdown));
     Ok(())
 }
 

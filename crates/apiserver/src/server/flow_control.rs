@@ -80,7 +80,7 @@ impl FlowControl {
     /// Spawns a task that watches the configuration objects until `shutdown`.
     pub(crate) fn start(&self, registry: &Registry, shutdown: &CancellationToken) {
         let (flow, registry, shutdown) = (self.clone(), registry.clone(), shutdown.clone());
-        coracle_task::spawn(async move {
+        tokio::spawn(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
                 () = flow.run(&registry) => {}

@@ -63,7 +63,7 @@ impl RbacInformer {
                 has_synced: false,
             };
             let shutdown = shutdown.clone();
-            coracle_task::spawn(async move {
+            tokio::spawn(async move {
                 tokio::select! {
                     () = shutdown.cancelled() => {}
                     () = reflector.run() => {}

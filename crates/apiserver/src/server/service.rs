@@ -112,7 +112,7 @@ impl Service {
         }
         tracing::info!(%address, "API server is ready");
         if let Some(interval) = config.compact_every {
-            coracle_task::spawn(compaction::run(kv.clone(), interval, running.clone()));
+            tokio::spawn(compaction::run(kv.clone(), interval, running.clone()));
         }
 
         let stopping = handle.readiness.shutdown_token();

@@ -13,7 +13,7 @@ pub(super) struct LoopbackRecorder(pub(super) Registry);
 impl TokenUseRecorder for LoopbackRecorder {
     fn record(&self, secret: Value) {
         let registry = self.0.clone();
-        coracle_task::spawn(async move {
+        tokio::spawn(async move {
             let path = ResourcePath::core("secrets")
                 .in_namespace(meta::namespace(&secret))
                 .named(meta::name(&secret));

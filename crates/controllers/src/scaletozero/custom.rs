@@ -168,7 +168,7 @@ impl CustomKinds {
         };
         let enqueue = self.workloads.add_kind(resource.clone(), &informer, read);
         let (followed, state) = (informer.clone(), Arc::downgrade(&self.state));
-        coracle_task::spawn(stop.clone().run_until_cancelled_owned(async move {
+        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             if tokio::time::timeout(LIST_TIMEOUT, followed.synced()).await.is_err() {
                 tracing::warn!(definition = name, "its objects cannot be listed, and are not scaled to zero");
             }

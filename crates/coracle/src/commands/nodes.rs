@@ -98,7 +98,7 @@ async fn run(
         if runtime_endpoint.is_some() { &[Port::Kubelet][..] } else { &[Port::Kubelet, Port::Network] };
     let uplink = reach.start_uplink(&node_name, &membership.servers, &tls, ports, &stop);
     if let Some(uplink) = &uplink {
-        coracle_task::spawn(stop.clone().run_until_cancelled_owned(log_reconnects(uplink.clone())));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(log_reconnects(uplink.clone())));
     }
     let servers = uplink.clone().map_or_else(|| membership.servers.clone(), ApiServers::via_uplink);
     let node = coracle_client::remote_with_tls(&servers, tls, None, &user_agent("kubelet"))?;
@@ -135,8 +135,8 @@ async fn run(
         gateway: arguments.gateway.settings(),
     };
     let mut agent = Agent::start(config, clients, images).await?;
-    coracle_task::spawn(renewals.run(stop.clone()));
-    coracle_task::spawn(watch_masters);
+    tokio::spawn(renewals.run(stop.clone()));
+    tokio::spawn(watch_masters);
     let shutdown = shutdown_signal();
     println!("node {} is running", agent.node_name());
     let (name, ready) = (agent.node_name().to_owned(), agent.ready());

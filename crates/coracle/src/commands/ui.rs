@@ -148,7 +148,7 @@ impl Upstream {
             let permit = Arc::clone(&permits).acquire_owned().await?;
             let (browser, _) = listener.accept().await?;
             let server = Arc::clone(&self);
-            coracle_task::spawn(async move {
+            tokio::spawn(async move {
                 if let Err(error) = server.relay(browser).await {
                     eprintln!("{}: {error}", server.url);
                 }

@@ -80,7 +80,7 @@ async fn send_join_request(
     let (host, port) = (authority.host(), authority.port_u16().unwrap_or(PORT_DEFAULT));
     let stream = connect(host, port, token).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    coracle_task::spawn(async move {
+    tokio::spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(%error, "the connection for joining ended");
         }

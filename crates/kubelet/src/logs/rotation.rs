@@ -50,7 +50,7 @@ async fn rotate_if_needed(runtime: &Runtime, policy: Policy, container: &str, pa
         return Ok(());
     }
     let owned = path.to_owned();
-    let task = coracle_task::spawn_blocking(move || rotate(&owned, policy));
+    let task = tokio::task::spawn_blocking(move || rotate(&owned, policy));
     let rotated = task.await.map_err(io::Error::other)??;
     if let Err(error) = reopen().await {
         // The runtime still writes to the old file, so restore its name for readers.

@@ -95,7 +95,7 @@ impl NodeReporter {
             // A task of its own, so that a heartbeat polls nothing else of the kubelet.
             let lease =
                 lease::renew_loop(self.client.clone(), Arc::clone(&self.config), self.state.uid.subscribe());
-            let _lease = AbortOnDropHandle::new(coracle_task::spawn(lease));
+            let _lease = AbortOnDropHandle::new(tokio::spawn(lease));
             self.status_loop(nodes, state).await;
         };
         tokio::select! {

@@ -199,7 +199,7 @@ async fn clean_up(
         Action::UnmountVolumes => {
             if workers.config.is_real_node() {
                 let (config, uid) = (workers.config.clone(), entry.id.uid.clone());
-                coracle_task::spawn_blocking(move || volumes::tear_down(&config, &uid)).await??;
+                tokio::task::spawn_blocking(move || volumes::tear_down(&config, &uid)).await??;
             }
             state.memory.volumes = Volumes::Unmounted;
             state.refresh_at = None;
@@ -247,7 +247,7 @@ async fn remove_container_files(config: &Config, entry: &PodEntry, container: St
     }
     let dir = entry.id.log_dir(&config.log_dir);
     let message_file = termination_message::host_path(config, &entry.id.uid, &container, attempt);
-    let task = coracle_task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         // Not every container has such a file.
         let _ = std::fs::remove_file(message_file);
         files::remove_attempt(&dir, &container, attempt)

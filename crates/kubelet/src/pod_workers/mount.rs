@@ -48,7 +48,7 @@ pub(super) async fn set_up(
     };
     let (config, pod, facts) = (workers.config.clone(), state.pod.clone(), workers.node.facts());
     let uid = entry.id.uid.clone();
-    let task = coracle_task::spawn_blocking(move || match pod.spec.as_ref() {
+    let task = tokio::task::spawn_blocking(move || match pod.spec.as_ref() {
         Some(spec) => volumes::set_up(&config, &uid, &pod, spec, &facts, sources.as_ref()),
         None => Ok(()),
     });

@@ -126,7 +126,7 @@ impl ReportedStatus {
                     let config = workers.config.clone();
                     let save = move || checkpoint::save_pod(&config, &uid, &json);
                     // Fails only on a panic or at shutdown.
-                    let _ = coracle_task::spawn_blocking(save).await;
+                    let _ = tokio::task::spawn_blocking(save).await;
                 }
                 return Ok(());
             }

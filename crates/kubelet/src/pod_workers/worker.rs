@@ -129,7 +129,7 @@ async fn remove_logs(config: &Config, entry: &PodEntry) {
         return;
     }
     let dir = entry.id.log_dir(&config.log_dir);
-    let task = coracle_task::spawn_blocking(move || files::remove_pod(&dir));
+    let task = tokio::task::spawn_blocking(move || files::remove_pod(&dir));
     if let Ok(Err(error)) = task.await {
         tracing::warn!(pod = %entry.id.name, %error, "logs stay until the next start");
     }

@@ -32,7 +32,7 @@ pub(super) async fn serve(
         }
     };
     let upgrade = hyper::upgrade::on(&mut request);
-    coracle_task::spawn(async move {
+    tokio::spawn(async move {
         let copied = match upgrade.await {
             Ok(client) => tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut stream).await,
             Err(error) => return tracing::debug!(%error, "a stream was not taken up"),

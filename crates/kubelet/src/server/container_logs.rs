@@ -43,7 +43,7 @@ pub(super) async fn serve(
     let path = entry.id.log_dir(&host.config.log_dir).join(log_path(&record.name, record.attempt));
     let (sink, chunks) = mpsc::channel(CHUNKS_MAX);
     let running = is_running(entry, record.id.clone());
-    coracle_task::spawn(copy(LogSource { path, running }, options, sink));
+    tokio::spawn(copy(LogSource { path, running }, options, sink));
     let body = Body::from_stream(ReceiverStream::new(chunks));
     ([(header::CONTENT_TYPE, "text/plain")], body).into_response()
 }

@@ -123,7 +123,7 @@ impl Server {
             };
             let connection = serve(stream, acceptor.clone(), router.clone());
             let shutdown = shutdown.clone();
-            coracle_task::spawn(async move {
+            tokio::spawn(async move {
                 tokio::select! {
                     () = shutdown.cancelled() => {}
                     () = connection => {}

@@ -182,7 +182,7 @@ async fn forward(
     // Interactive traffic is small and latency-sensitive.
     stream.set_nodelay(true)?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    coracle_task::spawn(async move {
+    tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%error, "a connection to the streaming server ended");
         }
@@ -196,7 +196,7 @@ async fn forward(
     let mut response = sender.send_request(upstream_request).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let server = hyper::upgrade::on(&mut response);
-        coracle_task::spawn(async move {
+        tokio::spawn(async move {
             let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
             let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
             if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut server).await {

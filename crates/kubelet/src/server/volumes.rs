@@ -11,7 +11,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use coracle_task::spawn_blocking;
+use tokio::task::spawn_blocking;
 use futures::StreamExt as _;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc};

@@ -93,7 +93,7 @@ fn pod_stats(entry: &PodEntry, containers: &[&ContainerUsage], time: &str) -> Va
 
 async fn volume_stats(config: &Arc<Config>, entry: &PodEntry, time: &str) -> Value {
     let (config, uid, pod) = (Arc::clone(config), entry.id.uid.clone(), Arc::clone(&entry.observed().pod));
-    let measured = coracle_task::spawn_blocking(move || volumes::empty_dir_usage(&config, &uid, &pod)).await;
+    let measured = tokio::task::spawn_blocking(move || volumes::empty_dir_usage(&config, &uid, &pod)).await;
     let volumes = measured.unwrap_or_default().into_iter();
     volumes.map(|(name, bytes)| json!({ "time": time, "name": name, "usedBytes": bytes })).collect()
 }

@@ -77,7 +77,7 @@ async fn finalize(
     let name = volume.metadata.name.clone().unwrap_or_default();
     if action == OrphanAction::Remove {
         let (config, volume) = (Arc::clone(config), name.clone());
-        let removed = coracle_task::spawn_blocking(move || claimed::remove(&config, &volume)).await;
+        let removed = tokio::task::spawn_blocking(move || claimed::remove(&config, &volume)).await;
         removed.unwrap_or_else(|error| Err(io::Error::other(error)))?;
     }
     let finalizers = volume.metadata.finalizers.iter().flatten();

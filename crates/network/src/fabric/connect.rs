@@ -418,7 +418,7 @@ impl Fabric {
         let dialled = dialled.map_err(|_| Error::NoRuntime)?.map_err(|_| Error::TimedOut(to))?;
         let mut server = dialled.map_err(|error| Error::Unreachable { to, reason: error.to_string() })?;
         let (near, far) = pipe::pair();
-        coracle_task::spawn_on(self.runtime(), async move {
+        self.runtime().spawn(async move {
             let mut guest = Stream::new(Io::Pipe(far), to, from, None);
             if tokio::io::copy_bidirectional(&mut guest, &mut server).await.is_err() {
                 guest.abort();
@@ -452,7 +452,7 @@ impl Fabric {
         };
         let (near, far) = pipe::pair();
         let (reply, opened) = oneshot::channel();
-        coracle_task::spawn_on(self.runtime(), async move {
+        self.runtime().spawn(async move {
             let connected = tokio::time::timeout(CONNECT_TIMEOUT, tunnels.connect(&node, header));
             match connected.await.unwrap_or(Err(Error::TimedOut(to))) {
                 Ok(tunnel) => {

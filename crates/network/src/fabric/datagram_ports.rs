@@ -30,7 +30,7 @@ pub(crate) fn listen(fabric: &Fabric, address: SocketAddr, target: ForwardTarget
     let socket = bind_host_socket(fabric, address)?;
     let stop = fabric.inner.stop.child_token();
     let (stopped, inner) = (stop.clone(), Arc::downgrade(&fabric.inner));
-    coracle_task::spawn_on(fabric.runtime(), async move {
+    fabric.runtime().spawn(async move {
         stopped.run_until_cancelled_owned(serve(inner, socket, target)).await;
     });
     Ok(stop.drop_guard())
@@ -57,7 +57,7 @@ async fn serve(fabric: Weak<Inner>, socket: Arc<UdpSocket>, target: ForwardTarge
             let (sender, incoming) = mpsc::channel(QUEUE_MAX);
             let session =
                 UdpSession { fabric, target, pod_socket, client_socket: Arc::clone(&socket), client };
-            coracle_task::spawn(session.run(incoming));
+            tokio::spawn(session.run(incoming));
             clients.insert(client, sender);
         }
         if let Some(queue) = clients.get(&client) {

@@ -290,7 +290,7 @@ impl HostSocket {
         let socket = bind_host_socket(fabric, address)?;
         let (sender, received) = mpsc::channel(QUEUE_MAX);
         let receiving =
-            coracle_task::spawn_on(fabric.runtime(), receive(Arc::clone(&socket), peers.clone(), sender));
+            fabric.runtime().spawn(receive(Arc::clone(&socket), peers.clone(), sender));
         Ok(Self {
             socket,
             is_ipv4: address.is_ipv4(),

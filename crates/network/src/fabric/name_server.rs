@@ -65,7 +65,7 @@ impl Fabric {
         let (near, far) = pipe::pair();
         let client = Client { stream: Stream::new(Io::Pipe(far), to, from, None), permits, _permit: permit };
         let (stop, fabric) = (self.inner.stop.clone(), Arc::downgrade(&self.inner));
-        coracle_task::spawn_on(self.runtime(), async move {
+        self.runtime().spawn(async move {
             stop.run_until_cancelled_owned(client.serve(fabric)).await;
         });
         Ok(Io::Pipe(near))

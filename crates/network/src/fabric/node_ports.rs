@@ -196,7 +196,7 @@ impl NodePorts {
         let acceptor =
             Acceptor { target, fabric: Arc::downgrade(&fabric.inner), permits: Arc::clone(&self.permits) };
         let stopped = stop.clone();
-        coracle_task::spawn(async move {
+        tokio::spawn(async move {
             stopped.run_until_cancelled_owned(acceptor.serve(socket)).await;
         });
         Ok(stop.drop_guard())
@@ -228,7 +228,7 @@ impl Acceptor {
             match socket.accept().await {
                 Ok((client, from)) => {
                     let Some(inner) = self.fabric.upgrade() else { return };
-                    coracle_task::spawn(forward_connection(
+                    tokio::spawn(forward_connection(
                         Fabric { inner },
                         self.target,
                         client,

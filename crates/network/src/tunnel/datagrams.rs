@@ -40,7 +40,7 @@ impl Tunnels {
         let sender = open.unwrap_or_else(|| {
             let (sender, queue) = mpsc::channel(QUEUE_MAX);
             let (tunnels, to) = (Arc::clone(self), Arc::clone(node));
-            coracle_task::spawn_on(runtime, async move {
+            runtime.spawn(async move {
                 tunnels.stop.run_until_cancelled(tunnels.run_datagram_sender(&to, queue)).await;
             });
             senders.insert(node.name.clone(), sender.clone());

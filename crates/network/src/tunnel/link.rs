@@ -90,7 +90,7 @@ impl Link {
             used: true,
             active: Arc::clone(&link.active),
         };
-        coracle_task::spawn(driver.run(accept, link.stop.clone()));
+        tokio::spawn(driver.run(accept, link.stop.clone()));
         link
     }
 

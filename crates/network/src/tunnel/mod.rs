@@ -164,7 +164,7 @@ impl Tunnels {
             while let Ok(permit) = Arc::clone(&handshakes).acquire_owned().await {
                 match listener.accept().await {
                     Ok((socket, _)) => {
-                        coracle_task::spawn(Arc::clone(self).accept_peer(
+                        tokio::spawn(Arc::clone(self).accept_peer(
                             tune_socket(socket),
                             Path::Direct,
                             permit,
@@ -185,7 +185,7 @@ impl Tunnels {
             while let (Ok(permit), Some(stream)) =
                 (Arc::clone(&handshakes).acquire_owned().await, incoming.recv().await)
             {
-                coracle_task::spawn(Arc::clone(self).accept_peer(stream, Path::Relayed, permit));
+                tokio::spawn(Arc::clone(self).accept_peer(stream, Path::Relayed, permit));
             }
         };
         shutdown.run_until_cancelled(async { tokio::join!(direct, relayed, shutdown.cancelled()) }).await;

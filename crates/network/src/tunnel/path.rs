@@ -154,7 +154,7 @@ impl Tunnels {
             return;
         }
         let (tunnels, peer, node) = (Arc::clone(self), peer.clone(), node.clone());
-        coracle_task::spawn(async move {
+        tokio::spawn(async move {
             let dialled = tunnels.stop.run_until_cancelled(tunnels.dial(&peer, &node)).await;
             peer.send_modify(|state| {
                 (state.is_dialling, state.is_suspect) = (false, false);

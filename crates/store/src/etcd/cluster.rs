@@ -101,7 +101,7 @@ impl Service for ClusterService {
         let address = peer_address(&request.peer_ur_ls).map_err(into_status)?;
         let added = self.node.store.member_add(None, "", address).await.map_err(into_status)?;
         if !request.is_learner {
-            coracle_task::spawn(promote(self.node.clone(), added.id));
+            tokio::spawn(promote(self.node.clone(), added.id));
         }
         let member = Some(self.member(added));
         let header = Some(self.node.current_header());

@@ -175,7 +175,7 @@ async fn health_loop(health: tonic_health::server::HealthReporter, node: EtcdMem
 async fn build_dispatcher(node: &EtcdMember) -> Result<Dispatcher, ServeError> {
     let (health, health_service) = tonic_health::server::health_reporter();
     report_health(&health, node).await;
-    coracle_task::spawn(health_loop(health, node.clone()));
+    tokio::spawn(health_loop(health, node.clone()));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(DESCRIPTORS)

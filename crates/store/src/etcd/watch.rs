@@ -84,7 +84,7 @@ impl Service for WatchService {
         let needs_leader = requires_leader(request.metadata());
         let (out, responses) = mpsc::channel(RESPONSES_MAX);
         let session = Session::new(self.node.clone(), out, needs_leader);
-        coracle_task::spawn(session.run(request.into_inner()));
+        tokio::spawn(session.run(request.into_inner()));
         Ok(Response::new(ReceiverStream::new(responses)))
     }
 }

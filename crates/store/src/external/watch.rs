@@ -47,11 +47,11 @@ pub(super) async fn open(cluster: Arc<EtcdCluster>, request: WatchRequest) -> Re
     };
     if wire::is_empty(&watch.request.range) {
         // etcd rejects an empty range; here it is a watch that never yields events.
-        coracle_task::spawn(async move { watch.idle().await });
+        tokio::spawn(async move { watch.idle().await });
         return Ok(stream);
     }
     let connection = watch.connect_first().await?;
-    coracle_task::spawn(watch.run(connection));
+    tokio::spawn(watch.run(connection));
     Ok(stream)
 }
 

@@ -77,8 +77,8 @@ impl Link {
             shared: shared.clone(),
             budget: Semaphore::new(REQUEST_BYTES_IN_FLIGHT_MAX),
         };
-        coracle_task::spawn(write_loop(writer, queue, shared.closed.clone()));
-        coracle_task::spawn(read_loop(reader, out, shared));
+        tokio::spawn(write_loop(writer, queue, shared.closed.clone()));
+        tokio::spawn(read_loop(reader, out, shared));
         Arc::new(link)
     }
 

@@ -201,7 +201,7 @@ impl Peers {
         let (sender, receiver) = watch::channel(State::Dialling);
         slots.insert((member, lane), Slot { state: receiver.clone(), failures, retry_at: now });
         let this = self.clone();
-        coracle_task::spawn(async move {
+        tokio::spawn(async move {
             let dialled = this.dial(member, lane).await;
             let state = match dialled {
                 Ok((reader, writer)) => State::Up(Link::start(reader, writer, &this.0.closing)),

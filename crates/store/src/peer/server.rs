@@ -102,7 +102,7 @@ async fn serve_connection(
     }
     let (out, queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
     let writer_done = CancellationToken::new();
-    let writer = coracle_task::spawn(write_loop(frame_writer, queue, writer_done.clone()));
+    let writer = tokio::spawn(write_loop(frame_writer, queue, writer_done.clone()));
     let abort = writer.abort_handle();
     let _writer = AbortOnDrop(abort);
     let session = Session {

@@ -325,7 +325,7 @@ pub(super) fn relay_response(parts: &Parts, mut response: Response<Incoming>) ->
         && let Some(client) = parts.extensions.get::<OnUpgrade>().cloned()
     {
         let server = hyper::upgrade::on(&mut response);
-        coracle_task::spawn(async move {
+        tokio::spawn(async move {
             let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
             let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
             if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut server).await {

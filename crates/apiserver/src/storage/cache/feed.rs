@@ -67,7 +67,7 @@ impl Caches {
     pub(crate) async fn start(&self, shutdown: CancellationToken) -> Result<(), coracle_store::Error> {
         let stream = self.open().await?;
         let caches = self.clone();
-        coracle_task::spawn(async move {
+        tokio::spawn(async move {
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => {}

@@ -67,7 +67,7 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
             tls::rotating_server(&identity, Some(&authorities), &tls_policy).context("--client-ca-file")?;
         println!("API server: https://{}", listener.local_addr()?);
         // The task stops with the API server.
-        coracle_task::spawn(server.api().serve_on(listener, Arc::new(tls)));
+        tokio::spawn(server.api().serve_on(listener, Arc::new(tls)));
         tokio::select! {
             error = cluster.wait_for_failure() => Err(error),
             signalled = stop => signalled,
