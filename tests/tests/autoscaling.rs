@@ -1,7 +1,8 @@
 //! Horizontal pod autoscaling on resource usage.
 
 use anyhow::{Result, ensure};
-use coracle_testkit::{eventually, tool};
+use coracle_test_support::tool;
+use coracle_testkit::eventually;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use kube::Api;

@@ -131,7 +131,7 @@ impl IntoFuture for Builder {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            coracle_process::logs::init(0, coracle_process::logs::Format::Text);
+            coracle_test_support::init_logging();
             let inner = Inner::start(self.config, Progress::quiet()).await?;
             Ok(Cluster { inner })
         })

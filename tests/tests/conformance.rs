@@ -5,7 +5,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use coracle_images::{Puller, Store};
-use coracle_testkit::{eventually, tool};
+use coracle_test_support::tool;
+use coracle_testkit::eventually;
 use http::Request;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;

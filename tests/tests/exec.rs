@@ -5,7 +5,8 @@ use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use coracle_images::{Puller, Store};
-use coracle_testkit::{eventually, python_client, tool};
+use coracle_test_support::{python_client, tool};
+use coracle_testkit::eventually;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, LogParams};

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use coracle_images::{Puller, Store};
-use coracle_testkit::tool;
+use coracle_test_support::tool;
 use serde_json::json;
 
 use crate::cluster::Cluster;

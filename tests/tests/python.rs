@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Result;
-use coracle_testkit::python_client;
+use coracle_test_support::python_client;
 
 use crate::cluster::Cluster;
 

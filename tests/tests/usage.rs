@@ -1,7 +1,8 @@
 //! Resource usage of nodes and pods: kubelet stats, `metrics.k8s.io` and `kubectl top`.
 
 use anyhow::{Context as _, Result, ensure};
-use coracle_testkit::{eventually, tool};
+use coracle_test_support::tool;
+use coracle_testkit::eventually;
 use http::Request;
 use serde_json::Value;
 

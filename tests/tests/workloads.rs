@@ -4,7 +4,8 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use coracle_testkit::{eventually, tool};
+use coracle_test_support::tool;
+use coracle_testkit::eventually;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Namespace, Pod};

@@ -3,7 +3,7 @@
 //! It is task-local, because timestamps are set at many call depths and several servers may share a process.
 //! Outside a request it is the system clock. Credentials and the audit log never use it.
 
-use coracle_clock::Clock;
+use coracle_util::clock::Clock;
 use jiff::Timestamp;
 
 tokio::task_local! {

@@ -27,7 +27,7 @@ pub(crate) struct Certificates {
 
 /// Extends certificate lifetimes by the cluster clock's offset. Validity still starts by the system clock,
 /// which is what TLS checks.
-pub(crate) fn with_cluster_clock(signer: Signer, clock: coracle_clock::Clock) -> Signer {
+pub(crate) fn with_cluster_clock(signer: Signer, clock: coracle_util::clock::Clock) -> Signer {
     Arc::new(move |request, signing| {
         let lifetime_s = signing.lifetime_s.saturating_add_unsigned(clock.offset().as_secs());
         signer(request, &SigningParams { lifetime_s, ..signing.clone() })

@@ -50,9 +50,9 @@ use std::sync::Arc;
 
 use coracle_client::Informers;
 use coracle_client::driver::{Controller, Driver, Metrics};
-use coracle_clock::Clock;
 use coracle_plan::controllers::nodeipam::Range;
 use coracle_plan::controllers::nodelifecycle::Zones;
+use coracle_util::clock::Clock;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use ipnet::Ipv4Net;

@@ -9,12 +9,12 @@ use std::sync::{Arc, OnceLock};
 
 use coracle_client::driver::{Controller, Driver, Queue, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
-use coracle_clock::Clock;
 use coracle_plan::action::Plan;
 use coracle_plan::autonomy::is_node_away;
 use coracle_plan::controllers::nodelifecycle::zones::{DisruptionChange, REVIEW_AFTER};
 use coracle_plan::controllers::nodelifecycle::{self, EvictionPermit, Snapshot, Zones};
 use coracle_plan::scheduler::pod_info::node_name;
+use coracle_util::clock::Clock;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use coracle_client::driver::{Controller, Driver, SnapshotError};
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
-use coracle_clock::Clock;
 use coracle_plan::action::Plan;
 use coracle_plan::controllers::podgc::{self, Snapshot};
 use coracle_plan::scheduler::pod_info::node_name;
+use coracle_util::clock::Clock;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;

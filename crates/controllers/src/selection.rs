@@ -117,7 +117,7 @@ mod tests {
     use std::sync::Arc;
 
     use coracle_client::Informers;
-    use coracle_fake_api::FakeApi;
+    use coracle_test_support::fake_api::FakeApi;
     use tokio_util::sync::CancellationToken;
 
     use super::*;

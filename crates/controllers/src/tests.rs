@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coracle_client::driver::{Queue, QueueKey};
-use coracle_fake_api::FakeApi;
 use coracle_plan::gateway::table::{Reference, ReferenceKind};
+use coracle_test_support::fake_api::FakeApi;
 use serde_json::{Value, json};
 use tokio_util::sync::DropGuard;
 

@@ -19,8 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use coracle_gather::Gather;
 use coracle_store::etcd::pb::etcdserverpb as pb;
+use coracle_util::coalesce::Coalescing;
 use futures::future::join_all;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::watch_client::WatchClient;
@@ -29,7 +29,7 @@ use tonic::transport::{Channel, Endpoint};
 use up::fsync_ms;
 
 // Its allocator keeps the load generator cheap, which shares cores with both servers.
-use coracle_process as _;
+use coracle as _;
 
 /// How long one workload runs.
 const WINDOW: Duration = Duration::from_secs(2);
@@ -226,7 +226,7 @@ impl GrpcClient {
     async fn connect(url: &str) -> Self {
         let stream = tokio::net::TcpStream::connect(url.trim_start_matches("http://")).await.unwrap();
         stream.set_nodelay(true).unwrap();
-        let (requests, connection) = h2::client::handshake(Gather::new(stream, true)).await.unwrap();
+        let (requests, connection) = h2::client::handshake(Coalescing::new(stream, true)).await.unwrap();
         tokio::spawn(connection);
         Self { url: url.into(), requests }
     }

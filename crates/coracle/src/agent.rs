@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use coracle_client::{ApiServers, Informers};
-use coracle_clock::Clock;
 use coracle_gateway::Network;
 use coracle_images::Puller;
 use coracle_kubelet::{ImagePulls, NodeInformers, Settings};
@@ -15,6 +14,7 @@ use coracle_pki::tls::TlsPolicy;
 use coracle_pki::{CertRequest, Credential, Pki, Usage, tls};
 use coracle_plan::controllers::nodeipam::SMALL_NODE_PODS;
 use coracle_uplink::Uplink;
+use coracle_util::clock::Clock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

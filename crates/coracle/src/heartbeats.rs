@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use coracle_api::user::UserInfo;
 use coracle_client::{Informer, Informers, api_message};
-use coracle_clock::Clock;
+use coracle_util::clock::Clock;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Node;
 use tokio::time::MissedTickBehavior;

@@ -31,6 +31,7 @@ pub mod masters;
 mod nodes;
 pub mod overrides;
 mod policies;
+pub mod process;
 pub mod progress;
 mod reach;
 mod registry;

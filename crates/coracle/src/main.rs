@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use coracle::cli::Cli;
 use coracle::commands;
-use coracle_process::logs;
+use coracle::process::logs;
 
 fn main() -> ExitCode {
     if let Some(code) = coracle_runtime::compile_if_child() {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use coracle_clock::Clock;
 use coracle_kubelet::FakeNodes;
+use coracle_util::clock::Clock;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 

@@ -5,7 +5,7 @@
 
 use std::{fs, path::Path};
 
-use coracle_corpus::Random;
+use coracle_test_support::corpus::Random;
 use http::header::{HeaderMap, HeaderValue, WWW_AUTHENTICATE};
 
 use crate::form::{self, ImageFormat, Purpose};
@@ -51,7 +51,7 @@ fn run(name: &str, fuzz: fn(&[u8])) {
     let change = |data: &mut Vec<u8>, corpus: &[Vec<u8>], random: &mut Random| {
         mutate(data, &corpus[random.next(corpus.len())], random);
     };
-    coracle_corpus::run(&format!("crates/images/fuzz/corpus/{name}"), 8, change, fuzz);
+    coracle_test_support::corpus::run(&format!("crates/images/fuzz/corpus/{name}"), 8, change, fuzz);
 }
 
 /// Manifests, indexes and configurations: whatever parses must round-trip.

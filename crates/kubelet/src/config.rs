@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_api::quantity::Quantity;
-use coracle_clock::Clock;
 use coracle_cri::Services;
 use coracle_plan::kubelet::{eviction, image_gc, log_rotation};
+use coracle_util::clock::Clock;
 use rustls::ServerConfig;
 use rustls::server::ResolvesServerCertUsingSni;
 use serde_json::{Value, json};

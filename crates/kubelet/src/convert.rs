@@ -4,11 +4,11 @@
 
 use std::collections::HashMap;
 
-use coracle_clock::Clock;
 use coracle_cri::runtime::v1 as cri;
 use coracle_cri::{HOST_ALIASES, HOSTNAMES, LASTING_FILES};
 use coracle_plan::kubelet::admission::dotted_sysctl;
 use coracle_plan::kubelet::{ContainerPhase, ContainerRecord, Sandbox, quantity, spec_hash};
+use coracle_util::clock::Clock;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 

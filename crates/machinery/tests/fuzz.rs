@@ -6,7 +6,7 @@
 #[path = "../fuzz/functions.rs"]
 mod functions;
 
-use coracle_corpus::Random;
+use coracle_test_support::corpus::Random;
 use serde_json::{Value, json};
 
 /// Bytes that are significant to one of the parsers.
@@ -113,7 +113,7 @@ fn mutate(data: &mut Vec<u8>, corpus: &[Vec<u8>], random: &mut Random) {
 }
 
 fn run(name: &str, fuzz: fn(&[u8])) {
-    coracle_corpus::run(&format!("crates/machinery/fuzz/corpus/{name}"), 8, mutate, fuzz);
+    coracle_test_support::corpus::run(&format!("crates/machinery/fuzz/corpus/{name}"), 8, mutate, fuzz);
 }
 
 macro_rules! fuzz {

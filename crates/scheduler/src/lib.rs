@@ -32,7 +32,7 @@ pub struct Config {
     /// The reporting instance in its events.
     pub instance: String,
     /// The clock for event and condition timestamps.
-    pub clock: coracle_clock::Clock,
+    pub clock: coracle_util::clock::Clock,
 }
 
 impl Default for Config {

@@ -28,18 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Finds `etcdctl`, or records a skip.
 fn etcdctl() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).map(|dir| dir.join("etcdctl")).find(|file| file.is_file());
-    if found.is_none() {
-        let test = std::thread::current().name().unwrap_or("?").to_owned();
-        let line = format!("etcdctl {test}: etcdctl is not on PATH\n");
-        eprint!("SKIPPED {line}");
-        if let Some(log) = std::env::var_os("CORACLE_SKIP_LOG") {
-            let mut log = std::fs::OpenOptions::new().append(true).create(true).open(log).unwrap();
-            log.write_all(line.as_bytes()).unwrap();
-        }
-    }
-    found
+    coracle_test_support::tool("etcdctl")
 }
 
 /// A server over a store in a directory, in a runtime of its own.

@@ -7,7 +7,8 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Result, ensure};
 use coracle_images::Credentials;
-use coracle_testkit::{eventually, tool};
+use coracle_test_support::tool;
+use coracle_testkit::eventually;
 
 /// The user with full access, and its `htpasswd -nbB` entry.
 pub const USER: (&str, &str) = ("tester", "secret");

@@ -124,7 +124,7 @@ pub struct Config {
     /// Additional JSON endpoints.
     pub extensions: Vec<Arc<dyn Extension>>,
     /// The clock for object timestamps.
-    pub clock: coracle_clock::Clock,
+    pub clock: coracle_util::clock::Clock,
     /// Fault injection for tests. `None` also disables namespace reset.
     pub faults: Option<crate::faults::Faults>,
     /// Handlers with their own paths and protocols.

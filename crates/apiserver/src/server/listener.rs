@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use axum::body::Body;
 use coracle_api::user::UserInfo;
-use coracle_gather::Gather;
 use coracle_pki::tls::not_after;
 use coracle_plan::node_access::node_of;
 use coracle_uplink::{BoxIo, Caller, Hub, ReadAhead};
+use coracle_util::coalesce::Coalescing;
 use http::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -293,7 +293,7 @@ async fn serve_http(
         async move { Ok::<_, Infallible>(router.call(request).await.unwrap_or_else(|never| match never {})) }
     });
     let is_http2 = protocol == Protocol::Http2;
-    let stream = TokioIo::new(Gather::new(stream, is_http2));
+    let stream = TokioIo::new(Coalescing::new(stream, is_http2));
     let serving = http.serve_connection_with_upgrades(stream, service);
     tokio::pin!(serving);
     let first_is_late = async {

@@ -130,7 +130,7 @@ pub struct Executor {
 
 impl Executor {
     /// Sets the clock for event timestamps.
-    pub(super) fn set_clock(&mut self, clock: coracle_clock::Clock) {
+    pub(super) fn set_clock(&mut self, clock: coracle_util::clock::Clock) {
         self.recorder = self.recorder.clone().with_clock(clock);
     }
 

@@ -20,8 +20,8 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coracle_clock::Clock;
 use coracle_plan::action::Plan;
+use coracle_util::clock::Clock;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use jiff::Timestamp;

@@ -9,7 +9,7 @@ use coracle_plan::reason::Reason;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::json;
 
-use coracle_fake_api::FakeApi;
+use coracle_test_support::fake_api::FakeApi;
 
 use super::*;
 use crate::informer::{Informers, ObjectKey};

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use serde_json::json;
 
-use coracle_fake_api::FakeApi;
+use coracle_test_support::fake_api::FakeApi;
 
 use super::*;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use coracle_fake_api::FakeApi;
+use coracle_test_support::fake_api::FakeApi;
 
 use super::*;
 

@@ -13,10 +13,10 @@ use coracle_client::driver::Executor;
 use coracle_client::events::{Recorder, Type};
 use coracle_client::gateway_api::changes;
 use coracle_client::{Delta, Informer, Informers, ObjectKey};
-use coracle_clock::Clock;
 use coracle_plan::action::Action;
 use coracle_plan::gateway::api::objects::{Gateway, GatewayClass, Objects};
 use coracle_plan::gateway::issuance::{self, Authority, IssuanceDecision, Issued, Issuer, Request};
+use coracle_util::clock::Clock;
 use futures::stream::{StreamExt as _, select_all};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
@@ -245,7 +245,7 @@ fn is_relevant(change: &Delta<Secret>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use coracle_fake_api::FakeApi;
+    use coracle_test_support::fake_api::FakeApi;
     use k8s_openapi::api::core::v1::ObjectReference;
     use serde_json::{Value, json};
     use tokio_util::sync::CancellationToken;

@@ -24,10 +24,10 @@ mod volume;
 
 use std::path::PathBuf;
 
+use crate::process::logs::Format;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
-use coracle_process::logs::Format;
 
 pub use acme::AcmeArgs;
 pub use certs::{CertsArgs, CertsCommand};

@@ -25,9 +25,9 @@ use std::future::Future;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::process::{footprint, heap};
 use anyhow::{Context as _, Result};
 use clap::CommandFactory as _;
-use coracle_process::{footprint, heap};
 use futures::future::LocalBoxFuture;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{SignalKind, signal};

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
-use coracle_testkit::{skip, tool};
+use coracle_test_support::{skip, tool};
 
 use crate::{coracle, failure, output, spawn_until_line, start_master};
 

@@ -8,7 +8,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::ensure;
 use coracle_pki::{CertRequest, Pki, Usage};
-use coracle_testkit::{eventually, pod_is_ready, tool};
+use coracle_test_support::tool;
+use coracle_testkit::{eventually, pod_is_ready};
 use http::Method;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;

@@ -6,7 +6,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use coracle_testkit::{eventually, tool};
+use coracle_test_support::tool;
+use coracle_testkit::eventually;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Node, Pod};
@@ -57,7 +58,7 @@ pub(crate) fn in_own_network(name: &str) -> bool {
     }
     let (Some(unshare), Some(_), Some(_)) = (tool("unshare"), tool("ip"), tool("nft")) else { return false };
     if !Command::new(&unshare).args(["-Urn", "true"]).status().is_ok_and(|status| status.success()) {
-        coracle_testkit::skip("unshare", "this user may not make network namespaces");
+        coracle_test_support::skip("unshare", "this user may not make network namespaces");
         return false;
     }
     let program = std::env::current_exe().unwrap();

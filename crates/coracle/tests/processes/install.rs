@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use coracle_testkit::tool;
+use coracle_test_support::tool;
 
 use crate::{coracle, failure, output, spawn_until_line, start_master};
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use coracle_testkit::tool;
+use coracle_test_support::tool;
 use kube::api::PostParams;
 use kube::{Api, Client};
 use serde_json::json;

@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use coracle_testkit::{Cluster, eventually, skip, tool};
+use coracle_test_support::{skip, tool};
+use coracle_testkit::{Cluster, eventually};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use coracle_testkit::{python_client, skip};
+use coracle_test_support::{python_client, skip};
 
 /// Runs pytest on a path in the checkout, without writing to it.
 fn pytest(path: &str) {

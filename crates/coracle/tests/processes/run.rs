@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use coracle_testkit::tool;
+use coracle_test_support::tool;
 
 use crate::{Process, coracle, failure, output, spawn_until_line, url_of};
 

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use coracle_images::Digest;
-use coracle_testkit::tool;
+use coracle_test_support::tool;
 use serde_json::Value;
 
 use crate::site::Site;

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use coracle_client::Informers;
 use coracle_client::events::Recorder;
-use coracle_clock::Clock;
 use coracle_cri::{Channel, Services};
 use coracle_plan::kubelet::stage::Stage;
+use coracle_util::clock::Clock;
 use kube::Client;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;

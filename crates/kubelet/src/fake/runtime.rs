@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::Informer;
-use coracle_clock::Clock;
 use coracle_cri::runtime::v1 as cri;
 use coracle_plan::kubelet::probe::ProbeKind;
 use coracle_plan::kubelet::stage::{self, STAGES, Stage};
 use coracle_plan::object;
+use coracle_util::clock::Clock;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;

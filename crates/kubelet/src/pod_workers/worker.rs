@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coracle_client::events::Type;
-use coracle_clock::Clock;
 use coracle_plan::kubelet::backoff::{API, Failure, add_seconds};
 use coracle_plan::kubelet::probe::{ContainerProbes, ProbeKind, Timing};
 use coracle_plan::kubelet::sources::{has_dynamic_volumes, refresh_after_s};
@@ -16,6 +15,7 @@ use coracle_plan::kubelet::{
     PodView, Sandbox, Volumes, containers, ephemeral_containers, field_path, plan, reason, resize,
 };
 use coracle_plan::scheduler::resources::Resources;
+use coracle_util::clock::Clock;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use tokio::time::Instant;

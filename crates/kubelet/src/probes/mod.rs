@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use coracle_client::events::Type;
-use coracle_clock::Clock;
 use coracle_plan::kubelet::probe::{ProbeKind, Timing, timeout_message, warm_up_retry_delay_ms};
 use coracle_plan::kubelet::{ContainerKind, ContainerPhase, containers, field_path};
+use coracle_util::clock::Clock;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;

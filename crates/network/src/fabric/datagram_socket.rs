@@ -289,8 +289,7 @@ impl HostSocket {
     fn open(fabric: &Fabric, address: SocketAddr, peers: Option<Peers>) -> io::Result<Self> {
         let socket = bind_host_socket(fabric, address)?;
         let (sender, received) = mpsc::channel(QUEUE_MAX);
-        let receiving =
-            fabric.runtime().spawn(receive(Arc::clone(&socket), peers.clone(), sender));
+        let receiving = fabric.runtime().spawn(receive(Arc::clone(&socket), peers.clone(), sender));
         Ok(Self {
             socket,
             is_ipv4: address.is_ipv4(),

@@ -228,13 +228,7 @@ impl Acceptor {
             match socket.accept().await {
                 Ok((client, from)) => {
                     let Some(inner) = self.fabric.upgrade() else { return };
-                    tokio::spawn(forward_connection(
-                        Fabric { inner },
-                        self.target,
-                        client,
-                        from,
-                        permit,
-                    ));
+                    tokio::spawn(forward_connection(Fabric { inner }, self.target, client, from, permit));
                 }
                 Err(error) => {
                     warn!(inside = ?self.target, %error, "a port of the host cannot accept");

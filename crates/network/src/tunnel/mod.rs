@@ -164,11 +164,7 @@ impl Tunnels {
             while let Ok(permit) = Arc::clone(&handshakes).acquire_owned().await {
                 match listener.accept().await {
                     Ok((socket, _)) => {
-                        tokio::spawn(Arc::clone(self).accept_peer(
-                            tune_socket(socket),
-                            Path::Direct,
-                            permit,
-                        ));
+                        tokio::spawn(Arc::clone(self).accept_peer(tune_socket(socket), Path::Direct, permit));
                     }
                     Err(error) => {
                         warn!(%error, "tunnel cannot accept");

@@ -12,8 +12,8 @@ use std::time::Duration;
 use std::{fs, panic, thread};
 
 use arbitrary::Unstructured;
-use coracle_corpus::Random;
 use coracle_cri::runtime::v1::*;
+use coracle_test_support::corpus::Random;
 use prost::Message;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
@@ -57,7 +57,7 @@ fn run(
     count_panics();
     let runtime = Runtime::new().unwrap();
     let node = runtime.block_on(Node::start());
-    coracle_corpus::run_over(name, seeds, change, |data| {
+    coracle_test_support::corpus::run_over(name, seeds, change, |data| {
         let panics = PANICS.load(Ordering::Relaxed);
         runtime.block_on(fuzz(&node, data));
         assert_eq!(PANICS.load(Ordering::Relaxed), panics, "something has panicked");

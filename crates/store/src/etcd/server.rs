@@ -3,7 +3,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use coracle_gather::Gather;
+use coracle_util::coalesce::Coalescing;
 use futures::future::BoxFuture;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -245,7 +245,7 @@ async fn serve_connection(stream: MaybeTlsStream, dispatcher: Dispatcher, shutdo
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .max_header_list_size(HEADERS_BYTES_MAX)
         .auto_date_header(false)
-        .serve_connection(TokioIo::new(Gather::new(RewriteAuthority::new(stream), true)), dispatcher);
+        .serve_connection(TokioIo::new(Coalescing::new(RewriteAuthority::new(stream), true)), dispatcher);
     tokio::pin!(connection);
     let ended = tokio::select! {
         ended = &mut connection => ended,

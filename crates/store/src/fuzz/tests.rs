@@ -1,7 +1,7 @@
 //! Runs the fuzz functions on the checked-in corpus and on small mutations of it. `FUZZ_SECONDS=60 cargo test
 //! -p coracle-store --lib fuzz` runs each for a minute.
 
-use coracle_corpus::Random;
+use coracle_test_support::corpus::Random;
 
 fn mutate(data: &mut Vec<u8>, random: &mut Random) {
     for _ in 0..=random.next(3) {
@@ -21,7 +21,7 @@ fn mutate(data: &mut Vec<u8>, random: &mut Random) {
 
 fn run(corpus: &str, fuzz: fn(&[u8])) {
     let directory = format!("crates/store/fuzz/corpus/{corpus}");
-    coracle_corpus::run(&directory, 10, |data, _, random| mutate(data, random), fuzz);
+    coracle_test_support::corpus::run(&directory, 10, |data, _, random| mutate(data, random), fuzz);
 }
 
 #[test]

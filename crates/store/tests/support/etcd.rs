@@ -6,7 +6,6 @@
 #![allow(dead_code, clippy::unwrap_used, reason = "shared by test programs that use parts of it")]
 
 use std::{
-    io::Write as _,
     net::TcpStream,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -19,17 +18,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Finds the etcd binary, or records a skip and returns `None`.
 pub fn program() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).map(|folder| folder.join("etcd")).find(|p| p.is_file());
-    if found.is_none() {
-        let test = std::thread::current().name().unwrap_or("?").to_owned();
-        eprintln!("SKIPPED etcd {test}: etcd is not on PATH (Debian: etcd-server)");
-        if let Some(log) = std::env::var_os("CORACLE_SKIP_LOG") {
-            let mut file = std::fs::OpenOptions::new().append(true).create(true).open(log).unwrap();
-            writeln!(file, "etcd {test}: etcd is not on PATH").unwrap();
-        }
-    }
-    found
+    coracle_test_support::tool("etcd")
 }
 
 /// Picks a port in 12,000 to 19,999, outside the ephemeral range. It does not probe by binding: a process

@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 
+use crate::process::logs;
 use anyhow::{Context as _, Result};
 use clap::Parser;
 use clap::builder::BoolishValueParser;
-use coracle_process::logs;
 use coracle_store::{Embedded, EmbeddedConfig, Storage, etcd};
 use tokio_util::sync::CancellationToken;
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use coracle_testkit::tool;
+use coracle_test_support::tool;
 use serde_json::{Value, json};
 
 use self::network::{Home, sh};

@@ -77,7 +77,7 @@ impl Gateway {
         let gateway = Arc::new(GatewayState {
             telemetry: Arc::new(Telemetry::new(&config, access_log)),
             reporter: Reporter::new(
-                coracle_fake_api::FakeApi::default().client("gateway"),
+                coracle_test_support::fake_api::FakeApi::default().client("gateway"),
                 "gateway",
                 "node",
             ),

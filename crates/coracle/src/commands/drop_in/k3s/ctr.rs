@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use crate::process::logs;
 use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
-use coracle_process::logs;
 
 use super::{DATA_DIR, rooted};
 use crate::cli::{DataDirArg, ImageArgs, ImageCommand};

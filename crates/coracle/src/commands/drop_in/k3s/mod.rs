@@ -10,10 +10,10 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::process::logs;
 use anyhow::{Context as _, Result};
 use clap::{Args, Parser};
 use coracle_pki::{CertRequest, Kubeconfig};
-use coracle_process::logs;
 
 use super::flags::IgnoredFlags;
 use crate::cluster::{Cluster, ClusterConfig};

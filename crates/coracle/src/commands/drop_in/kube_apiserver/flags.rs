@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
+use crate::process::logs;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::BoolishValueParser;
 use clap::{Parser, ValueEnum};
 use coracle_apiserver::config::{Limits, admission_plugins};
-use coracle_process::logs;
 use ipnet::{IpNet, Ipv4Net};
 use jiff::SignedDuration;
 

@@ -28,7 +28,7 @@ pub async fn release_startup_memory(is_device: bool) {
     let (mut mappings, mut delays) = (None, RELEASE_DELAYS.into_iter());
     while let Some(delay) = delays.next().or(is_device.then_some(DEVICE_PERIOD)) {
         tokio::time::sleep(delay).await;
-        crate::heap::purge();
+        super::heap::purge();
         // Without `/proc`, the pages stay resident.
         let mappings = mappings.get_or_insert_with(|| program_mappings().unwrap_or_default());
         if let Err(error) = mappings.iter().try_for_each(discard_pages) {

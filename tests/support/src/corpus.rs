@@ -2,7 +2,6 @@
 //!
 //! `FUZZ_SECONDS=60 cargo test fuzz` runs each target for a minute with fresh seeds. Failures print the
 //! input.
-#![allow(clippy::unwrap_used, reason = "a test that cannot read its corpus has failed")]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;

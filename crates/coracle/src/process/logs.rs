@@ -25,10 +25,8 @@ pub fn init(verbosity: u8, format: Format) {
     };
     // Libraries log at warn unless `RUST_LOG` is set. rustls warns about unusual handshakes, so any gateway
     // client could flood the log; openraft warns whenever a caller does not await its response.
-    let default = format!(
-        "warn,openraft=error,rustls::msgs=error,coracle={level},{}",
-        OWN_CRATES.map(|c| format!("{c}={level}")).join(",")
-    );
+    // Targets match by prefix, so `coracle` selects every Coracle crate.
+    let default = format!("warn,openraft=error,rustls::msgs=error,coracle={level}");
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
     let has_colours = has_colours(std::io::stderr().is_terminal(), std::env::var_os("NO_COLOR").as_deref());
     let builder =
@@ -44,22 +42,6 @@ pub fn init(verbosity: u8, format: Format) {
 fn has_colours(is_terminal: bool, no_color: Option<&OsStr>) -> bool {
     is_terminal && no_color.is_none_or(OsStr::is_empty)
 }
-
-const OWN_CRATES: [&str; 13] = [
-    "coracle_apiserver",
-    "coracle_client",
-    "coracle_console",
-    "coracle_controllers",
-    "coracle_images",
-    "coracle_kubelet",
-    "coracle_network",
-    "coracle_pki",
-    "coracle_proxy",
-    "coracle_registry",
-    "coracle_runtime",
-    "coracle_scheduler",
-    "coracle_store",
-];
 
 #[cfg(test)]
 mod tests {

@@ -3,8 +3,6 @@
 //! Each component is given a [`Clock`], since several clusters may share a process. It only moves forward. Do
 //! not use it for anything verified outside the cluster (TLS, tokens), or for request and election timeouts.
 
-#![cfg_attr(test, allow(clippy::unwrap_used))]
-
 use std::sync::Arc;
 use std::time::Duration;
 

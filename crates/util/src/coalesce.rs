@@ -1,7 +1,7 @@
 //! Write coalescing for multiplexed connections.
 //!
 //! HTTP/2 flushes each frame as soon as it is ready, so an event for fifty watches on one connection would
-//! take fifty TLS records and system calls. [`Gather`] defers a flush until the connection's task is polled
+//! take fifty TLS records and system calls. [`Coalescing`] defers a flush until the connection's task is polled
 //! again, by which time all tasks that were ready have added their frames. If no other task is ready, there
 //! is no delay.
 //!
@@ -23,7 +23,7 @@ const LARGE_BYTES: usize = 16 * 1024;
 
 /// A stream that coalesces writes.
 #[derive(Debug)]
-pub struct Gather<S> {
+pub struct Coalescing<S> {
     stream: S,
     enabled: bool,
     buffer: BytesMut,
@@ -31,7 +31,7 @@ pub struct Gather<S> {
     flush_pending: bool,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Gather<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> Coalescing<S> {
     /// Wraps `stream`. Writes are coalesced if `enabled`, and passed through otherwise.
     #[must_use]
     pub fn new(stream: S, enabled: bool) -> Self {
@@ -54,7 +54,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Gather<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Gather<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Coalescing<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -69,7 +69,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Gather<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Gather<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Coalescing<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(data)])
     }
@@ -111,7 +111,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Gather<S> {
     }
 }
 
-impl<S: Connected> Connected for Gather<S> {
+impl<S: Connected> Connected for Coalescing<S> {
     type ConnectInfo = S::ConnectInfo;
 
     fn connect_info(&self) -> Self::ConnectInfo {
@@ -129,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    fn write(stream: &mut Gather<DuplexStream>, data: &[u8]) {
+    fn write(stream: &mut Coalescing<DuplexStream>, data: &[u8]) {
         let mut cx = Context::from_waker(Waker::noop());
         assert!(
             matches!(Pin::new(&mut *stream).poll_write(&mut cx, data), Poll::Ready(Ok(n)) if n == data.len())
@@ -137,7 +137,7 @@ mod tests {
         assert!(Pin::new(stream).poll_flush(&mut cx).is_ready());
     }
 
-    fn read(stream: &mut Gather<DuplexStream>) {
+    fn read(stream: &mut Coalescing<DuplexStream>) {
         let mut space = [0; 1];
         let mut cx = Context::from_waker(Waker::noop());
         assert!(Pin::new(stream).poll_read(&mut cx, &mut ReadBuf::new(&mut space)).is_pending());
@@ -146,7 +146,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_flushed_goes_out_with_the_next_read() {
         let (near, mut far) = duplex(1 << 20);
-        let mut stream = Gather::new(near, true);
+        let mut stream = Coalescing::new(near, true);
         write(&mut stream, b"a");
         write(&mut stream, b"b");
         let mut got = [0; 8];
@@ -162,7 +162,7 @@ mod tests {
     #[tokio::test]
     async fn large_writes_keep_their_place() {
         let (near, mut far) = duplex(1 << 20);
-        let mut stream = Gather::new(near, true);
+        let mut stream = Coalescing::new(near, true);
         write(&mut stream, b"a");
         stream.write_all(&vec![b'b'; LARGE_BYTES]).await.unwrap();
         write(&mut stream, b"c");
@@ -176,7 +176,7 @@ mod tests {
     #[tokio::test]
     async fn a_slow_reader_bounds_what_is_kept() {
         let (near, _far) = duplex(1024);
-        let mut stream = Gather::new(near, true);
+        let mut stream = Coalescing::new(near, true);
         let mut cx = Context::from_waker(Waker::noop());
         let piece = [0; 1000];
         let taken =
@@ -187,7 +187,7 @@ mod tests {
     #[tokio::test]
     async fn http_1_is_passed_on() {
         let (near, mut far) = duplex(1024);
-        let mut stream = Gather::new(near, false);
+        let mut stream = Coalescing::new(near, false);
         write(&mut stream, b"a");
         assert_eq!(far.read(&mut [0; 8]).await.unwrap(), 1);
     }

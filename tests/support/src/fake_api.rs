@@ -2,7 +2,6 @@
 //! simulate an outage for individual clients.
 //!
 //! Only tests depend on it, which is why it may panic.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, HashSet};
 use std::convert::Infallible;

@@ -1,0 +1,6 @@
+//! Small utilities that several Coracle crates share. This crate depends on no other Coracle crate.
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+pub mod clock;
+pub mod coalesce;
