@@ -231,7 +231,7 @@ async fn tokens_and_certificates_of_others_prove_nothing() -> Result<()> {
     let expired = Credential { cert_pem: target.pki.sign(&request, Usage::Client, -60)?, key_pem };
     for (what, credential) in [
         ("another authority", foreign.issue(&admin)?),
-        ("the authority of masters", target.pki.issue_peer(&admin)?),
+        ("the authority of servers", target.pki.issue_peer(&admin)?),
         ("the authority of the front proxy", target.pki.issue_front_proxy(&admin)?),
         ("a server's certificate", target.pki.issue(&CertRequest { usage: Usage::Server, ..admin.clone() })?),
         ("an expired one", expired),

@@ -52,7 +52,7 @@ impl Builder {
         Ok(self)
     }
 
-    /// Sets the number of masters; 1 by default.
+    /// Sets the number of servers; 1 by default.
     #[must_use]
     pub fn servers(mut self, servers: u16) -> Self {
         self.config.servers = servers;
@@ -164,25 +164,25 @@ impl Cluster {
         coracle::controls::Controls::new(self.client())
     }
 
-    /// An administrator's client for the master at `index`.
+    /// An administrator's client for the server at `index`.
     ///
     /// # Panics
-    /// When there is no such master.
+    /// When there is no such server.
     #[must_use]
     pub fn client_of(&self, index: usize) -> kube::Client {
         self.inner.servers()[index].admin_client()
     }
 
-    /// URL of the `index`-th master (from 0).
+    /// URL of the `index`-th server (from 0).
     ///
     /// # Panics
-    /// When there is no such master.
+    /// When there is no such server.
     #[must_use]
     pub fn url_of(&self, index: usize) -> &str {
         self.inner.servers()[index].url()
     }
 
-    /// Stops the master at `index`. Returns `false` if `index` is 0 or out of range.
+    /// Stops the server at `index`. Returns `false` if `index` is 0 or out of range.
     pub async fn stop_server(&mut self, index: usize) -> bool {
         self.inner.stop_server(index).await
     }

@@ -37,7 +37,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: ann}
 subjects: [{kind: ServiceAccount, name: ann, namespace: team}]
 ";
 
-/// A browser tab: its master's address and its token.
+/// A browser tab: its server's address and its token.
 #[derive(Clone)]
 struct Browser {
     address: String,
@@ -45,15 +45,15 @@ struct Browser {
 }
 
 impl Browser {
-    fn at(cluster: &Cluster, master: usize, token: &str) -> Self {
-        Self { address: cluster.url_of(master).replace("https://", ""), token: token.to_owned() }
+    fn at(cluster: &Cluster, server: usize, token: &str) -> Self {
+        Self { address: cluster.url_of(server).replace("https://", ""), token: token.to_owned() }
     }
 
     /// Signed in as the administrator of the kubeconfig, who has a certificate.
-    async fn admin(cluster: &Cluster, master: usize) -> Result<Self> {
+    async fn admin(cluster: &Cluster, server: usize) -> Result<Self> {
         let client = coracle_client::remote(&cluster.kubeconfig(), "test").await?;
         let code: Value = client.request(Request::post("/ui/api/codes").body(Vec::new())?).await?;
-        Self::at(cluster, master, "").redeem(&code).await
+        Self::at(cluster, server, "").redeem(&code).await
     }
 
     async fn ann(cluster: &Cluster) -> Result<Self> {
@@ -144,7 +144,7 @@ async fn deploy(cluster: &Cluster, namespace: &str, image: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_code_works_at_every_master_once_and_gives_no_more_than_its_maker_has() -> Result<()> {
+async fn a_code_works_at_every_server_once_and_gives_no_more_than_its_maker_has() -> Result<()> {
     let cluster = Cluster::start().servers(2).agents(0).await?;
     let (anonymous, admin) = (Browser::at(&cluster, 1, ""), Browser::admin(&cluster, 1).await?);
     let at_first = Browser::at(&cluster, 0, &admin.token);

@@ -64,20 +64,20 @@ async fn an_ephemeral_cluster_runs_a_loaded_policy_image() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_master_runs_a_loaded_policy_image() -> Result<()> {
+async fn a_second_server_runs_a_loaded_policy_image() -> Result<()> {
     let dir = tempfile::tempdir()?;
     check_loaded_policy(Cluster::start().agents(0).servers(2).data_dir(dir.path()).await?, 1).await
 }
 
-/// Loads a policy's image, and checks that the master with this index enforces the policy.
-async fn check_loaded_policy(cluster: Cluster, master: usize) -> Result<()> {
+/// Loads a policy's image, and checks that the server with this index enforces the policy.
+async fn check_loaded_policy(cluster: Cluster, server: usize) -> Result<()> {
     cluster.load_image(include_bytes!("../../wasm-samples/prebuilt/policy.wasm"), "mine/policy:latest")?;
     let manifest = include_str!("../../wasm-samples/policy.yaml").replace("coracle.local/samples/", "mine/");
     let (definition, policy) = manifest.split_once("\n---\n").unwrap_or_default();
     cluster.apply(definition).await?;
     eventually("the policy to be taken", || cluster.apply(policy)).await?;
 
-    let pods: Api<Pod> = Api::default_namespaced(cluster.client_of(master));
+    let pods: Api<Pod> = Api::default_namespaced(cluster.client_of(server));
     eventually("the policy to refuse a pod", || async {
         match pods.create(&PostParams::default(), &pod("nginx")?).await {
             Err(kube::Error::Api(status)) if status.code == 403 && status.message.contains("nginx") => Ok(()),

@@ -97,11 +97,11 @@ async fn create_pull_secret(cluster: &Cluster, registry: &DockerRegistry, auth: 
     cluster.apply(&secret.to_string()).await
 }
 
-/// Returns a puller for one master's registry.
-fn puller_of(master: &ClusterRegistry) -> Result<Puller> {
+/// Returns a puller for one server's registry.
+fn puller_of(server: &ClusterRegistry) -> Result<Puller> {
     let puller = Puller::from(Store::open(None)?);
-    let servers = coracle_client::ApiServers::new(&[&master.url])?;
-    puller.set_cluster_registry(servers.dialer(), master.tls.clone(), move || servers.urls());
+    let servers = coracle_client::ApiServers::new(&[&server.url])?;
+    puller.set_cluster_registry(servers.dialer(), server.tls.clone(), move || servers.urls());
     Ok(puller)
 }
 
@@ -458,14 +458,14 @@ subjects: [{kind: ServiceAccount, name: ci, namespace: team}]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_master_fetches_blobs_that_another_has() -> Result<()> {
+async fn a_server_fetches_blobs_that_another_has() -> Result<()> {
     let cluster = Cluster::start().servers(2).agents(0).await?;
     let (first, credentials) = coracle::images::registry_from_kubeconfig(&cluster.kubeconfig())?;
     let second = ClusterRegistry { url: cluster.url_of(1).to_owned(), tls: first.tls.clone() };
     let image = "coracle.local/app:v1";
     puller_of(&first)?.push_module(CLI.into(), image, &credentials, &Progress::default()).await?;
     let pulled = puller_of(&second)?;
-    let found = eventually("the second master to have it", || async {
+    let found = eventually("the second server to have it", || async {
         pulled.pull(image, &credentials).await.map_err(|error| anyhow::Error::msg(error.with_causes()))
     })
     .await?;

@@ -23,7 +23,7 @@ const PORT_DEFAULT: u16 = 6443;
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Connect timeout for a single server, or after all have failed: the link may be slow.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
-/// Connect timeout through an uplink, which itself fails its streams when its master is gone.
+/// Connect timeout through an uplink, which itself fails its streams when its server is gone.
 const CONNECT_TIMEOUT_UPLINK: Duration = Duration::from_secs(60);
 
 /// A cluster's API servers. Cheap to clone; clones share the list.
@@ -51,7 +51,7 @@ impl ApiServers {
         Self::from_authorities(parsed?).ok_or_else(|| Error::Url { url: String::new() })
     }
 
-    /// Uses the master at the other end of an uplink, which handles failover itself.
+    /// Uses the server at the other end of an uplink, which handles failover itself.
     #[must_use]
     pub fn via_uplink(uplink: Uplink) -> Self {
         let servers = vec![Authority::from_static(Dialer::UPLINK_AUTHORITY)];

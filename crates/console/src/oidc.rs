@@ -1,6 +1,6 @@
 //! Signing in by OpenID Connect: the authorization code flow with PKCE (RFC 7636).
 //!
-//! The page holds `state` and the code verifier, so the server is stateless and any master can exchange the
+//! The page holds `state` and the code verifier, so the server is stateless and any server can exchange the
 //! code. The ID token is returned unverified: the API server validates it on each request, as for kubectl.
 
 use base64::Engine as _;

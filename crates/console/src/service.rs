@@ -35,7 +35,7 @@ pub struct Config {
     pub prometheus: Option<Prometheus>,
 }
 
-/// The console of one master.
+/// The console of one server.
 pub struct Service {
     files: Files,
     sessions: Sessions,
@@ -73,7 +73,7 @@ impl Service {
             || TicketedRequest::parse(parts).is_some()
     }
 
-    /// Creates the one-time code for the URL printed at startup. Only this master accepts it.
+    /// Creates the one-time code for the URL printed at startup. Only this server accepts it.
     #[must_use]
     pub fn issue_startup_code(&self, user: UserInfo) -> String {
         self.sessions.issue_startup_code(user)

@@ -1,4 +1,4 @@
-//! Secrets issued by the console, and their values. They are kept in the cluster's store, so that all masters
+//! Secrets issued by the console, and their values. They are kept in the cluster's store, so that all servers
 //! see them, and expire through leases.
 //!
 //! | | |

@@ -1,6 +1,6 @@
-//! Benchmarks the loss of one of three masters: time until all agents reconnect, and API latency meanwhile.
+//! Benchmarks the loss of one of three servers: time until all agents reconnect, and API latency meanwhile.
 //!
-//! `CORACLE_BENCH_AGENTS` (5,000) simulated agents run in this process. Each loads the masters like a real
+//! `CORACLE_BENCH_AGENTS` (5,000) simulated agents run in this process. Each loads the servers like a real
 //! one, with its own certificate and uplink, the node directory, two clients and five watches. None has a
 //! kubelet.
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
@@ -27,10 +27,10 @@ use tokio_util::sync::CancellationToken;
 /// Maximum number of agents starting concurrently.
 const STARTS_MAX: usize = 32;
 
-/// A master process, killed on drop.
-struct Master(Child);
+/// A server process, killed on drop.
+struct Server(Child);
 
-impl Drop for Master {
+impl Drop for Server {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -42,7 +42,7 @@ async fn main() {
     tls::install();
     let (dir, count) = (tempfile::tempdir().unwrap(), up::number("CORACLE_BENCH_AGENTS", 5000));
     let first = dir.path().join("0");
-    let (mut masters, urls): (Vec<_>, Vec<_>) = (0..3).map(|index| master(dir.path(), index)).unzip();
+    let (mut servers, urls): (Vec<_>, Vec<_>) = (0..3).map(|index| server(dir.path(), index)).unzip();
     let admin = coracle_client::remote(&dir.path().join("2/kubeconfig"), "bench").await.unwrap();
     let nodes: Api<Node> = Api::all(admin.clone());
     let create = async |index: usize| {
@@ -55,24 +55,24 @@ async fn main() {
     let (pki, started_at) = (Pki::load_or_create(Some(&first.join("pki"))).unwrap(), Instant::now());
     let agents = stream::iter(0..count).map(|index| agent(&pki, name(index), urls.clone()));
     let agents: Vec<(Uplink, kube::Client)> = agents.buffer_unordered(STARTS_MAX).collect().await;
-    let at = |url: &String| agents.iter().filter(|(uplink, _)| uplink.master().as_ref() == Some(url)).count();
+    let at = |url: &String| agents.iter().filter(|(uplink, _)| uplink.server().as_ref() == Some(url)).count();
     println!(
-        "{count} agents in {:.1?}; by master: {:?}",
+        "{count} agents in {:.1?}; by server: {:?}",
         started_at.elapsed(),
         urls.iter().map(at).collect::<Vec<_>>()
     );
-    let cpu_s = |masters: &[Master]| masters.iter().map(|master| up::cpu_s(master.0.id())).sum::<f64>();
-    let before = cpu_s(&masters);
+    let cpu_s = |servers: &[Server]| servers.iter().map(|server| up::cpu_s(server.0.id())).sum::<f64>();
+    let before = cpu_s(&servers);
     tokio::time::sleep(Duration::from_secs(20)).await;
-    println!("idle: all masters together take {:.0} % of a core", (cpu_s(&masters) - before) * 5.0);
+    println!("idle: all servers together take {:.0} % of a core", (cpu_s(&servers) - before) * 5.0);
 
-    let homes: Vec<_> = agents.iter().map(|(uplink, _)| uplink.master()).collect();
+    let homes: Vec<_> = agents.iter().map(|(uplink, _)| uplink.server()).collect();
     let (lost, others): (Vec<_>, Vec<_>) =
         agents.iter().zip(&homes).partition(|(_, home)| home.as_ref() == Some(&urls[0]));
-    drop(masters.remove(0));
+    drop(servers.remove(0));
     let (started_at, mut writes) = (Instant::now(), Vec::new());
     let is_back = async |(uplink, client): &(Uplink, kube::Client)| {
-        while uplink.master().is_none_or(|url| url == urls[0]) || client.apiserver_version().await.is_err() {
+        while uplink.server().is_none_or(|url| url == urls[0]) || client.apiserver_version().await.is_err() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
@@ -81,9 +81,9 @@ async fn main() {
         _ = futures::future::join_all(lost.iter().map(|(agent, _)| is_back(agent))) => {}
         () = write_steadily(admin, &mut writes) => {}
     }
-    println!("{} agents lost their master and were back after {:.1?}", lost.len(), started_at.elapsed());
-    let moved = others.iter().filter(|((uplink, _), home)| uplink.master() != **home).count();
-    println!("{moved} others left a master that lives");
+    println!("{} agents lost their server and were back after {:.1?}", lost.len(), started_at.elapsed());
+    let moved = others.iter().filter(|((uplink, _), home)| uplink.server() != **home).count();
+    println!("{moved} others left a server that lives");
     let Some((first, later)) = writes.split_first() else { return };
     let longest = later.iter().copied().fold(0.0, f64::max);
     println!(
@@ -96,7 +96,7 @@ fn name(index: usize) -> String {
     format!("device-{index}")
 }
 
-fn master(dir: &Path, index: usize) -> (Master, String) {
+fn server(dir: &Path, index: usize) -> (Server, String) {
     let url = |index: usize| {
         let kubeconfig =
             kube::config::Kubeconfig::read_from(dir.join(format!("{index}/kubeconfig"))).unwrap();
@@ -110,17 +110,17 @@ fn master(dir: &Path, index: usize) -> (Master, String) {
     }
     let mut child = server.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    assert!(lines.any(|line| line.unwrap().starts_with("kubeconfig: ")), "a master did not start");
+    assert!(lines.any(|line| line.unwrap().starts_with("kubeconfig: ")), "a server did not start");
     std::thread::spawn(move || lines.for_each(drop));
-    (Master(child), url(index))
+    (Server(child), url(index))
 }
 
-async fn agent(pki: &Pki, name: String, masters: Vec<String>) -> (Uplink, kube::Client) {
+async fn agent(pki: &Pki, name: String, servers: Vec<String>) -> (Uplink, kube::Client) {
     let credential = coracle::agent::node_credential(pki, &name, [127, 0, 0, 1].into()).unwrap();
     let (tls, never) = (tls::client(Some(&credential), pki.ca_pem()).unwrap(), CancellationToken::new());
     let config = coracle_uplink::Config {
         name: name.clone(),
-        masters: Arc::new(move || masters.clone()),
+        servers: Arc::new(move || servers.clone()),
         tls: tls.clone(),
         ports: vec![Port::Kubelet, Port::Network],
         heartbeat: Duration::from_secs(8),

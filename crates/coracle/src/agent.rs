@@ -36,7 +36,7 @@ pub struct AgentConfig {
     /// Whether the node API and tunnels listen on `node_ip`. If not, the node is reachable only through
     /// `uplink`.
     pub listens: bool,
-    /// The connection to the masters, which also relay to other nodes. `None` for a standalone kubelet.
+    /// The connection to the servers, which also relay to other nodes. `None` for a standalone kubelet.
     pub uplink: Option<Uplink>,
     /// The node's state directory, created if missing.
     pub dir: PathBuf,
@@ -46,7 +46,7 @@ pub struct AgentConfig {
     pub identity: NodeIdentity,
     /// The cluster CA, as PEM.
     pub ca_pem: String,
-    /// The masters, which host the cluster's registry.
+    /// The servers, which host the cluster's registry.
     pub servers: ApiServers,
     /// Records which pull secrets this process used for each image.
     pub image_pulls: ImagePulls,
@@ -123,10 +123,10 @@ impl Agent {
         let gateway = gateway(&config, &clients, network)?;
         let metrics = gateway.handle();
         tasks.spawn("gateway", gateway.run(stop.clone()));
-        // A node that shares a master's informers stops with that master.
-        let outlives_masters = clients.kubelet_informers.is_none();
+        // A node that shares a server's informers stops with that server.
+        let outlives_servers = clients.kubelet_informers.is_none();
         let kubelet = coracle_kubelet::Config {
-            outlives_masters,
+            outlives_servers,
             runtime,
             other_metrics: Some(Arc::new(move |into| metrics.render_metrics(into))),
             informers: clients.kubelet_informers,
@@ -139,7 +139,7 @@ impl Agent {
         let proxy = coracle_proxy::Config {
             node_name: config.node_name.clone(),
             network_endpoint: socket,
-            checkpoint: outlives_masters.then(|| config.dir.join("routing.pb")),
+            checkpoint: outlives_servers.then(|| config.dir.join("routing.pb")),
             cluster_domain: CLUSTER_DOMAIN.into(),
         };
         let proxy = coracle_proxy::Service::new(proxy, clients.proxy, clients.proxy_informers)
@@ -254,7 +254,7 @@ pub(crate) struct RuntimeConfig<'a> {
 pub(crate) struct JoinedCluster<'a> {
     pub(crate) identity: &'a NodeIdentity,
     pub(crate) ca_pem: &'a str,
-    /// The masters.
+    /// The servers.
     pub(crate) servers: &'a ApiServers,
     /// Whether other nodes can dial this one.
     pub(crate) listens: bool,
@@ -297,8 +297,8 @@ impl RuntimeConfig<'_> {
         tasks.spawn("network", fabric.clone().run(stop.clone()));
 
         if let Some(to) = self.joined {
-            let masters = to.servers.clone();
-            images.set_cluster_registry(masters.dialer(), client(to)?, move || masters.urls());
+            let servers = to.servers.clone();
+            images.set_cluster_registry(servers.dialer(), client(to)?, move || servers.urls());
         }
         let runtime = coracle_runtime::Config {
             socket: self.socket(),

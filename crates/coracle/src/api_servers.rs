@@ -27,7 +27,7 @@ pub fn load<T: AsRef<str>>(dir: &Path, urls: &[T]) -> Result<ApiServers> {
     Ok(servers)
 }
 
-/// Watches the cluster's masters until `stop`, adding them to `servers` and saving them in `dir`.
+/// Watches the cluster's servers until `stop`, adding them to `servers` and saving them in `dir`.
 ///
 /// # Errors
 /// Never fails: if the list cannot be saved, it is still kept in memory.
@@ -52,10 +52,10 @@ pub async fn watch(
         if ObjectKey::of(&*slice) != ObjectKey::new("default", "kubernetes") {
             continue;
         }
-        if servers.add_discovered(master_addresses(&slice).iter().map(String::as_str))
+        if servers.add_discovered(server_addresses(&slice).iter().map(String::as_str))
             && let Err(error) = save(&servers, &dir)
         {
-            tracing::warn!(error = format!("{error:#}"), "the list of masters is not kept");
+            tracing::warn!(error = format!("{error:#}"), "the list of servers is not kept");
         }
     }
 }
@@ -66,9 +66,9 @@ fn save(servers: &ApiServers, dir: &Path) -> Result<()> {
     write_private(&path, &(servers.urls().join("\n") + "\n")).with_context(|| path.display().to_string())
 }
 
-/// Returns `HOST:PORT` for each master. Other Kubernetes distributions run API servers on the host network
+/// Returns `HOST:PORT` for each server. Other Kubernetes distributions run API servers on the host network
 /// and lack the annotation, so their endpoint addresses are used directly.
-fn master_addresses(slice: &EndpointSlice) -> Vec<String> {
+fn server_addresses(slice: &EndpointSlice) -> Vec<String> {
     let annotations = slice.metadata.annotations.as_ref();
     if let Some(hosts) = annotations.and_then(|all| all.get(HOST_ADDRESS)) {
         return hosts.split(',').map(|host| host.trim().to_owned()).collect();
@@ -96,11 +96,11 @@ mod tests {
     }
 
     #[test]
-    fn masters_are_where_their_hosts_are() {
+    fn servers_are_where_their_hosts_are() {
         let ours = slice(json!({ HOST_ADDRESS: "192.0.2.1:6443,192.0.2.2:7443" }), "10.127.255.1");
-        assert_eq!(master_addresses(&ours), ["192.0.2.1:6443", "192.0.2.2:7443"]);
-        assert_eq!(master_addresses(&slice(json!(null), "192.0.2.7")), ["192.0.2.7:6443"]);
-        assert_eq!(master_addresses(&slice(json!(null), "2001:db8::1")), ["[2001:db8::1]:6443"]);
+        assert_eq!(server_addresses(&ours), ["192.0.2.1:6443", "192.0.2.2:7443"]);
+        assert_eq!(server_addresses(&slice(json!(null), "192.0.2.7")), ["192.0.2.7:6443"]);
+        assert_eq!(server_addresses(&slice(json!(null), "2001:db8::1")), ["[2001:db8::1]:6443"]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A whole cluster in this process: masters and any number of workers.
+//! A whole cluster in this process: servers and any number of workers.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -24,12 +24,12 @@ use crate::controls::TestTools;
 use crate::datadir::{DataDir, create_private_dir};
 use crate::images::{open_ephemeral_images, open_image_pulls, open_images, puller};
 use crate::joining::NodeIdentity;
-use crate::masters::{JoinTarget, MemberRecord, PeerAddress, Peering};
 use crate::nodes::{RealNode, run_fake, run_real};
 use crate::overrides::Overrides;
 use crate::progress::Progress;
 use crate::renewals::Renewals;
 use crate::server::{Server, ServerConfig, user_agent};
+use crate::servers::{JoinTarget, MemberRecord, PeerAddress, Peering};
 use crate::snapshot::{Files, Snapshot};
 use crate::store::Datastore;
 use crate::switches::{Switch, Switches};
@@ -50,7 +50,7 @@ pub struct ClusterConfig {
     pub bind: IpAddr,
     /// Its port; 0 chooses one.
     pub port: u16,
-    /// Number of masters, each with its API server and its copy of the state.
+    /// Number of servers, each with its API server and its copy of the state.
     pub servers: u16,
     /// Number of workers.
     pub agents: u16,
@@ -74,7 +74,7 @@ pub struct ClusterConfig {
     pub load_balancer_range: Option<Ipv4Net>,
     /// ACME settings for Ingress and Gateway certificates.
     pub acme: AcmeArgs,
-    /// Master settings that differ from the defaults of `coracle up`.
+    /// Server settings that differ from the defaults of `coracle up`.
     pub overrides: Overrides,
     /// Kubelet settings for all nodes.
     pub node: Settings,
@@ -148,7 +148,7 @@ impl Cluster {
     /// # Errors
     /// If a component fails to start; the error names it. Components already started are stopped.
     pub async fn start(config: ClusterConfig, progress: Progress) -> Result<Self> {
-        // Warm up the engine while the masters start. Any failure surfaces when the first node starts.
+        // Warm up the engine while the servers start. Any failure surfaces when the first node starts.
         let _engine = (config.agents > 0).then(|| tokio::task::spawn_blocking(coracle_runtime::warm_engine));
         let dir = match (&config.data_dir, config.ephemeral) {
             (Some(path), _) => DataDir::open(path)?,
@@ -199,18 +199,18 @@ impl Cluster {
         }
     }
 
-    /// The master that workers connect to.
+    /// The server that workers connect to.
     fn server(&self) -> &Server {
         &self.servers[0]
     }
 
-    /// The masters.
+    /// The servers.
     #[must_use]
     pub fn servers(&self) -> &[Server] {
         &self.servers
     }
 
-    /// Stops the master at `index`. Returns `false` if `index` is 0 or out of range.
+    /// Stops the server at `index`. Returns `false` if `index` is 0 or out of range.
     pub async fn stop_server(&mut self, index: usize) -> bool {
         if index == 0 || index >= self.servers.len() {
             return false;
@@ -260,13 +260,13 @@ impl Cluster {
 
     /// Waits until a component exits unexpectedly.
     pub async fn wait_for_failure(&mut self) -> anyhow::Error {
-        let masters = self.servers.iter_mut().map(|s| Box::pin(s.wait_for_failure()) as BoxFuture<'_, _>);
+        let servers = self.servers.iter_mut().map(|s| Box::pin(s.wait_for_failure()) as BoxFuture<'_, _>);
         let nodes = [Box::pin(self.nodes.first_exit()) as BoxFuture<'_, _>];
-        let (error, ..) = select_all(masters.chain(nodes)).await;
+        let (error, ..) = select_all(servers.chain(nodes)).await;
         error
     }
 
-    /// Stops guests and nodes, then the masters one by one.
+    /// Stops guests and nodes, then the servers one by one.
     pub async fn stop(self) {
         let deadline = stop_deadline() + self.settings.shutdown_grace;
         self.nodes_stop.cancel();
@@ -389,7 +389,7 @@ impl Cluster {
     }
 }
 
-/// Starts the masters. Existing members start concurrently, since each needs a quorum; new ones join one at a
+/// Starts the servers. Existing members start concurrently, since each needs a quorum; new ones join one at a
 /// time.
 async fn start_servers(
     config: &ClusterConfig,
@@ -399,7 +399,7 @@ async fn start_servers(
 ) -> Result<Vec<Server>> {
     let peers = PeerAddress { listen: SocketAddr::new(config.bind, 0), advertise: config.bind };
     let server = |index: u16, peering: Peering| ServerConfig {
-        dir: master_dir(dir.path(), index),
+        dir: server_dir(dir.path(), index),
         images_dir: dir.path().join("images"),
         ephemeral: config.ephemeral,
         listen: SocketAddr::new(config.bind, if index == 0 { config.port } else { 0 }),
@@ -416,7 +416,7 @@ async fn start_servers(
         console: config.console.clone(),
         test_tools: tools.clone(),
         overrides: config.overrides.clone(),
-        // Only one master can bind the registry port. All of them serve images on their API port.
+        // Only one server can bind the registry port. All of them serve images on their API port.
         registry: RegistryArgs {
             registry_port: config.registry.registry_port.filter(|_| index == 0),
             ..config.registry
@@ -427,7 +427,7 @@ async fn start_servers(
     }
     let mut existing = Vec::new();
     for index in 0..config.servers {
-        let path = master_dir(dir.path(), index);
+        let path = server_dir(dir.path(), index);
         create_private_dir(&path)?;
         if index == 0 || (!config.ephemeral && MemberRecord::load(&path)?.is_some()) {
             existing.push(index);
@@ -451,7 +451,7 @@ async fn start_servers(
         let peering = Peering::Join(peers, JoinTarget::InProcess(membership_api));
         match Server::start(server(index, peering), progress).await {
             Ok(server) => servers.push(server),
-            Err(error) => failure = Some(error.context(format!("master {}", index + 1))),
+            Err(error) => failure = Some(error.context(format!("server {}", index + 1))),
         }
     }
     let Some(error) = failure else { return Ok(servers) };
@@ -462,8 +462,8 @@ async fn start_servers(
     Err(error)
 }
 
-/// Returns a master's state directory. The first uses the cluster's directory itself, so that a single-master
+/// Returns a server's state directory. The first uses the cluster's directory itself, so that a single-server
 /// cluster can grow.
-fn master_dir(dir: &Path, index: u16) -> PathBuf {
+fn server_dir(dir: &Path, index: u16) -> PathBuf {
     if index == 0 { dir.to_owned() } else { dir.join(format!("master-{}", index + 1)) }
 }

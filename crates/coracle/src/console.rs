@@ -26,7 +26,7 @@ static EMBEDDED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/console.
 /// Default OIDC scopes, which claim mappings usually need.
 const SCOPES: [&str; 3] = ["profile", "email", "groups"];
 
-/// The console of a master.
+/// The console of a server.
 #[derive(Debug)]
 pub(crate) struct Console(Service);
 

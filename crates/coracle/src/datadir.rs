@@ -16,7 +16,7 @@
 //! | `releases/` | `upgrade`: binaries installed by `coracle upgrade`, and which one is active |
 //! | `release.pub` | the user: keys that releases may be signed with |
 //! | `kubeconfig` | the administrator's |
-//! | `identity` | `server`: the master's leader election identity |
+//! | `identity` | `server`: the server's leader election identity |
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{Read as _, Seek as _, Write as _};

@@ -1,4 +1,4 @@
-//! The node directory: each node's pod CIDRs and tunnel address, which masters send to agents over their
+//! The node directory: each node's pod CIDRs and tunnel address, which servers send to agents over their
 //! uplinks.
 
 use anyhow::Result;
@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1 as core;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Keeps a master's directory in sync with the Nodes, from the first uplink until `stop`.
+/// Keeps a server's directory in sync with the Nodes, from the first uplink until `stop`.
 pub(crate) async fn publish(hub: Hub, informers: Informers, stop: CancellationToken) -> Result<()> {
     let publishing = async {
         hub.wait_for_remote_node().await;
@@ -47,7 +47,7 @@ fn is_gone(change: &Delta<core::Node>) -> bool {
     matches!(change, Delta::Deleted(_)) || current.deletion_timestamp.is_some() || is_replaced
 }
 
-/// Maintains an agent's copy until `stop`. If the masters offer no directory, watches all Nodes through
+/// Maintains an agent's copy until `stop`. If the servers offer no directory, watches all Nodes through
 /// `client` instead.
 pub(crate) fn subscribe(uplink: Uplink, client: kube::Client, stop: CancellationToken) -> NodeDirectory {
     let (sender, directory) = watch::channel(None);

@@ -1,7 +1,7 @@
 //! The etcd v3 API of the embedded store: where it listens, and who may use it.
 //!
 //! Access to this API exposes every Secret. Plaintext is allowed only on loopback, where the user running
-//! Coracle is trusted. Elsewhere it requires a client certificate from the masters' peer CA, which no user,
+//! Coracle is trusted. Elsewhere it requires a client certificate from the servers' peer CA, which no user,
 //! node or component holds. `coracle store credential` issues one.
 
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! Renewal of expired node certificates. TLS rejects an expired certificate, so the node connects without one
 //! and sends it in the body, with a CSR signed by the same key.
 //!
-//! A master signs the CSR if the cluster issued the certificate and the Node it is bound to still exists. The
+//! A server signs the CSR if the cluster issued the certificate and the Node it is bound to still exists. The
 //! new certificate is for the same key, so replaying a request gains nothing.
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -45,7 +45,7 @@ pub(crate) async fn request_certificate(
     Ok(client.request::<RenewalResponse>(request).await?.certificate)
 }
 
-/// The master's endpoint for renewing expired node certificates.
+/// The server's endpoint for renewing expired node certificates.
 pub(crate) struct NodeCertRenewer {
     pki: Arc<Pki>,
     /// Weak, since the API server that it calls holds this.
@@ -72,7 +72,7 @@ impl NodeCertRenewer {
             ));
         };
         let client = self.client.get().and_then(Weak::upgrade);
-        let client = client.ok_or_else(|| Status::internal("this master is starting or stopping"))?;
+        let client = client.ok_or_else(|| Status::internal("this server is starting or stopping"))?;
         let node = Api::<Node>::all((*client).clone()).get_opt(name).await.map_err(Status::internal)?;
         let node = node.map(|node| node.metadata).filter(|meta| meta.deletion_timestamp.is_none());
         if node.and_then(|meta| meta.uid).as_deref() != Some(uid) {

@@ -1,4 +1,4 @@
-//! A master renews the Leases of its connected nodes while their uplink heartbeats arrive. A heartbeat uses a
+//! A server renews the Leases of its connected nodes while their uplink heartbeats arrive. A heartbeat uses a
 //! tenth of the bandwidth of an API write.
 
 use std::collections::HashSet;
@@ -20,7 +20,7 @@ use crate::server::user_agent;
 /// slots.
 const PERIOD_S: u64 = 10;
 /// Renewals stop for a node that has been silent this long, after one final renewal outside its slot. Nodes
-/// that fall silent together must expire together, or a partitioned master would evict the pods of the first
+/// that fall silent together must expire together, or a partitioned server would evict the pods of the first
 /// to expire.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of concurrent renewals.
@@ -28,7 +28,7 @@ const RENEWALS_MAX: usize = 64;
 /// Timeout for one slot's renewals, so that slow writes cannot stretch the period to a Lease's 40 s.
 const SLOT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Renews the Leases of one master's nodes.
+/// Renews the Leases of one server's nodes.
 pub(crate) struct Heartbeats {
     pub(crate) api: coracle_apiserver::Handle,
     pub(crate) informers: Informers,

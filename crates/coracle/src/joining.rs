@@ -26,11 +26,11 @@ use kube::api::PostParams;
 use crate::api_servers;
 use crate::datadir::{create_private_dir, write_private};
 use crate::expired_certs;
-use crate::masters::{self, JoinToken};
 use crate::renewals::Renewals;
 use crate::server::user_agent;
+use crate::servers::{self, JoinToken};
 
-/// Timeout for a single request to a master.
+/// Timeout for a single request to a server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for checking whether a node started with a new token has to rejoin.
 const REJOIN_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,12 +41,12 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait for a CSR to be approved and signed.
 const SIGNING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A worker's cluster credentials and known masters, as stored in its directory.
+/// A worker's cluster credentials and known servers, as stored in its directory.
 #[derive(Clone, Debug)]
 pub struct Membership {
     node_name: String,
     dir: PathBuf,
-    /// The cluster's masters.
+    /// The cluster's servers.
     pub servers: ApiServers,
     /// The cluster CA, as PEM.
     pub ca_pem: String,
@@ -57,18 +57,18 @@ pub struct Membership {
 /// A worker's TLS identities, renewed automatically.
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {
-    /// For outgoing connections to masters and nodes.
+    /// For outgoing connections to servers and nodes.
     pub client: Arc<Identity>,
     /// For incoming connections.
     pub serving: Arc<Identity>,
 }
 
 impl Membership {
-    /// Loads the membership saved in `dir`; `None` if the node has not joined. The masters at `urls` are
+    /// Loads the membership saved in `dir`; `None` if the node has not joined. The servers at `urls` are
     /// tried before the saved ones.
     ///
     /// # Errors
-    /// If a file cannot be read, or one of `urls` is not a valid master URL.
+    /// If a file cannot be read, or one of `urls` is not a valid server URL.
     pub fn load(dir: &Path, node_name: &str, urls: &[String]) -> Result<Option<Self>> {
         if !dir.join("server").exists() {
             return Ok(None);
@@ -92,7 +92,7 @@ impl Membership {
     }
 
     /// Whether to rejoin with `token`: it differs from the last token used, and the cluster rejects this
-    /// node's credentials. `false` if no master responds.
+    /// node's credentials. `false` if no server responds.
     ///
     /// # Errors
     /// If the token or a certificate is malformed.
@@ -115,7 +115,7 @@ impl Membership {
         Ok(matches!(problem?, Some(kube::Error::Api(status)) if matches!(status.code, 401 | 403)))
     }
 
-    /// Requests a new certificate for the key of an expired one. The inner result is the master's response.
+    /// Requests a new certificate for the key of an expired one. The inner result is the server's response.
     async fn renew_expired(&self, expired: &Credential) -> Result<Result<Credential, kube::Error>> {
         let request = client_request(&self.node_name).to_pkcs10_with(&expired.key_pem)?;
         let anonymous =
@@ -130,7 +130,7 @@ impl Membership {
         let renewed = if is_client && has_expired(presented) {
             let response = tokio::time::timeout(REQUEST_TIMEOUT, self.renew_expired(presented)).await;
             response
-                .context("no master answers")??
+                .context("no server answers")??
                 .map_err(|error| anyhow::Error::msg(api_message(&error)))?
         } else {
             let node_client = remote_with_tls(
@@ -154,10 +154,10 @@ impl Membership {
         Ok(renewed)
     }
 
-    /// Joins the cluster of the masters at `urls` and saves the credentials in `dir`.
+    /// Joins the cluster of the servers at `urls` and saves the credentials in `dir`.
     ///
     /// # Errors
-    /// If no master responds with the CA that the token pins, or the node is rejected.
+    /// If no server responds with the CA that the token pins, or the node is rejected.
     pub async fn join(dir: &Path, node_name: &str, urls: &[String], token: &str) -> Result<Self> {
         let token: JoinToken = token.parse()?;
         let servers = ApiServers::new(urls)?;
@@ -209,7 +209,7 @@ impl Membership {
     /// Renews and saves both certificates now.
     ///
     /// # Errors
-    /// If the master does not sign them.
+    /// If the server does not sign them.
     pub async fn renew(self) -> Result<()> {
         let client = self.renew_certificate(Usage::Client, &self.client).await?;
         self.renew_certificate(Usage::Server, &client).await.map(drop)
@@ -283,7 +283,7 @@ fn serving_request(node_name: &str) -> CertRequest {
     CertRequest { sans: vec![node_name.to_owned()], usage: Usage::Server, ..client_request(node_name) }
 }
 
-/// Returns the URL and CA of the first master that responds.
+/// Returns the URL and CA of the first server that responds.
 async fn discover_ca(servers: &ApiServers, token: &JoinToken) -> Result<(String, String)> {
     let mut problem = None;
     for url in servers.urls() {
@@ -295,15 +295,15 @@ async fn discover_ca(servers: &ApiServers, token: &JoinToken) -> Result<(String,
             Err(error) => problem = Some(error),
         }
     }
-    Err(problem.unwrap_or_else(|| anyhow::anyhow!("no master to join by was told")))
+    Err(problem.unwrap_or_else(|| anyhow::anyhow!("no server to join by was told")))
 }
 
-/// Returns the CA that the master presents, if it matches the token's fingerprint.
+/// Returns the CA that the server presents, if it matches the token's fingerprint.
 async fn fetch_ca(url: &str, token: &JoinToken) -> Result<String> {
     let server: Uri = url.parse()?;
     let host = server.host().unwrap_or_default();
     let port = server.port_u16().with_context(|| format!("{url} has no port"))?;
-    let stream = masters::connect(host, port, token).await?;
+    let stream = servers::connect(host, port, token).await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     tls::find_pinned_ca(chain, token.ca_fingerprint).context("it does not show its authority")
 }
@@ -329,13 +329,13 @@ async fn submit_csr(
     let requests: Api<CertificateSigningRequest> = Api::all(client.clone());
     let params = PostParams::default();
     let csr = tokio::time::timeout(REQUEST_TIMEOUT, requests.create(&params, &csr)).await;
-    let csr = csr.context("no master answers")?.map_err(|error| match error {
+    let csr = csr.context("no server answers")?.map_err(|error| match error {
         // Keep only the human-readable message.
         kube::Error::Api(_) => anyhow::Error::msg(api_message(&error)),
         other => other.into(),
     });
     let name =
-        csr.context("the master takes no request for a certificate")?.metadata.name.unwrap_or_default();
+        csr.context("the server takes no request for a certificate")?.metadata.name.unwrap_or_default();
     let is_decided = |request: Option<&CertificateSigningRequest>| {
         let Some(request) = request else { return true };
         let Some(status) = &request.status else { return false };

@@ -1,7 +1,7 @@
 //! Coracle as a library: everything that the `coracle` program wires together.
 //!
 //! This is the only crate that depends on all others. [`cluster::Cluster`] is a whole cluster in one process,
-//! [`server::Server`] a master, [`agent::Agent`] a worker; the command line in [`cli`] and `commands` starts
+//! [`server::Server`] a server, [`agent::Agent`] a worker; the command line in [`cli`] and `commands` starts
 //! them. It contains no Kubernetes logic of its own.
 //!
 //! The release profile does not optimise this crate (decision 14). Work per request or per byte belongs in
@@ -27,7 +27,6 @@ pub mod joining;
 mod kubeconfig;
 pub mod loopback;
 pub mod manifest;
-pub mod masters;
 mod nodes;
 pub mod overrides;
 mod policies;
@@ -38,6 +37,7 @@ mod registry;
 pub mod renewals;
 mod security;
 pub mod server;
+pub mod servers;
 pub mod snapshot;
 pub mod store;
 mod switches;

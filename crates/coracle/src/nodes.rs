@@ -13,8 +13,8 @@ use crate::agent::Agent;
 use crate::switches::Switch;
 use crate::tasks::stop_deadline;
 
-/// The part of the shutdown timeout reserved for the masters.
-const MASTERS_STOP_RESERVE: Duration = Duration::from_secs(1);
+/// The part of the shutdown timeout reserved for the servers.
+const SERVERS_STOP_RESERVE: Duration = Duration::from_secs(1);
 
 /// A real node's start function and its pods' shutdown grace period.
 pub(crate) struct RealNode {
@@ -37,8 +37,8 @@ pub(crate) async fn run_real(
                 return Err(error);
             }
             () = stop.cancelled() => {
-                // Leave the masters time to stop even if the guests use all of theirs.
-                agent.stop(stop_deadline() + node.shutdown_grace - MASTERS_STOP_RESERVE).await;
+                // Leave the servers time to stop even if the guests use all of theirs.
+                agent.stop(stop_deadline() + node.shutdown_grace - SERVERS_STOP_RESERVE).await;
                 return Ok(());
             }
             () = switch.run_until_turned_off(ready) => agent.kill().await,

@@ -1,4 +1,4 @@
-//! Master settings that the drop-in commands override to honour another program's flags.
+//! Server settings that the drop-in commands override to honour another program's flags.
 
 use std::ops::RangeInclusive;
 

@@ -13,7 +13,7 @@ use tokio::sync::OnceCell;
 
 use crate::images::open_images;
 
-/// Runs policies from a master's image store. Initialised on the first call.
+/// Runs policies from a server's image store. Initialised on the first call.
 pub(crate) struct Policies {
     images: PolicyImages,
     functions: OnceCell<Functions>,
@@ -23,7 +23,7 @@ pub(crate) struct Policies {
 pub(crate) enum PolicyImages {
     /// The store in this directory, opened on the first call.
     Directory(PathBuf),
-    /// The store that the masters and nodes of an ephemeral cluster share.
+    /// The store that the servers and nodes of an ephemeral cluster share.
     Shared(Store),
 }
 

@@ -1,4 +1,4 @@
-//! How masters and other nodes reach a worker that runs as a separate process.
+//! How servers and other nodes reach a worker that runs as a separate process.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use coracle_client::ApiServers;
 use coracle_uplink::{Port, Uplink};
 use tokio_util::sync::CancellationToken;
 
-/// Heartbeat interval for a node with an address. It fails over to another master within five seconds.
+/// Heartbeat interval for a node with an address. It fails over to another server within five seconds.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 /// Heartbeat interval for a dial-out node, whose link may be metered: about 300 bit/s.
 const DEVICE_HEARTBEAT: Duration = Duration::from_secs(8);
@@ -38,12 +38,12 @@ impl Reachability {
         }
     }
 
-    /// Starts an uplink to one of `masters` that serves `ports` until `stop`. `None` if the node uses no
+    /// Starts an uplink to one of `servers` that serves `ports` until `stop`. `None` if the node uses no
     /// uplink.
     pub(crate) fn start_uplink(
         self,
         node_name: &str,
-        masters: &ApiServers,
+        servers: &ApiServers,
         tls: &rustls::ClientConfig,
         ports: &[Port],
         stop: &CancellationToken,
@@ -53,10 +53,10 @@ impl Reachability {
             Self::UplinkAndPort(_) => HEARTBEAT,
             Self::Port(_) => return None,
         };
-        let masters = masters.clone();
+        let servers = servers.clone();
         let config = coracle_uplink::Config {
             name: node_name.to_owned(),
-            masters: Arc::new(move || masters.urls()),
+            servers: Arc::new(move || servers.urls()),
             tls: tls.clone(),
             ports: ports.to_vec(),
             heartbeat,

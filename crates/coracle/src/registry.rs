@@ -1,5 +1,5 @@
 //! The cluster's own image registry, mounted in the API server: the same port, the same credentials, the
-//! same roles. So it costs nothing at start-up, and agents behind NAT reach it as they reach the master.
+//! same roles. So it costs nothing at start-up, and agents behind NAT reach it as they reach the server.
 
 use std::sync::Arc;
 
@@ -19,13 +19,13 @@ use crate::upgrade::transfer;
 /// The API group and resource that represent a repository in RBAC rules.
 const RESOURCE: (&str, &str) = ("registry.coracle.dev", "repositories");
 
-/// Creates a master's registry. `tls` authenticates it to the other masters.
+/// Creates a server's registry. `tls` authenticates it to the other servers.
 pub(crate) fn mount(
     config: &ServerConfig,
     kv: Arc<dyn Kv>,
     tls: Arc<rustls::ClientConfig>,
 ) -> Arc<dyn Mount> {
-    let peers = Arc::new(Masters { kv: kv.clone(), tls });
+    let peers = Arc::new(Servers { kv: kv.clone(), tls });
     Arc::new(RegistryMount(Service::new(Config {
         dir: config.dir.join("registry"),
         durable: !config.ephemeral,
@@ -62,7 +62,7 @@ impl Authorizer<'_> {
             image.parse::<Reference>().is_ok_and(|it| it.domain() == CLUSTER_REGISTRY && it.path() == path)
         };
         let user = self.0.user();
-        // Certificates not bound to a Node were issued on a master; its in-process nodes pull with one of
+        // Certificates not bound to a Node were issued on a server; its in-process nodes pull with one of
         // them.
         user.in_group("system:nodes")
             && (user.uid.is_empty() || path == transfer::REPOSITORY || self.0.runs_image(&is_in_repository))
@@ -96,19 +96,19 @@ impl coracle_registry::Access for Authorizer<'_> {
     }
 }
 
-/// Lists the running masters as registry peers. That includes this one, which just reports a miss.
-struct Masters {
+/// Lists the running servers as registry peers. That includes this one, which just reports a miss.
+struct Servers {
     kv: Arc<dyn Kv>,
     tls: Arc<rustls::ClientConfig>,
 }
 
-impl Peers for Masters {
-    fn masters(&self) -> BoxFuture<'_, Vec<ClusterRegistry>> {
+impl Peers for Servers {
+    fn servers(&self) -> BoxFuture<'_, Vec<ClusterRegistry>> {
         async move {
-            let masters = coracle_apiserver::masters(&*self.kv).await.unwrap_or_default();
+            let servers = coracle_apiserver::servers(&*self.kv).await.unwrap_or_default();
             let to_registry =
                 |address| ClusterRegistry { url: format!("https://{address}"), tls: (*self.tls).clone() };
-            masters.into_iter().map(to_registry).collect()
+            servers.into_iter().map(to_registry).collect()
         }
         .boxed()
     }

@@ -46,7 +46,7 @@ impl SecurityArgs {
         }
     }
 
-    /// Applies the flags to `config`. `shares_store` is whether other masters, with their own keys, write to
+    /// Applies the flags to `config`. `shares_store` is whether other servers, with their own keys, write to
     /// the same store.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! A master: store, API server, controllers and scheduler in this process.
+//! A server: store, API server, controllers and scheduler in this process.
 //!
 //! Startup order: keys, store, API server, then its clients. Shutdown is the reverse, so that nothing writes
 //! to a stopped component; the store is flushed last.
@@ -32,11 +32,11 @@ use crate::datadir::write_private;
 use crate::etcd::EtcdListen;
 use crate::expired_certs::NodeCertRenewer;
 use crate::heartbeats::Heartbeats;
-use crate::masters::{Membership, MembershipApi, Peering, claim_fabric_ip};
 use crate::overrides::Overrides;
 use crate::policies::{Policies, PolicyImages};
 use crate::progress::Progress;
 use crate::renewals::Renewals;
+use crate::servers::{Membership, MembershipApi, Peering, claim_fabric_ip};
 use crate::snapshot::Snapshot;
 use crate::store::{Datastore, Store};
 use crate::tasks::Tasks;
@@ -52,26 +52,26 @@ const NODE_MASK: u8 = 18;
 /// Components are authorized by user name, not by group.
 const NO_GROUPS: [&str; 0] = [];
 
-/// Configuration of a master.
+/// Configuration of a server.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
     /// The data directory, locked by the caller.
     pub dir: PathBuf,
-    /// The image store that holds admission policies. The masters of `coracle up` share it with its nodes.
+    /// The image store that holds admission policies. The servers of `coracle up` share it with its nodes.
     pub images_dir: PathBuf,
     /// Keep the store in memory and the keys off the disk.
     pub ephemeral: bool,
     /// Where the API server listens; port 0 chooses one.
     pub listen: SocketAddr,
-    /// Where nodes and other masters reach it; `None` is the address that it listens on.
+    /// Where nodes and other servers reach it; `None` is the address that it listens on.
     pub advertise: Option<IpAddr>,
     /// Whether controllers and scheduler run too.
     pub controllers: bool,
     /// The external etcd to use in place of the embedded store.
     pub datastore: Option<Datastore>,
-    /// This master's human-readable name.
+    /// This server's human-readable name.
     pub name: String,
-    /// How it peers with other masters.
+    /// How it peers with other servers.
     pub peering: Peering,
     /// Serve the etcd v3 API of the embedded store here.
     pub etcd_listen: Option<EtcdListen>,
@@ -94,12 +94,12 @@ pub struct ServerConfig {
 }
 
 impl ServerConfig {
-    /// The snapshot to restore. `None` for a joining master, which replicates the state from its peers.
+    /// The snapshot to restore. `None` for a joining server, which replicates the state from its peers.
     fn origin(&self) -> Option<&Snapshot> {
         self.test_tools.as_ref()?.origin.as_deref().filter(|_| !matches!(self.peering, Peering::Join(..)))
     }
 
-    /// Where this master finds the images of admission policies.
+    /// Where this server finds the images of admission policies.
     fn policy_images(&self) -> PolicyImages {
         match &self.test_tools {
             Some(tools) => PolicyImages::Shared(tools.files.images.clone()),
@@ -107,13 +107,13 @@ impl ServerConfig {
         }
     }
 
-    /// The address advertised to nodes and other masters.
+    /// The address advertised to nodes and other servers.
     fn advertise(&self) -> IpAddr {
         self.advertise.unwrap_or_else(|| reachable(self.listen).ip())
     }
 }
 
-/// A running master.
+/// A running server.
 pub struct Server {
     membership_api: Option<Arc<MembershipApi>>,
     console: Option<Arc<Console>>,
@@ -139,7 +139,7 @@ impl std::fmt::Debug for Server {
 }
 
 impl Server {
-    /// Starts a master and returns once its API server is ready.
+    /// Starts a server and returns once its API server is ready.
     ///
     /// # Errors
     /// If a component fails to start; the error names it.
@@ -256,7 +256,7 @@ impl Server {
         })
     }
 
-    /// The shared informers, which run with the controller manager's rights until the master stops.
+    /// The shared informers, which run with the controller manager's rights until the server stops.
     /// In-process components can use them instead of opening their own watches.
     #[must_use]
     pub fn informers(&self) -> &Informers {
@@ -275,7 +275,7 @@ impl Server {
         &self.pki
     }
 
-    /// The API that other masters join through; `None` with an external etcd.
+    /// The API that other servers join through; `None` with an external etcd.
     #[must_use]
     pub fn membership_api(&self) -> Option<&Arc<MembershipApi>> {
         self.membership_api.as_ref()
@@ -434,7 +434,7 @@ async fn bind_etcd(
     }
 }
 
-/// An API server that is not running yet, and the components that it shares with the rest of the master.
+/// An API server that is not running yet, and the components that it shares with the rest of the server.
 struct ApiServerParts {
     service: coracle_apiserver::Service,
     token_signer: TokenSigner,
@@ -593,7 +593,7 @@ fn api_config(
         token_verifier: pki.token_verifier(TOKEN_ISSUER)?,
         kubelets: Kubelets { hub: Hub::new((*kubelet_tls).clone()), tls: kubelet_tls },
         front_proxy: FrontProxy { ca_pem: pki.front_proxy_ca_pem().to_owned(), identity: front_proxy },
-        master_fabric_ip: fabric_ip,
+        server_fabric_ip: fabric_ip,
         advertise_address: config.advertise(),
         service_cidr: overrides.service_cidr,
         node_ports: overrides.node_ports.clone(),
@@ -672,7 +672,7 @@ fn reachable(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, address.port())
 }
 
-/// Returns this master's leader election identity. It is persisted, so that a restarted process reclaims its
+/// Returns this server's leader election identity. It is persisted, so that a restarted process reclaims its
 /// Lease at once, and random, so that equal host names and paths cannot collide. The data directory's lock
 /// ensures that only one process uses it.
 fn election_identity(dir: Option<&Path>) -> Result<String> {
@@ -697,7 +697,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn masters_of_one_host_name_are_not_taken_for_each_other() {
+    fn servers_of_one_host_name_are_not_taken_for_each_other() {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let first = election_identity(Some(one.path())).unwrap();
         assert_eq!(election_identity(Some(one.path())).unwrap(), first);

@@ -1,4 +1,4 @@
-//! The store of a master: the embedded one in its data directory, or an external etcd.
+//! The store of a server: the embedded one in its data directory, or an external etcd.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,9 +8,9 @@ use coracle_apiserver::config::COMPACT_EVERY;
 use coracle_store::{AutoCompaction, Embedded, EmbeddedConfig, External, ExternalConfig, Kv};
 
 use crate::cli::DatastoreArgs;
-use crate::masters::{self, Membership};
 use crate::progress::Progress;
 use crate::server::ServerConfig;
+use crate::servers::{self, Membership};
 
 /// Page cache size for an in-memory store, where each cached page is a duplicate.
 const MEMORY_CACHE_BYTES: usize = 4 << 20;
@@ -109,7 +109,7 @@ impl Store {
         }
         let store = Embedded::open(config).await.context("the store cannot be opened")?;
         if let Some(address) = address
-            && let Err(error) = masters::wait_until_voter(&store, &address, progress).await
+            && let Err(error) = servers::wait_until_voter(&store, &address, progress).await
         {
             store.shutdown().await;
             return Err(error);

@@ -34,7 +34,7 @@ pub struct Config {
     pub node_ip: IpAddr,
     /// Port of the node API; 0 picks a free port, `None` disables the listener.
     pub node_api_port: Option<u16>,
-    /// The node's connection to a master. The node API is served through it too, and while it lives that master
+    /// The node's connection to a server. The node API is served through it too, and while it lives that server
     /// renews the node's Lease.
     pub uplink: Option<coracle_uplink::Uplink>,
     /// TLS of the node API. Client certificates must be verified against the cluster's
@@ -46,9 +46,9 @@ pub struct Config {
     pub runtime: Option<Services>,
     /// Existing informers of this process, shared to avoid duplicate watches.
     pub informers: Option<NodeInformers>,
-    /// Whether the node may run without any master. It then persists undelivered events and the environments
+    /// Whether the node may run without any server. It then persists undelivered events and the environments
     /// of all containers.
-    pub outlives_masters: bool,
+    pub outlives_servers: bool,
     /// Where volumes live. Made private to this user.
     pub state_dir: PathBuf,
     /// Where the runtime writes container logs, as `<ns>_<pod>_<uid>/<container>/<n>.log`.
@@ -171,7 +171,7 @@ impl Default for Config {
             runtime_endpoint: PathBuf::from("runtime.sock"),
             runtime: None,
             informers: None,
-            outlives_masters: false,
+            outlives_servers: false,
             state_dir: PathBuf::from("kubelet"),
             log_dir: PathBuf::from("logs"),
             tunnel_address: None,

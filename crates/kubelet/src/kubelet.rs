@@ -55,7 +55,7 @@ impl Kubelet {
         let socket = || Services::remote(coracle_cri::connect_lazy(&config.runtime_endpoint));
         let runtime = Runtime::new(config.runtime.clone().unwrap_or_else(socket), config.is_real_node());
         let node = Arc::new(NodeState::new(&config, reported_ready));
-        let spool = config.outlives_masters.then(|| config.state_dir.join("events.jsonl"));
+        let spool = config.outlives_servers.then(|| config.state_dir.join("events.jsonl"));
         let own = || {
             Recorder::with_spool(client.clone(), "kubelet", &config.node_name, spool)
                 .with_clock(config.clock.clone())

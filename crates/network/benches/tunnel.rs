@@ -1,4 +1,4 @@
-//! Compares cross-node pod traffic, direct and relayed by a master, with plain TLS: single-connection
+//! Compares cross-node pod traffic, direct and relayed by a server, with plain TLS: single-connection
 //! throughput and round-trip time. Everything runs in this process; the three variants are interleaved over
 //! five runs.
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
@@ -28,8 +28,8 @@ const ROUND_TRIPS: usize = 2000;
 #[tokio::main]
 async fn main() {
     let pki = Pki::load_or_create(None).unwrap();
-    let master = master(&pki).await;
-    let (direct, relayed) = (pods(&pki, None).await, pods(&pki, Some(master)).await);
+    let server = server(&pki).await;
+    let (direct, relayed) = (pods(&pki, None).await, pods(&pki, Some(server)).await);
     let mut figures = [const { Vec::new() }; 3];
     for _ in 0..RUNS {
         let ways = [plain(&pki).await, between(&direct).await, between(&relayed).await];
@@ -101,8 +101,8 @@ async fn plain(pki: &Pki) -> (BoxIo, BoxIo) {
     (Box::new(near.unwrap()), Box::new(far.unwrap()))
 }
 
-async fn master(pki: &Pki) -> SocketAddr {
-    let (mut server, client) = settings(pki, "master");
+async fn server(pki: &Pki) -> SocketAddr {
+    let (mut server, client) = settings(pki, "server");
     server.alpn_protocols = vec![coracle_uplink::ALPN.to_vec()];
     let (acceptor, hub) = (TlsAcceptor::from(Arc::new(server)), Hub::new(client));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -122,15 +122,15 @@ async fn master(pki: &Pki) -> SocketAddr {
     address
 }
 
-/// Creates two nodes with one pod each, connected through `master` or else directly.
-async fn pods(pki: &Pki, master: Option<SocketAddr>) -> Vec<PodNet> {
+/// Creates two nodes with one pod each, connected through `server` or else directly.
+async fn pods(pki: &Pki, server: Option<SocketAddr>) -> Vec<PodNet> {
     let (mut fabrics, mut nodes) = (Vec::new(), Vec::new());
     for (name, cidr) in [("a", "10.128.0.0/18"), ("b", "10.128.64.0/18")] {
-        let (server, client) = settings(pki, name);
-        let uplink = master.map(|master| {
+        let (server_tls, client) = settings(pki, name);
+        let uplink = server.map(|server| {
             let config = coracle_uplink::Config {
                 name: name.to_owned(),
-                masters: Arc::new(move || vec![format!("https://{master}")]),
+                servers: Arc::new(move || vec![format!("https://{server}")]),
                 tls: client.clone(),
                 ports: vec![Port::Network],
                 heartbeat: Duration::from_secs(8),
@@ -140,9 +140,9 @@ async fn pods(pki: &Pki, master: Option<SocketAddr>) -> Vec<PodNet> {
         if let Some(uplink) = &uplink {
             uplink.wait_for_connection_state(true).await;
         }
-        let listen = master.is_none().then(|| ([127, 0, 0, 1], 0).into());
+        let listen = server.is_none().then(|| ([127, 0, 0, 1], 0).into());
         let tunnel =
-            Some(TunnelConfig { listen, uplink, server: Arc::new(server), client: Arc::new(client) });
+            Some(TunnelConfig { listen, uplink, server: Arc::new(server_tls), client: Arc::new(client) });
         let fabric = Fabric::new(Config { tunnel, ..Config::new(name, [127, 0, 0, 1].into()) }).unwrap();
         fabric.set_pod_cidr(cidr.parse().unwrap());
         tokio::spawn(fabric.clone().run(CancellationToken::new()));

@@ -123,7 +123,7 @@ impl Config {
             egress: Egress::default(),
             allow_host_network: false,
             exposed_host_ports: Vec::new(),
-            // Services, masters, pods.
+            // Services, servers, pods.
             cluster_ranges: vec![range(0, 0, 16), range(127, 255, 24), range(128, 0, 9)],
             name_servers: Vec::new(),
         }

@@ -24,7 +24,7 @@ const CA_DAYS: i64 = 3653;
 const LEAF_DAYS: i64 = 365;
 /// Common name of the cluster CA, for clients and servers.
 const CA_NAME: &str = "coracle-ca";
-/// Common name of the peer CA, for connections between masters.
+/// Common name of the peer CA, for connections between servers.
 const PEER_CA_NAME: &str = "coracle-peer-ca";
 /// Common name of the front-proxy CA, which authenticates the API server to extension servers.
 const FRONT_PROXY_CA_NAME: &str = "coracle-front-proxy-ca";
@@ -130,7 +130,7 @@ impl std::fmt::Debug for Credential {
     }
 }
 
-/// The secrets shared by all masters. They give full control of the cluster.
+/// The secrets shared by all servers. They give full control of the cluster.
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Keys {
@@ -162,7 +162,7 @@ struct Authority {
 
 /// The cluster's CAs and its token signing key.
 ///
-/// Masters have a separate peer CA, so that no user, node or component certificate grants access to
+/// Servers have a separate peer CA, so that no user, node or component certificate grants access to
 /// replication. The front-proxy CA is separate too, because extension servers trust any user identity that
 /// its client asserts.
 pub struct Pki {
@@ -224,7 +224,7 @@ impl Pki {
             .map_err(|source| certificate_error("a signature", source))
     }
 
-    /// Loads another master's keys without writing them to disk.
+    /// Loads another server's keys without writing them to disk.
     ///
     /// # Errors
     /// If a key or certificate is invalid.
@@ -239,7 +239,7 @@ impl Pki {
         })
     }
 
-    /// Puts another master's keys into `dir`, where [`Pki::load_or_create`] finds them.
+    /// Puts another server's keys into `dir`, where [`Pki::load_or_create`] finds them.
     ///
     /// # Errors
     /// If a key or certificate is invalid, or a file cannot be written.
@@ -259,7 +259,7 @@ impl Pki {
         write_private(dir, &files)
     }
 
-    /// Exports the keys for a joining master.
+    /// Exports the keys for a joining server.
     #[must_use]
     pub fn export_keys(&self) -> Keys {
         let pair = |authority: &Authority| (authority.pem.clone(), authority.key_pem.clone());
@@ -272,7 +272,7 @@ impl Pki {
         }
     }
 
-    /// Prepends a new key for encryption at rest. Masters load it at startup and re-encrypt the stored
+    /// Prepends a new key for encryption at rest. Servers load it at startup and re-encrypt the stored
     /// objects with it.
     ///
     /// # Errors
@@ -300,7 +300,7 @@ impl Pki {
         &self.peer_ca.pem
     }
 
-    /// Issues a certificate with which a master authenticates to its peers.
+    /// Issues a certificate with which a server authenticates to its peers.
     ///
     /// # Errors
     /// As [`Pki::issue`].
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn another_master_gets_the_same_keys() {
+    fn another_server_gets_the_same_keys() {
         let first = Pki::load_or_create(None).unwrap();
         let dir = tempfile::tempdir().unwrap();
         Pki::import(dir.path(), &first.export_keys()).unwrap();

@@ -1,4 +1,4 @@
-//! Signatures for native code that a master compiles for a device. They are ECDSA P-256 with the cluster CA's
+//! Signatures for native code that a server compiles for a device. They are ECDSA P-256 with the cluster CA's
 //! key, so a device needs only the CA certificate that it already has.
 
 use ring::digest::{SHA256, digest};

@@ -104,8 +104,8 @@ mod tests {
         assert_eq!((subject.user.as_str(), subject.uid.as_deref()), ("system:node:a", Some("u")));
 
         let with_host = CertRequest { sans: vec!["kubernetes".into()], ..node("a") };
-        let as_master = CertRequest::client("system:node:a", Some("system:masters"));
-        for wrong in [node("b"), with_host, as_master] {
+        let as_server = CertRequest::client("system:node:a", Some("system:masters"));
+        for wrong in [node("b"), with_host, as_server] {
             assert!(validate_renewal(pki.ca_pem(), &expired, &wrong.to_pkcs10_with(&key).unwrap()).is_err());
         }
         assert!(validate_renewal(pki.ca_pem(), &expired, &node("a").to_pkcs10().unwrap().0).is_err());

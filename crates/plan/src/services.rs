@@ -24,7 +24,7 @@ use load_balancer::LoadBalancer;
 
 /// On a Node: where its network accepts tunnels from other nodes, as `host:port`.
 pub const TUNNEL_ADDRESS: &str = "network.coracle.dev/tunnel-address";
-/// Annotation of a Node whose kubelet is reached through the connection that it has dialled to a master.
+/// Annotation of a Node whose kubelet is reached through the connection that it has dialled to a server.
 pub const UPLINK: &str = "network.coracle.dev/uplink";
 /// Annotation on the `default/kubernetes` EndpointSlice: the comma-separated host sockets (`ip:port`) that
 /// its addresses map to, in order.
@@ -143,7 +143,7 @@ pub struct NodeRouting {
     /// `host:port` of its tunnel; empty when it has none.
     pub tunnel_address: String,
     /// A prefix of the Node's uid, which distinguishes its certificates from those of earlier Nodes of that
-    /// name. For a Node being deleted it matches no uid, so that its certificates are revoked when masters
+    /// name. For a Node being deleted it matches no uid, so that its certificates are revoked when servers
     /// reject them, not only once its finalizers are removed.
     pub uid_prefix: String,
 }
@@ -403,13 +403,13 @@ fn host_routes(slice: &discovery::EndpointSlice) -> Vec<HostRoute> {
     let hosts = hosts.map(String::as_str).unwrap_or_default();
     // The n-th address of the endpoints leads to the n-th host.
     let addresses = slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses);
-    let masters: Vec<(IpAddr, SocketAddr)> = addresses
+    let servers: Vec<(IpAddr, SocketAddr)> = addresses
         .zip(hosts.split(','))
         .filter_map(|(address, host)| Some((address.parse().ok()?, host.parse().ok()?)))
         .collect();
     let ports = slice.ports.iter().flatten().filter_map(|port| port_number(port.port?));
     ports
-        .flat_map(|port| masters.iter().map(move |(ip, to)| HostRoute { from: (*ip, port).into(), to: *to }))
+        .flat_map(|port| servers.iter().map(move |(ip, to)| HostRoute { from: (*ip, port).into(), to: *to }))
         .collect()
 }
 
@@ -661,7 +661,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_masters_own_slice_leads_to_the_host() {
+    fn only_the_servers_own_slice_leads_to_the_host() {
         let annotated = |namespace: &str, name: &str| {
             let mut slice = slice(name, Some(("https", 6443)), vec![at("10.127.255.1")]);
             slice.metadata.namespace = Some(namespace.into());

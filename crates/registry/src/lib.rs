@@ -3,9 +3,9 @@
 //!
 //! - [`Service`] handles requests under `/v2/`, which [`Access`] authorises.
 //! - `route` parses requests; `pulls`, `uploads` and `manifests` handle them.
-//! - `metadata` keeps tags, manifests and repository-to-blob links in the cluster's store, so every master
+//! - `metadata` keeps tags, manifests and repository-to-blob links in the cluster's store, so every server
 //!   sees them immediately.
-//! - `blobs` stores content by digest on this master's disk. A blob that another master has is fetched on
+//! - `blobs` stores content by digest on this server's disk. A blob that another server has is fetched on
 //!   first use.
 //! - `garbage` decides what can be deleted.
 //!

@@ -1,4 +1,4 @@
-//! Image metadata in the cluster's store, shared by all masters.
+//! Image metadata in the cluster's store, shared by all servers.
 //!
 //! | key below `/coracle/images/` | value |
 //! |---|---|

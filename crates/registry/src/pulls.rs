@@ -20,8 +20,8 @@ use crate::service::Service;
 const CHUNK_BYTES: usize = 256 << 10;
 /// The default and maximum page size.
 const PAGE_MAX: usize = 1000;
-/// Marks a request from another master, which must not trigger a further peer fetch.
-const FROM_MASTER: &str = "x-coracle-master";
+/// Marks a request from another server, which must not trigger a further peer fetch.
+const FROM_SERVER: &str = "x-coracle-master";
 
 impl Service {
     pub(crate) async fn get_blob(
@@ -43,7 +43,7 @@ impl Service {
             return Ok(empty(StatusCode::OK, &headers));
         }
         if self.0.blobs.find(digest).is_none() {
-            if parts.headers.contains_key(FROM_MASTER) {
+            if parts.headers.contains_key(FROM_SERVER) {
                 return Err(unknown());
             }
             self.fetch_from_peers(repository, digest, size).await?;
@@ -71,7 +71,7 @@ impl Service {
         Ok(with_body(status, &headers, Body::from_stream(chunks)))
     }
 
-    /// Gets a blob from a master that has it.
+    /// Gets a blob from a server that has it.
     async fn fetch_from_peers(
         &self,
         repository: &Repository,
@@ -83,19 +83,19 @@ impl Service {
             return Ok(());
         }
         let upload = self.0.blobs.create_upload(&format!("{:032x}", rand::random::<u128>()))?;
-        for master in self.0.peers.masters().await {
-            match master.download(repository.as_str(), digest, size, &upload, FROM_MASTER).await {
+        for server in self.0.peers.servers().await {
+            match server.download(repository.as_str(), digest, size, &upload, FROM_SERVER).await {
                 Ok(()) => {
                     self.0.blobs.add_usage(size);
                     return self.0.blobs.commit_upload(upload, *digest).await.map(drop);
                 }
                 Err(error) => {
-                    tracing::debug!(%digest, master = master.url, %error, "another master is asked")
+                    tracing::debug!(%digest, server = server.url, %error, "another server is asked")
                 }
             }
         }
         let _ = std::fs::remove_file(upload);
-        let message = format!("no master that can be reached has the blob {digest}: try again when all run");
+        let message = format!("no server that can be reached has the blob {digest}: try again when all run");
         Err(RegistryError::new(StatusCode::SERVICE_UNAVAILABLE, "BLOB_UNKNOWN", message))
     }
 

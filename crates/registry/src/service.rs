@@ -36,10 +36,10 @@ pub trait Access: Send + Sync {
     fn is_anonymous(&self) -> bool;
 }
 
-/// The other masters of the cluster.
+/// The other servers of the cluster.
 pub trait Peers: Send + Sync {
-    /// The registries of the other masters that are currently serving.
-    fn masters(&self) -> BoxFuture<'_, Vec<ClusterRegistry>>;
+    /// The registries of the other servers that are currently serving.
+    fn servers(&self) -> BoxFuture<'_, Vec<ClusterRegistry>>;
 }
 
 /// The registry's configuration.
@@ -49,11 +49,11 @@ pub struct Config {
     pub dir: PathBuf,
     /// Whether blobs are fsynced before they are acknowledged.
     pub durable: bool,
-    /// Maximum total size of blobs on this master's disk. Pushes beyond it are rejected.
+    /// Maximum total size of blobs on this server's disk. Pushes beyond it are rejected.
     pub quota_bytes: u64,
     /// The store for tags, manifests and blob links.
     pub kv: Arc<dyn Kv>,
-    /// The masters from which missing blobs are fetched.
+    /// The servers from which missing blobs are fetched.
     pub peers: Arc<dyn Peers>,
 }
 

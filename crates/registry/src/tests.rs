@@ -19,7 +19,7 @@ use crate::{Access, Config, Peers, Service};
 struct Alone;
 
 impl Peers for Alone {
-    fn masters(&self) -> BoxFuture<'_, Vec<ClusterRegistry>> {
+    fn servers(&self) -> BoxFuture<'_, Vec<ClusterRegistry>> {
         std::future::ready(Vec::new()).boxed()
     }
 }

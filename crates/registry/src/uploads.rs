@@ -1,4 +1,4 @@
-//! Blob uploads, monolithic or chunked. An upload is local to the master that started it.
+//! Blob uploads, monolithic or chunked. An upload is local to the server that started it.
 
 use axum::body::Body;
 use coracle_images::Digest;

@@ -219,7 +219,7 @@ impl Host {
         if let Some(compiler) = remote::compiler() {
             match self.compile_remotely(compiler, images, module).await {
                 Ok(code) => return Ok((code, false)),
-                Err(error) => tracing::warn!(%module, %error, "no master has compiled this; compiling here"),
+                Err(error) => tracing::warn!(%module, %error, "no server has compiled this; compiling here"),
             }
         }
         Ok((self.compile(images, module).await?, false))

@@ -227,7 +227,7 @@ impl Code {
         crate::engine::compile(engine, wasm).map_err(|error| ProgramError::Compile(format!("{error:#}")))
     }
 
-    /// Loads code compiled by Coracle, locally or on a master, and stores it in the cache.
+    /// Loads code compiled by Coracle, locally or on a server, and stores it in the cache.
     ///
     /// # Errors
     /// If the code is incompatible with this engine.

@@ -30,7 +30,7 @@
 //! - **Growth.** A write that would exceed the quota raises a cluster-wide alarm, and puts are rejected until
 //!   it is cleared. Defragmentation copies the state file and swaps it in while writes continue; reads in
 //!   progress finish on the old file.
-//! - **Several masters.** Members dial each other through a [`PeerNet`]. Leader-only operations are forwarded
+//! - **Several servers.** Members dial each other through a [`PeerNet`]. Leader-only operations are forwarded
 //!   to the leader and checked there. Follower reads wait until the leader's commit index is applied. A
 //!   member that is too far behind gets a snapshot of the state file's rows instead of the log. New members
 //!   start as learners and vote once promoted. A leader transfers leadership before it shuts down.
@@ -46,7 +46,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | engines, and etcd's API | `external`, `etcd`, `embedded` |
-//! | other masters | `peer` |
+//! | other servers | `peer` |
 //! | keyspace | `snapshot`, `state_machine`, `mvcc`, `lessor`, `watcher` |
 //! | log | `raft` |
 //! | files | `db`, `disk_health`, `datadir` |

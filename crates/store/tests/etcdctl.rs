@@ -424,9 +424,9 @@ fn a_stop_ends_streams() {
     stopped.expect("open watches must not keep it").unwrap();
 }
 
-/// Three masters that each serve the API.
+/// Three servers that each serve the API.
 #[test]
-fn several_masters() {
+fn several_servers() {
     let Some(tool) = etcdctl() else { return };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().worker_threads(2).build().unwrap();
     let shutdown = CancellationToken::new();

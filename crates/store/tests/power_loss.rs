@@ -1,4 +1,4 @@
-//! A single master on disks that lose power at any point or temporarily fail writes. Every acknowledged write
+//! A single server on disks that lose power at any point or temporarily fail writes. Every acknowledged write
 //! survives at its revision, no write survives partially, and the store reopens and serves.
 //!
 //! Each seed is a run with several power losses. `CORACLE_SIM_SEEDS=from..to` selects other seeds; a failing

@@ -1,11 +1,11 @@
-//! The directory: one line of text for each node, which masters keep up to date on all agents.
+//! The directory: one line of text for each node, which servers keep up to date on all agents.
 //!
 //! An agent that watched Nodes would receive every status update of every node. With the directory, a fleet
-//! of thousands costs it a few hundred bytes when a node joins or leaves, and 5 kB when it switches masters.
+//! of thousands costs it a few hundred bytes when a node joins or leaves, and 5 kB when it switches servers.
 //! Lines are hashed by node name into 256 buckets, and a bucket is sent only if its digest differs from the
 //! agent's.
 //!
-//! The agent sends one line with a space-separated `{bucket}:{digest}` for each bucket it has. The master
+//! The agent sends one line with a space-separated `{bucket}:{digest}` for each bucket it has. The server
 //! sends `bucket {bucket} {digest}` and then that bucket's lines, each prefixed with a space; `end` completes
 //! the update.
 
@@ -33,7 +33,7 @@ fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
-/// A master's directory.
+/// A server's directory.
 #[derive(Debug, Default)]
 pub(crate) struct PublishedDirectory {
     /// Nothing is sent until this is set: agents would drop the nodes that are not loaded yet.
@@ -118,7 +118,7 @@ impl Directory {
         self.0.values().flat_map(|(_, lines)| lines).map(String::as_str)
     }
 
-    /// Applies a master's updates until the stream fails, and calls `updated` after each complete one.
+    /// Applies a server's updates until the stream fails, and calls `updated` after each complete one.
     pub(crate) async fn follow(&mut self, stream: BoxIo, mut updated: impl FnMut(&Self)) -> io::Result<()> {
         let mut stream = BufReader::new(stream);
         let known: Vec<String> =
@@ -168,9 +168,9 @@ mod tests {
         published
     }
 
-    /// The lines that `directory` has after the first update of a master.
+    /// The lines that `directory` has after the first update of a server.
     async fn synced(directory: &mut Directory, published: PublishedDirectory) -> Vec<String> {
-        let ((near, far), (_master, published)) = (tokio::io::duplex(1024), watch::channel(published));
+        let ((near, far), (_server, published)) = (tokio::io::duplex(1024), watch::channel(published));
         let (sender, mut updates) = tokio::sync::mpsc::unbounded_channel();
         let updated = |now: &Directory| sender.send(now.node_entries().map(str::to_owned).collect()).unwrap();
         tokio::select! {
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_copy_becomes_that_of_the_next_master() {
+    async fn a_copy_becomes_that_of_the_next_server() {
         let mut directory = Directory::default();
         assert_eq!(synced(&mut directory, fleet(5000)).await.len(), 5000);
         assert_eq!(synced(&mut directory, fleet(5001)).await.len(), 5001);

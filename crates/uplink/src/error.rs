@@ -3,17 +3,17 @@
 /// Why a stream cannot be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// This side has no connection to a master.
-    #[error("not connected to a master: {reason}")]
+    /// This side has no connection to a server.
+    #[error("not connected to a server: {reason}")]
     Offline {
         /// Why the last attempt failed.
         reason: String,
     },
-    /// The master is an older Coracle, or another Kubernetes.
-    #[error("the master does not take uplinks")]
+    /// The server is an older Coracle, or another Kubernetes.
+    #[error("the server does not take uplinks")]
     Unsupported,
-    /// No master has the uplink of that node.
-    #[error("node {node} is connected to no master")]
+    /// No server has the uplink of that node.
+    #[error("node {node} is connected to no server")]
     NotConnected {
         /// Its name.
         node: String,
@@ -25,9 +25,9 @@ pub enum Error {
         node: String,
     },
     /// The caller may not open this stream, or has too many.
-    #[error("the master refuses: {reason}")]
+    #[error("the server refuses: {reason}")]
     Refused {
-        /// The reason that the master gave.
+        /// The reason that the server gave.
         reason: String,
     },
 }

@@ -1,13 +1,13 @@
-//! The one connection that an agent dials to a master, and the relay between such connections.
+//! The one connection that an agent dials to a server, and the relay between such connections.
 //!
-//! A device behind NAT can open connections but not accept them. So its [`Uplink`] dials a master, and
+//! A device behind NAT can open connections but not accept them. So its [`Uplink`] dials a server, and
 //! everything else is a stream inside that connection: to the API server, from the API server to the kubelet,
-//! and to and from other nodes. The master's end is its [`Hub`]. Every stream carries its own end-to-end TLS,
-//! so a master cannot read what it relays, and arriving on a stream confers no trust.
+//! and to and from other nodes. The server's end is its [`Hub`]. Every stream carries its own end-to-end TLS,
+//! so a server cannot read what it relays, and arriving on a stream confers no trust.
 //!
 //! - `wire`: paths, control messages and flow control windows;
-//! - `agent`: master selection, failure detection and failover;
-//! - `hub`: stream authorisation, and finding the master that has a node's uplink;
+//! - `agent`: server selection, failure detection and failover;
+//! - `hub`: stream authorisation, and finding the server that has a node's uplink;
 //! - [`Directory`]: where the other nodes are;
 //! - [`Dialer`]: TCP, through a proxy if the environment sets one, or a stream over an uplink.
 //!
@@ -20,12 +20,12 @@
 //! |---|---|---|
 //! | `/control/{ports}` | any, once | heartbeats, and offers of streams for the ports of the caller's node |
 //! | `/offers/{id}` | the offer's recipient | the requester of that stream |
-//! | `/api` | a node | the API server of this master |
+//! | `/api` | a node | the API server of this server |
 //! | `/directory` | a node | the directory |
-//! | `/nodes/{name}/network` | a node, a master | the network of that node |
-//! | `/nodes/{name}/kubelet` | a master | the kubelet of that node |
+//! | `/nodes/{name}/network` | a node, a server | the network of that node |
+//! | `/nodes/{name}/kubelet` | a server | the kubelet of that node |
 //!
-//! On the control stream the agent sends an empty line as its heartbeat. The master sends an empty line for
+//! On the control stream the agent sends an empty line as its heartbeat. The server sends an empty line for
 //! each heartbeat, `offer {id} {port}`, and `ready` or `unready` when its store starts or stops accepting
 //! writes. Unknown lines and ports are ignored for forward compatibility.
 //!

@@ -10,7 +10,7 @@ use tokio_util::io::poll_read_buf;
 /// Bytes that are read from the socket at once.
 const READ_BYTES: usize = 64 * 1024;
 
-/// A buffered reader that holds a buffer only while data arrives faster than it is consumed, so a master's
+/// A buffered reader that holds a buffer only while data arrives faster than it is consumed, so a server's
 /// thousands of idle connections cost nothing. Writes pass through.
 #[derive(Debug)]
 pub struct ReadAhead<T> {

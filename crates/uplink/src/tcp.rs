@@ -1,4 +1,4 @@
-//! TCP to a master or a registry: directly, or through the proxy that the environment names.
+//! TCP to a server or a registry: directly, or through the proxy that the environment names.
 
 use std::io;
 use std::net::IpAddr;

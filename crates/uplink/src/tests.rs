@@ -15,13 +15,13 @@ use crate::{ALPN, BoxIo, Caller, Config, Error, Hub, Port, Uplink};
 
 struct Cluster(Pki);
 
-struct Master {
+struct TestServer {
     hub: Hub,
     address: SocketAddr,
     stop: CancellationToken,
 }
 
-impl Master {
+impl TestServer {
     fn url(&self) -> String {
         format!("https://{}", self.address)
     }
@@ -36,9 +36,9 @@ impl Cluster {
         tls::client(Some(&self.0.issue(&CertRequest::client(name, None)).unwrap()), self.0.ca_pem()).unwrap()
     }
 
-    /// Starts a master whose API replies with its address. It supports uplinks if `protocol` is their ALPN
+    /// Starts a server whose API replies with its address. It supports uplinks if `protocol` is their ALPN
     /// name.
-    async fn master_with_alpn(&self, protocol: &[u8]) -> Master {
+    async fn server_with_alpn(&self, protocol: &[u8]) -> TestServer {
         let request =
             CertRequest { cn: "m".into(), org: None, sans: vec!["127.0.0.1".into()], usage: Usage::Server };
         let identity = tls::Identity::new(&self.0.issue(&request).unwrap()).unwrap();
@@ -46,10 +46,10 @@ impl Cluster {
         server.alpn_protocols = vec![protocol.to_vec()];
         let acceptor = TlsAcceptor::from(Arc::new(server));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, hub) = (listener.local_addr().unwrap(), Hub::new(self.client("master")));
-        let master = Master { hub: hub.clone(), address, stop: CancellationToken::new() };
-        let stop = master.stop.clone();
-        tokio::spawn(master.stop.clone().run_until_cancelled_owned(async move {
+        let (address, hub) = (listener.local_addr().unwrap(), Hub::new(self.client("server")));
+        let server = TestServer { hub: hub.clone(), address, stop: CancellationToken::new() };
+        let stop = server.stop.clone();
+        tokio::spawn(server.stop.clone().run_until_cancelled_owned(async move {
             while let Ok((socket, _)) = listener.accept().await {
                 let Ok(socket) = acceptor.accept(socket).await else { continue };
                 let name = coracle_pki::Subject::from_certificate(
@@ -58,7 +58,7 @@ impl Cluster {
                 .unwrap()
                 .user;
                 let caller = match name.as_str() {
-                    "master" => Caller::Master,
+                    "server" => Caller::Server,
                     "thief" => Caller::Refused("revoked".into()),
                     _ => Caller::Node(name),
                 };
@@ -69,18 +69,18 @@ impl Cluster {
                 tokio::spawn(stop.clone().run_until_cancelled_owned(serving));
             }
         }));
-        master
+        server
     }
 
-    async fn master(&self) -> Master {
-        self.master_with_alpn(ALPN).await
+    async fn server(&self) -> TestServer {
+        self.server_with_alpn(ALPN).await
     }
 
-    fn dial(&self, name: &str, masters: &[&Master]) -> Uplink {
-        let urls: Vec<String> = masters.iter().map(|master| master.url()).collect();
+    fn dial(&self, name: &str, servers: &[&TestServer]) -> Uplink {
+        let urls: Vec<String> = servers.iter().map(|server| server.url()).collect();
         let config = Config {
             name: name.to_owned(),
-            masters: Arc::new(move || urls.clone()),
+            servers: Arc::new(move || urls.clone()),
             tls: self.client(name),
             ports: vec![Port::Kubelet, Port::Network],
             heartbeat: Duration::from_secs(1),
@@ -88,8 +88,8 @@ impl Cluster {
         Uplink::start(config, CancellationToken::new())
     }
 
-    async fn node(&self, name: &str, masters: &[&Master]) -> Uplink {
-        let uplink = self.dial(name, masters);
+    async fn node(&self, name: &str, servers: &[&TestServer]) -> Uplink {
+        let uplink = self.dial(name, servers);
         uplink.wait_for_connection_state(true).await;
         uplink
     }
@@ -101,21 +101,21 @@ async fn read_all(mut stream: BoxIo) -> Vec<u8> {
     bytes
 }
 
-/// Waits until the uplink reaches this master's API.
-async fn wait_for_master(uplink: &Uplink, master: &Master) {
+/// Waits until the uplink reaches this server's API.
+async fn wait_for_server(uplink: &Uplink, server: &TestServer) {
     let arrived = async {
-        while uplink.master() != Some(master.url()) {
+        while uplink.server() != Some(server.url()) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(60), arrived).await.unwrap();
-    assert_eq!(read_all(uplink.open_api().await.unwrap()).await, master.address.to_string().as_bytes());
+    assert_eq!(read_all(uplink.open_api().await.unwrap()).await, server.address.to_string().as_bytes());
 }
 
 #[tokio::test]
-async fn nodes_of_different_masters_reach_each_other() {
+async fn nodes_of_different_servers_reach_each_other() {
     let cluster = Cluster::new();
-    let (first, second, third) = (cluster.master().await, cluster.master().await, cluster.master().await);
+    let (first, second, third) = (cluster.server().await, cluster.server().await, cluster.server().await);
     first.hub.set_peers(&[second.address, third.address]);
     third.stop.cancel();
     let (a, b) = (cluster.node("a", &[&first]).await, cluster.node("b", &[&second]).await);
@@ -135,10 +135,10 @@ async fn nodes_of_different_masters_reach_each_other() {
 #[tokio::test]
 async fn all_that_was_written_arrives_after_a_drop() {
     let cluster = Cluster::new();
-    let master = cluster.master().await;
-    let mut incoming = cluster.node("a", &[&master]).await.listen(Port::Kubelet);
+    let server = cluster.server().await;
+    let mut incoming = cluster.node("a", &[&server]).await.listen(Port::Kubelet);
     let log: Vec<u8> = (0..3_000_000_u32).map(|at| (at % 251) as u8).collect();
-    let reader = master.hub.open("a", Port::Kubelet).await.unwrap();
+    let reader = server.hub.open("a", Port::Kubelet).await.unwrap();
     let writing = async { incoming.recv().await.unwrap().write_all(&log).await.unwrap() };
     assert!(tokio::join!(read_all(reader), writing).0 == log);
 }
@@ -146,8 +146,8 @@ async fn all_that_was_written_arrives_after_a_drop() {
 #[tokio::test]
 async fn a_reader_that_is_behind_stops_its_writer_and_nobody_else() {
     let cluster = Cluster::new();
-    let master = cluster.master().await;
-    let (a, b) = (cluster.node("a", &[&master]).await, cluster.node("b", &[&master]).await);
+    let server = cluster.server().await;
+    let (a, b) = (cluster.node("a", &[&server]).await, cluster.node("b", &[&server]).await);
     let _unread = b.listen(Port::Network);
     let mut stream = a.open("b", Port::Network).await.unwrap();
     // Two windows, and the buffers on the way.
@@ -157,15 +157,15 @@ async fn a_reader_that_is_behind_stops_its_writer_and_nobody_else() {
         written += count.unwrap();
         assert!(written <= held_max);
     }
-    wait_for_master(&a, &master).await;
-    wait_for_master(&b, &master).await;
+    wait_for_server(&a, &server).await;
+    wait_for_server(&b, &server).await;
 }
 
 #[tokio::test]
 async fn a_node_opens_only_networks_and_only_so_many() {
     let cluster = Cluster::new();
-    let master = cluster.master().await;
-    let (a, b) = (cluster.node("a", &[&master]).await, cluster.node("b", &[&master]).await);
+    let server = cluster.server().await;
+    let (a, b) = (cluster.node("a", &[&server]).await, cluster.node("b", &[&server]).await);
     let _listeners = (b.listen(Port::Kubelet), b.listen(Port::Network));
     let refusal = |why: &str| Some(Error::Refused { reason: why.into() });
     assert_eq!(a.open("b", Port::Kubelet).await.err(), refusal("this caller may not open that stream"));
@@ -175,9 +175,9 @@ async fn a_node_opens_only_networks_and_only_so_many() {
     }
     assert_eq!(a.open("b", Port::Network).await.err(), refusal("this node has too many relays to that one"));
 
-    let thief = cluster.dial("thief", &[&master]);
+    let thief = cluster.dial("thief", &[&server]);
     assert!(thief.open_api().await.err().unwrap().to_string().ends_with("revoked"));
-    let mut kubelets = master.hub.connected_kubelets(Duration::MAX);
+    let mut kubelets = server.hub.connected_kubelets(Duration::MAX);
     kubelets.sort();
     assert_eq!(kubelets, ["a", "b"]);
 }
@@ -185,32 +185,32 @@ async fn a_node_opens_only_networks_and_only_so_many() {
 #[tokio::test]
 async fn disconnecting_a_node_ends_its_relays() {
     let cluster = Cluster::new();
-    let master = cluster.master().await;
-    let (a, local) = (cluster.node("a", &[&master]).await, master.hub.attach_local_node("local"));
+    let server = cluster.server().await;
+    let (a, local) = (cluster.node("a", &[&server]).await, server.hub.attach_local_node("local"));
     let mut incoming = local.listen(Port::Network);
     let _near = a.open("local", Port::Network).await.unwrap();
-    master.hub.disconnect("a");
+    server.hub.disconnect("a");
     assert!(read_all(incoming.recv().await.unwrap()).await.is_empty());
 }
 
 #[tokio::test]
-async fn a_node_leaves_a_master_that_is_unready_and_one_that_dies() {
+async fn a_node_leaves_a_server_that_is_unready_and_one_that_dies() {
     let cluster = Cluster::new();
-    let mut masters = [cluster.master().await, cluster.master().await];
-    let uplink = cluster.node("a", &[&masters[0], &masters[1]]).await;
-    masters.sort_by_key(|master| uplink.master() != Some(master.url()));
-    let [first, second] = &masters;
+    let mut servers = [cluster.server().await, cluster.server().await];
+    let uplink = cluster.node("a", &[&servers[0], &servers[1]]).await;
+    servers.sort_by_key(|server| uplink.server() != Some(server.url()));
+    let [first, second] = &servers;
     first.hub.set_ready(false);
-    wait_for_master(&uplink, second).await;
-    // An unready master still relays.
+    wait_for_server(&uplink, second).await;
+    // An unready server still relays.
     second.stop.cancel();
-    wait_for_master(&uplink, first).await;
+    wait_for_server(&uplink, first).await;
 }
 
 #[tokio::test]
-async fn an_older_master_gets_plain_connections() {
+async fn an_older_server_gets_plain_connections() {
     let cluster = Cluster::new();
-    let uplink = cluster.dial("a", &[&cluster.master_with_alpn(b"http/1.1").await]);
+    let uplink = cluster.dial("a", &[&cluster.server_with_alpn(b"http/1.1").await]);
     assert!(uplink.open_api().await.is_ok());
     assert_eq!(uplink.open("b", Port::Network).await.err(), Some(Error::Unsupported));
 }

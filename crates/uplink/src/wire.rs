@@ -9,7 +9,7 @@ use crate::error::Error;
 /// The protocol's name in the TLS handshake (RFC 7301).
 pub const ALPN: &[u8] = b"coracle-uplink/1";
 
-/// The flow control window of one stream. It bounds a master's memory per relay direction, and a stream's
+/// The flow control window of one stream. It bounds a server's memory per relay direction, and a stream's
 /// throughput per round trip.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
 /// The connection-level window, shared by all of a node's streams.
@@ -19,9 +19,9 @@ pub(crate) const SEND_BUFFER_BYTES: usize = 128 * 1024;
 /// The maximum frame size, and so the granularity at which streams are interleaved.
 pub(crate) const FRAME_BYTES_MAX: u32 = 64 * 1024;
 
-/// Control stream response header: `false` if the master's store does not accept writes.
+/// Control stream response header: `false` if the server's store does not accept writes.
 pub(crate) const READY: &str = "coracle-ready";
-/// Control stream response header: the master's number of uplinks, which all reconnect if it dies.
+/// Control stream response header: the server's number of uplinks, which all reconnect if it dies.
 pub(crate) const UPLINKS: &str = "coracle-uplinks";
 /// Error response header: the reason.
 const REASON: &str = "coracle-reason";
@@ -117,7 +117,7 @@ pub(crate) fn error_response(error: &Error) -> Response<()> {
     response
 }
 
-/// A message from the master on the control stream.
+/// A message from the server on the control stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Notice {
     Heartbeat,
@@ -151,7 +151,7 @@ impl Notice {
 mod tests {
     use super::*;
 
-    /// Masters and agents of different versions rely on these forms.
+    /// Servers and agents of different versions rely on these forms.
     #[test]
     fn paths_and_lines_keep_their_forms() {
         for (path, target) in [

@@ -12,7 +12,7 @@ const TARGET: &str = "aarch64-unknown-linux-gnu";
 const QEMU: [&str; 3] = ["qemu-aarch64-static", "-L", "/usr/aarch64-linux-gnu"];
 /// qemu tracks every mapped page, so it cannot handle the terabytes that the instance pool reserves.
 const ADDRESS_SPACE: &str = "prlimit --as=137438953472";
-const TEST: &str = "compiling::a_master_compiles_for_a_device";
+const TEST: &str = "compiling::a_server_compiles_for_a_device";
 
 /// Builds the arm64 agent and runs a pod on it under qemu.
 ///

@@ -75,7 +75,7 @@ fn sets_pod_resources(attributes: &Attributes<'_>) -> bool {
     attributes.is(Operation::Create, "", "pods") || (is_resize && attributes.row.is("", "pods"))
 }
 
-/// Lists a namespace's LimitRanges, including any that this master has just created.
+/// Lists a namespace's LimitRanges, including any that this server has just created.
 async fn limit_ranges(namespace: &str, handles: &Handles) -> Result<Vec<Value>, Status> {
     let found = handles.lister.list_in("", "limitranges", namespace).await?;
     Ok(found.iter().filter_map(|range| range.value()).collect())

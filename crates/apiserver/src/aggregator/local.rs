@@ -112,7 +112,7 @@ async fn execute(registry: &Registry, step: Step) -> Result<(), Status> {
         Step::Delete(name) => loopback::delete(registry, all.named(name)).await,
     };
     match outcome {
-        // A conflict with another master or client; the next sync picks it up.
+        // A conflict with another server or client; the next sync picks it up.
         Err(status) if matches!(status.code, 404 | 409) => Ok(()),
         other => other,
     }

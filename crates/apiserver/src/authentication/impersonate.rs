@@ -137,14 +137,14 @@ mod tests {
         map
     }
 
-    fn masters() -> UserInfo {
+    fn servers() -> UserInfo {
         UserInfo::new("admin", [UserInfo::MASTERS])
     }
 
     #[test]
     fn the_impersonated_user_has_what_the_headers_say() {
         let authorizer = Authorizer::default();
-        let act = |list: &[_]| apply(masters(), &headers(list), &authorizer).now_or_never().unwrap().unwrap();
+        let act = |list: &[_]| apply(servers(), &headers(list), &authorizer).now_or_never().unwrap().unwrap();
         let user = act(&[
             ("Impersonate-User", "ann"),
             ("Impersonate-Group", "team"),
@@ -164,7 +164,7 @@ mod tests {
             ["system:serviceaccounts", "system:serviceaccounts:ns", "system:authenticated"]
         );
         assert_eq!(act(&[("Impersonate-User", ANONYMOUS)]).groups, ["system:unauthenticated"]);
-        assert_eq!(act(&[]), masters());
+        assert_eq!(act(&[]), servers());
     }
 
     #[test]

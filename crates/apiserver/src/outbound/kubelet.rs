@@ -211,7 +211,7 @@ pub(super) async fn open(kubelets: &Kubelets, endpoint: &Endpoint) -> Result<Box
     Ok(Box::new(stream.map_err(Error::Handshake)?))
 }
 
-/// Prefers the node's uplink, since its address may be unreachable from the masters.
+/// Prefers the node's uplink, since its address may be unreachable from the servers.
 async fn dial(hub: &Hub, endpoint: &Endpoint) -> Result<BoxIo, Error> {
     if endpoint.has_uplink {
         match hub.open(&endpoint.node, Port::Kubelet).await {

@@ -21,7 +21,7 @@ use crate::storage::{self, Codec as _, Stored, TxnOutcome};
 
 /// Maximum attempts to generate an unused name.
 const NAME_ATTEMPTS_MAX: usize = 8;
-/// Maximum retries when another master concurrently allocates a Service's IPs or ports, or charges a quota.
+/// Maximum retries when another server concurrently allocates a Service's IPs or ports, or charges a quota.
 const CONFLICT_RETRIES_MAX: usize = 8;
 
 impl Registry {

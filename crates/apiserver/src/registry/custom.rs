@@ -191,7 +191,7 @@ async fn load_custom_resources(registry: &Registry, shutdown: CancellationToken)
     Ok(())
 }
 
-/// Syncs CRD changes made by other masters. Never returns.
+/// Syncs CRD changes made by other servers. Never returns.
 async fn watch_crds(registry: &Registry, prefix: &str) {
     loop {
         let mut changes =
@@ -217,7 +217,7 @@ async fn watch_crds(registry: &Registry, prefix: &str) {
     }
 }
 
-/// Syncs all CRD writes committed so far, so that a new CRD is usable on every master at once.
+/// Syncs all CRD writes committed so far, so that a new CRD is usable on every server at once.
 pub(crate) async fn catch_up_definitions(registry: &Registry) {
     let index = registry.resources();
     if let Some(row) = index.find(GROUP, "v1", PLURAL) {

@@ -1,6 +1,6 @@
 //! ResourceQuotas: usage is updated in the same transaction as the object.
 //!
-//! `status.used` is therefore exact under concurrent writes on any number of masters. Usage is fully
+//! `status.used` is therefore exact under concurrent writes on any number of servers. Usage is fully
 //! recalculated when a quota is created, when its limits change, and before it rejects a request, since some
 //! objects, such as expired events, disappear without a registry write. Concurrent writers may not see a new
 //! quota yet, so it is recalculated again shortly afterwards.
@@ -30,7 +30,7 @@ const ATTEMPTS_MAX: usize = 10;
 /// then, since none waits this long for the store.
 const RESYNC_DELAY: Duration = Duration::from_secs(10);
 
-/// Serialises quota-charging writes per namespace, so that one master's writes never conflict in the store.
+/// Serialises quota-charging writes per namespace, so that one server's writes never conflict in the store.
 struct NamespaceLocks([Mutex<()>; LOCK_STRIPES]);
 
 impl Default for NamespaceLocks {
@@ -204,7 +204,7 @@ fn quota_changed(registry: &Registry, quota: &Value) {
     });
 }
 
-/// Calculates the usage of quotas that a stopped master left uninitialised.
+/// Calculates the usage of quotas that a stopped server left uninitialised.
 async fn sync_new_quotas(registry: &Registry) {
     match registry.0.lister.list("", "resourcequotas").await {
         Ok(quotas) => {

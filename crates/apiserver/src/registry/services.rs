@@ -1,8 +1,8 @@
 //! Cluster IPs and node ports of Services.
 //!
 //! Each allocated IP and port has a claim key in the store, created (only if absent) and deleted in its
-//! Service's transaction. It therefore has one owner across all masters. In-memory bitmaps mirror the claims
-//! and supply candidates. A write reserves in memory first, so concurrent writes on one master rarely
+//! Service's transaction. It therefore has one owner across all servers. In-memory bitmaps mirror the claims
+//! and supply candidates. A write reserves in memory first, so concurrent writes on one server rarely
 //! conflict, and a [`Reservation`] dropped without a commit is rolled back.
 
 use std::collections::BTreeSet;
@@ -216,7 +216,7 @@ impl Allocators {
         Ok(claims)
     }
 
-    /// Keeps the bitmaps in sync with all masters' claims until `shutdown`.
+    /// Keeps the bitmaps in sync with all servers' claims until `shutdown`.
     pub(super) async fn watch_claims(self, kv: Arc<dyn Kv>, shutdown: CancellationToken) {
         let watching = async {
             loop {

@@ -62,7 +62,7 @@ pub(crate) trait Strategy: Any + Send + Sync {
         Vec::new()
     }
 
-    /// Whether a create can conflict with another master's allocations, and should then be retried.
+    /// Whether a create can conflict with another server's allocations, and should then be retried.
     fn may_conflict(&self) -> bool {
         false
     }
@@ -146,7 +146,7 @@ pub(crate) trait Reservation: Send + Sync {
     /// Adds the claims to the write of the object at `owner`.
     fn add_to(&self, transaction: &mut Transaction, owner: &Bytes);
 
-    /// Reloads the claims after a conflict with another master.
+    /// Reloads the claims after a conflict with another server.
     ///
     /// # Errors
     /// The store's error, if the read fails.

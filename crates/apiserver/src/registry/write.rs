@@ -114,7 +114,7 @@ impl WriteOp<'_> {
 }
 
 impl PreparedWrite<'_> {
-    /// Whether another master's allocation or quota charge can fail this write, so that a retry may succeed.
+    /// Whether another server's allocation or quota charge can fail this write, so that a retry may succeed.
     pub(super) fn has_guards(&self) -> bool {
         self.reservation.is_some() || self.quota_lock.is_some()
     }

@@ -59,7 +59,7 @@ pub(crate) fn allocation_conflict() -> Status {
     Status::failure(
         409,
         "Conflict",
-        "other masters were faster with an address, a port or a quota; try again",
+        "other servers were faster with an address, a port or a quota; try again",
     )
 }
 

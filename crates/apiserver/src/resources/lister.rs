@@ -94,7 +94,7 @@ impl Lister {
     }
 
     /// Lists a namespace's objects from the watch cache. For kinds that admission reads, this includes all of
-    /// this master's writes.
+    /// this server's writes.
     ///
     /// # Errors
     /// If the cache cannot be loaded.

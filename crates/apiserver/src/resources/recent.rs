@@ -1,7 +1,7 @@
 //! Caches the selection attributes of objects that this server has just written.
 //!
 //! Every write returns from the store as JSON to feed the watch cache. The writer already had the parsed
-//! object, so its [`SelectionAttributes`] are kept until then, and only other masters' writes need parsing.
+//! object, so its [`SelectionAttributes`] are kept until then, and only other servers' writes need parsing.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -32,11 +32,11 @@ use crate::server::error::Error;
 pub use dns_service::name_server_ip;
 pub(crate) use reconciler::Reconciler;
 
-/// Maximum attempts of a write that conflicts with another master's.
+/// Maximum attempts of a write that conflicts with another server's.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Each master's host address, by fabric address.
-pub(crate) type Masters = BTreeMap<Ipv4Addr, SocketAddr>;
+/// Each server's host address, by fabric address.
+pub(crate) type ServerLeases = BTreeMap<Ipv4Addr, SocketAddr>;
 
 /// An object that must exist.
 struct RequiredObject {
@@ -68,11 +68,11 @@ impl RequiredObject {
     }
 }
 
-/// Ensures all default objects. `masters` are the live masters, including this one.
+/// Ensures all default objects. `servers` are the live servers, including this one.
 ///
 /// # Errors
 /// [`Error::Bootstrap`] with the first object that could not be written.
-pub(crate) async fn run(config: &Config, registry: &Registry, masters: &Masters) -> Result<(), Error> {
+pub(crate) async fn run(config: &Config, registry: &Registry, servers: &ServerLeases) -> Result<(), Error> {
     // Objects in namespaces need their namespaces first.
     try_join_all(objects::namespaces().into_iter().map(|desired| ensure(registry, desired))).await?;
     let rest = objects::priority_classes()
@@ -81,7 +81,7 @@ pub(crate) async fn run(config: &Config, registry: &Registry, masters: &Masters)
         .chain(policy::desired_objects())
         .chain(flow_control::desired_objects())
         .chain([api_service::service(config.service_cidr)])
-        .chain(api_service::endpoints(masters))
+        .chain(api_service::endpoints(servers))
         .chain([service_range::desired_objects(config.service_cidr)]);
     let rest = try_join_all(rest.map(|desired| ensure(registry, desired)));
     let (written, ()) = tokio::join!(rest, ensure_name_server(config, registry));
@@ -112,7 +112,7 @@ async fn ensure_with_retry(registry: &Registry, desired: &RequiredObject) -> Res
     let mut result = create_or_update(registry, desired).await;
     for _ in 1..ATTEMPTS_MAX {
         match result {
-            // Another master wrote it between our read and our write.
+            // Another server wrote it between our read and our write.
             Err(status) if status.code == 409 => result = create_or_update(registry, desired).await,
             other => return other,
         }

@@ -90,9 +90,9 @@ pub struct Config {
     pub kubelets: Kubelets,
     /// This server's credentials for extension servers.
     pub front_proxy: FrontProxy,
-    /// Address of the masters in the cluster's network; what `default/kubernetes` points to.
-    pub master_fabric_ip: Ipv4Addr,
-    /// Where nodes and other masters reach this server on its host, at the port that it listens on
+    /// Address of the servers in the cluster's network; what `default/kubernetes` points to.
+    pub server_fabric_ip: Ipv4Addr,
+    /// Where nodes and other servers reach this server on its host, at the port that it listens on
     /// (kube-apiserver's `--advertise-address`).
     pub advertise_address: IpAddr,
     /// The range of cluster IPs; `default/kubernetes` takes the first.

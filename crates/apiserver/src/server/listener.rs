@@ -239,7 +239,7 @@ async fn serve_uplink(
         _ if shared.router.is_revoked(&peer).await => {
             Caller::Refused("this Node was deleted; join again with a new token".to_owned())
         }
-        Some(user) if user.in_group(UserInfo::MASTERS) => Caller::Master,
+        Some(user) if user.in_group(UserInfo::MASTERS) => Caller::Server,
         Some(user) if let Some(node) = node_of(&user.name, &user.groups) => Caller::Node(node.to_owned()),
         _ => Caller::Refused("only nodes have uplinks".to_owned()),
     };

@@ -10,7 +10,7 @@
 //! | priority levels and fair queues | [`flow_control`] |
 //! | `/livez`, `/readyz`; `/flagz`, `/statusz` | [`health`], [`zpages`] |
 //! | default objects | [`bootstrap`] |
-//! | tracking of live API servers | [`masters`] |
+//! | tracking of live API servers | [`servers`] |
 //! | roles for the authorizer | [`rbac_informer`] |
 //! | the last-used label of legacy tokens | [`token_use`] |
 //! | compaction of an external etcd | [`compaction`] |
@@ -23,10 +23,10 @@ mod error;
 mod flow_control;
 mod health;
 mod listener;
-mod masters;
 mod rbac_informer;
 mod reset;
 mod router;
+mod servers;
 mod service;
 mod token_use;
 mod zpages;
@@ -34,5 +34,5 @@ mod zpages;
 pub use bootstrap::name_server_ip;
 pub use config::{Config, Extension};
 pub use error::Error;
-pub use masters::masters;
+pub use servers::servers;
 pub use service::{Handle, Service};

@@ -14,9 +14,9 @@ use crate::registry::{self, Registry};
 use crate::server::config::Config;
 use crate::server::error::Error;
 use crate::server::health::Readiness;
-use crate::server::masters::Master;
 use crate::server::rbac_informer::RbacInformer;
 use crate::server::router::Router;
+use crate::server::servers::Server;
 use crate::server::{bootstrap, compaction, listener};
 
 /// An API server that is bound but not yet serving.
@@ -105,9 +105,9 @@ impl Service {
         let running = CancellationToken::new();
         let _stop = running.clone().drop_guard();
 
-        let master = Master::new(&config, address);
+        let server = Server::new(&config, address);
         tokio::select! {
-            started = start(&config, &*kv, &registry, master, &handle, &running) => started?,
+            started = start(&config, &*kv, &registry, server, &handle, &running) => started?,
             () = shutdown.cancelled() => return Ok(()),
         }
         tracing::info!(%address, "API server is ready");
@@ -126,7 +126,7 @@ impl Service {
             let router = handle.router.mount_only();
             listener::serve(listener, config.tls.clone(), router, &config, &stopping).await;
         };
-        tokio::join!(serving, mounted, master.run(&config, &*kv, &registry, &shutdown), async {
+        tokio::join!(serving, mounted, server.run(&config, &*kv, &registry, &shutdown), async {
             shutdown.cancelled().await;
             stopping.cancel();
         });
@@ -139,17 +139,17 @@ async fn start(
     config: &Config,
     kv: &dyn Kv,
     registry: &Registry,
-    master: Master,
+    server: Server,
     handle: &Handle,
     running: &CancellationToken,
 ) -> Result<(), Error> {
     registry.start(running.clone()).await.map_err(Error::Registry)?;
     handle.readiness.mark_registry_started();
     let store_error = |source: coracle_store::Error| {
-        Error::Registry(registry::StartError::Store { what: "the masters", source: source.into() })
+        Error::Registry(registry::StartError::Store { what: "the servers", source: source.into() })
     };
-    let masters = master.all(kv).await.map_err(store_error)?;
-    bootstrap::run(config, registry, &masters).await?;
+    let servers = server.all(kv).await.map_err(store_error)?;
+    bootstrap::run(config, registry, &servers).await?;
     handle.readiness.mark_bootstrapped();
     handle.router.flow_control().start(registry, running);
     handle.router.aggregation().start(registry, running).await;

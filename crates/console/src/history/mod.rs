@@ -1,6 +1,6 @@
 //! The last hour of metrics for nodes, pods, namespaces and routes, and the endpoint that streams them.
 //!
-//! Each master keeps its own history in memory. Sampling starts with the first stream. An hour after the last
+//! Each server keeps its own history in memory. Sampling starts with the first stream. An hour after the last
 //! one it stops and drops the data, so that devices on slow links are not polled forever.
 
 mod prometheus;
@@ -44,7 +44,7 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 /// The line that marks the end of the stored samples.
 const SYNCED: &str = "{\"synced\":true}\n";
 
-/// The history of one master.
+/// The history of one server.
 pub(crate) struct History {
     prometheus: Option<prometheus::Client>,
     /// `Some` while the sampling task runs. Each stream holds a receiver.

@@ -26,7 +26,7 @@ const ACCOUNT_NAMESPACE: &str = "kube-system";
 const ACCOUNT_KEY: &str = "tls.key";
 const LEDGER: &str = "orders.json";
 /// How long to wait for gateways to serve a challenge. Validation is then requested anyway: the CA may reach
-/// a node that a master cannot.
+/// a node that a server cannot.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Poll interval during that wait.
 const PROPAGATION_POLL: Duration = Duration::from_millis(100);

@@ -7,7 +7,7 @@ use super::DataDirArg;
 /// `coracle certs`.
 #[derive(Debug, Args)]
 pub struct CertsArgs {
-    /// Where the state of the master or agent lives.
+    /// Where the state of the server or agent lives.
     #[command(flatten)]
     pub dir: DataDirArg,
     /// What to do; without, they are listed.

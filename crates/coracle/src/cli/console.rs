@@ -1,10 +1,10 @@
-//! The web console: its flags on masters, and `coracle ui`.
+//! The web console: its flags on servers, and `coracle ui`.
 
 use std::path::PathBuf;
 
 use clap::Args;
 
-/// The console that a master serves at /ui/.
+/// The console that a server serves at /ui/.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Console")]
 pub struct ConsoleArgs {

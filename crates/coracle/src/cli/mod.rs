@@ -75,7 +75,7 @@ pub enum Command {
     Run(RunArgs),
     /// Open the web console, signed in as the user of the kubeconfig.
     Ui(UiArgs),
-    /// Run a master: store, API server, controllers and scheduler.
+    /// Run a server: store, API server, controllers and scheduler.
     Server(Server),
     /// Run a worker: kubelet, runtime, proxy and gateway.
     Agent(AgentCommand),
@@ -97,11 +97,11 @@ pub enum Command {
     Runtime(StandaloneRuntime),
     /// Print the administrator's kubeconfig, or make a node's.
     Kubeconfig(KubeconfigArgs),
-    /// Make, list and revoke the tokens with which masters and agents join.
+    /// Make, list and revoke the tokens with which servers and agents join.
     Token(TokenArgs),
     /// Show when certificates end, or exchange a node's now.
     Certs(CertsArgs),
-    /// Bring a signed release to masters and nodes in waves, go back from one, or show what runs.
+    /// Bring a signed release to servers and nodes in waves, go back from one, or show what runs.
     Upgrade(UpgradeArgs),
     /// Change the keys that Secrets are encrypted with.
     Secrets(SecretsArgs),

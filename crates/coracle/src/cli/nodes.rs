@@ -18,7 +18,7 @@ pub struct Agent {
     /// Where state lives.
     #[command(flatten)]
     pub dir: DataDirArg,
-    /// A master of the cluster; give it once for each master that is known. The others are learned from it.
+    /// A server of the cluster; give it once for each server that is known. The others are learned from it.
     #[arg(long, value_name = "URL")]
     pub server: Vec<String>,
     /// Token for joining.
@@ -31,14 +31,14 @@ pub struct Agent {
     #[arg(long)]
     pub node_name: Option<String>,
     /// An address of this machine at which node ports, the gateway, the node API and tunnels listen. Without it the
-    /// agent only dials out: masters and other nodes reach it through that connection, and node ports are at 127.0.0.1.
+    /// agent only dials out: servers and other nodes reach it through that connection, and node ports are at 127.0.0.1.
     /// Such a node takes 250 pods.
     #[arg(long)]
     pub node_ip: Option<IpAddr>,
-    /// Have a master compile modules for this machine's processor, and take its signed code. What no master compiles
+    /// Have a server compile modules for this machine's processor, and take its signed code. What no server compiles
     /// is compiled here.
     #[arg(long, conflicts_with = "container_runtime_endpoint")]
-    pub compile_on_master: bool,
+    pub compile_on_server: bool,
     /// Drive this CRI runtime instead of the built-in one.
     #[arg(long, value_name = "unix:///…")]
     pub container_runtime_endpoint: Option<String>,

@@ -61,7 +61,7 @@ pub struct RunArgs {
 pub enum Issuer {
     /// The cluster's authority, for names below .localhost and .test.
     Cluster,
-    /// The authority of --acme-directory on the masters.
+    /// The authority of --acme-directory on the servers.
     Acme,
 }
 

@@ -15,9 +15,9 @@ pub struct SecretsArgs {
 /// What can be done with the encryption of Secrets.
 #[derive(Debug, Subcommand)]
 pub enum SecretsCommand {
-    /// Make a new key; a master that starts writes all Secrets anew with it.
+    /// Make a new key; a server that starts writes all Secrets anew with it.
     RotateKeys {
-        /// Where the state of the master lives.
+        /// Where the state of the server lives.
         #[command(flatten)]
         dir: DataDirArg,
     },

@@ -21,7 +21,7 @@ pub struct Server {
     /// Address of the API server.
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
     pub bind_address: IpAddr,
-    /// Join the cluster of this master.
+    /// Join the cluster of this server.
     #[arg(long, value_name = "URL", requires = "token", conflicts_with = "endpoints")]
     pub join: Option<String>,
     /// Token for joining.
@@ -30,13 +30,13 @@ pub struct Server {
     /// Where the cluster's objects live, if not here.
     #[command(flatten)]
     pub datastore: DatastoreArgs,
-    /// Port at which other masters reach this one; 0 chooses one, which it then keeps.
+    /// Port at which other servers reach this one; 0 chooses one, which it then keeps.
     #[arg(long, default_value_t = 2380, value_name = "PORT")]
     pub peer_port: u16,
-    /// Address that other masters and clients are told, if it is not the bind address.
+    /// Address that other servers and clients are told, if it is not the bind address.
     #[arg(long, value_name = "ADDRESS")]
     pub advertise_address: Option<IpAddr>,
-    /// Name of this master; default: the host name.
+    /// Name of this server; default: the host name.
     #[arg(long)]
     pub name: Option<String>,
     /// Also serve the etcd v3 API here.
@@ -95,7 +95,7 @@ pub struct RegistryArgs {
     /// Serve the cluster's images at a port of their own as well; 0 chooses one.
     #[arg(long, value_name = "PORT")]
     pub registry_port: Option<u16>,
-    /// Most bytes of images on a master's disk; pushing more is refused.
+    /// Most bytes of images on a server's disk; pushing more is refused.
     #[arg(long, value_name = "BYTES", default_value_t = REGISTRY_QUOTA_BYTES)]
     pub registry_quota_bytes: u64,
 }
@@ -106,5 +106,5 @@ impl Default for RegistryArgs {
     }
 }
 
-/// Default disk quota of the registry on each master: 10 GiB.
+/// Default disk quota of the registry on each server: 10 GiB.
 const REGISTRY_QUOTA_BYTES: u64 = 10 << 30;

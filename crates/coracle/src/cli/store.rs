@@ -58,7 +58,7 @@ pub enum StoreCommand {
         #[command(subcommand)]
         command: SnapshotCommand,
     },
-    /// List and remove masters, through one that runs.
+    /// List and remove servers, through one that runs.
     Member {
         /// What to do.
         #[command(subcommand)]
@@ -85,7 +85,7 @@ pub enum SnapshotCommand {
         /// The file.
         file: PathBuf,
     },
-    /// Make the store of a new cluster of one master from a snapshot.
+    /// Make the store of a new cluster of one server from a snapshot.
     Restore {
         /// The file.
         file: PathBuf,
@@ -99,9 +99,9 @@ pub enum SnapshotCommand {
 /// What can be done with members.
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
-    /// List the masters.
+    /// List the servers.
     Ls,
-    /// Remove a master that is gone for good.
+    /// Remove a server that is gone for good.
     Rm {
         /// Its id, as listed.
         id: String,

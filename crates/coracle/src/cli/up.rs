@@ -1,4 +1,4 @@
-//! `coracle up`: masters and workers in one process.
+//! `coracle up`: servers and workers in one process.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ pub struct Up {
     /// Port of the API server; 0 chooses one.
     #[arg(long, default_value_t = 6443)]
     pub port: u16,
-    /// Masters in this process.
+    /// Servers in this process.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
     pub servers: u16,
     /// Workers in this process; 0 runs a control plane alone, and is the default beside --fake-nodes.

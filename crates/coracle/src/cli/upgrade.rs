@@ -20,8 +20,8 @@ pub struct UpgradeArgs {
     /// Where this version runs, go back to the program before it.
     #[arg(long, value_name = "VERSION")]
     pub rollback: Option<String>,
-    /// Only the master or agent of this data directory; it needs no cluster.
-    #[arg(long, conflicts_with_all = ["nodes", "selector", "masters_only", "nodes_only", "wave_size"])]
+    /// Only the server or agent of this data directory; it needs no cluster.
+    #[arg(long, conflicts_with_all = ["nodes", "selector", "servers_only", "nodes_only", "wave_size"])]
     pub local: bool,
     /// With --local and --rollback: where the upgrade has converted the data, go back to the data from before it. What
     /// was written since is lost.
@@ -35,11 +35,11 @@ pub struct UpgradeArgs {
     pub selector: Option<String>,
     /// No nodes.
     #[arg(long, conflicts_with_all = ["nodes", "selector", "nodes_only"])]
-    pub masters_only: bool,
-    /// No masters.
+    pub servers_only: bool,
+    /// No servers.
     #[arg(long)]
     pub nodes_only: bool,
-    /// Nodes at a time, after a first one alone. Masters always go one by one.
+    /// Nodes at a time, after a first one alone. Servers always go one by one.
     #[arg(long, value_name = "NUMBER", default_value = "10")]
     pub wave_size: NonZeroUsize,
     /// How long the new program must run after it has reported in, before it is kept.

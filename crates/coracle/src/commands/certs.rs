@@ -1,4 +1,4 @@
-//! `coracle certs`: lists expiry dates and rotates node certificates. Masters issue their own at startup and
+//! `coracle certs`: lists expiry dates and rotates node certificates. Servers issue their own at startup and
 //! renew them while running.
 
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ pub(super) async fn run(arguments: CertsArgs) -> Result<()> {
             }
             if !rotated_any {
                 bail!(
-                    "{} holds no node that joined by token; masters renew theirs by themselves",
+                    "{} holds no node that joined by token; servers renew theirs by themselves",
                     dir.display()
                 );
             }
@@ -35,7 +35,7 @@ pub(super) async fn run(arguments: CertsArgs) -> Result<()> {
     }
 }
 
-/// Returns the `pki` directories of the master and of all nodes in a data directory.
+/// Returns the `pki` directories of the server and of all nodes in a data directory.
 fn pki_dirs(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = vec![dir.join("pki")];
     for entry in std::fs::read_dir(dir).with_context(|| dir.display().to_string())? {

@@ -25,7 +25,7 @@ use crate::server::{kubeconfig_text, user_agent};
 use crate::tasks::stop_deadline;
 use crate::upgrade::{Launch, watch_node_upgrades};
 
-/// Shorter disconnections are not logged: they occur at startup and when switching masters.
+/// Shorter disconnections are not logged: they occur at startup and when switching servers.
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 
 pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<()> {
@@ -46,15 +46,15 @@ pub(super) async fn run_agent(arguments: cli::Agent, launch: Launch) -> Result<(
         (None, None) => match &arguments.token {
             Some(token) if !urls.is_empty() => Membership::join(&pki_dir, &node_name, urls, token).await?,
             _ => bail!(
-                "this node belongs to no cluster yet: tell the master and a token with --server and --token \
-                 (`coracle token create --agent` on the master prints one), or a credential with --kubeconfig"
+                "this node belongs to no cluster yet: tell the server and a token with --server and --token \
+                 (`coracle token create --agent` on the server prints one), or a credential with --kubeconfig"
             ),
         },
     };
     let worker = WorkerOptions {
         reach: Reachability::for_agent(arguments.node_ip),
         runtime_endpoint: endpoint,
-        compiles_on_master: arguments.compile_on_master,
+        compiles_on_server: arguments.compile_on_server,
     };
     run(dir, node_name, worker, &membership, &arguments.node, Some(launch)).await
 }
@@ -68,7 +68,7 @@ pub(super) async fn run_kubelet(arguments: cli::StandaloneKubelet) -> Result<()>
     let worker = WorkerOptions {
         reach: Reachability::Port(arguments.node_ip),
         runtime_endpoint: Some(endpoint),
-        compiles_on_master: false,
+        compiles_on_server: false,
     };
     run(dir, node_name, worker, &membership, &arguments.node, None).await
 }
@@ -77,13 +77,13 @@ pub(super) async fn run_kubelet(arguments: cli::StandaloneKubelet) -> Result<()>
 struct WorkerOptions {
     reach: Reachability,
     runtime_endpoint: Option<PathBuf>,
-    compiles_on_master: bool,
+    compiles_on_server: bool,
 }
 
 async fn run(
     dir: DataDir,
     node_name: String,
-    WorkerOptions { reach, runtime_endpoint, compiles_on_master }: WorkerOptions,
+    WorkerOptions { reach, runtime_endpoint, compiles_on_server }: WorkerOptions,
     membership: &Membership,
     arguments: &cli::NodeArgs,
     launch: Option<Launch>,
@@ -102,8 +102,8 @@ async fn run(
     }
     let servers = uplink.clone().map_or_else(|| membership.servers.clone(), ApiServers::via_uplink);
     let node = coracle_client::remote_with_tls(&servers, tls, None, &user_agent("kubelet"))?;
-    if compiles_on_master {
-        use_master_compiler(&node, membership);
+    if compiles_on_server {
+        use_server_compiler(&node, membership);
     }
     let proxy = kube_proxy_client(&servers, membership, &identity)?;
     let proxy_informers = Informers::new(proxy.clone(), stop.clone());
@@ -111,7 +111,7 @@ async fn run(
         proxy_informers.restrict::<Node>(&format!("metadata.name={node_name}"));
         crate::directory::subscribe(uplink, proxy.clone(), stop.clone())
     });
-    let watch_masters = api_servers::watch(
+    let watch_servers = api_servers::watch(
         membership.servers.clone(),
         proxy_informers.clone(),
         dir.path().join(&node_name).join("pki"),
@@ -136,7 +136,7 @@ async fn run(
     };
     let mut agent = Agent::start(config, clients, images).await?;
     tokio::spawn(renewals.run(stop.clone()));
-    tokio::spawn(watch_masters);
+    tokio::spawn(watch_servers);
     let shutdown = shutdown_signal();
     println!("node {} is running", agent.node_name());
     let (name, ready) = (agent.node_name().to_owned(), agent.ready());
@@ -151,10 +151,10 @@ async fn run(
     result
 }
 
-/// Makes the runtime of this process send modules to a master for compilation.
-fn use_master_compiler(node: &kube::Client, membership: &Membership) {
-    let master = crate::compiling::MasterCompiler { client: node.clone(), ca_pem: membership.ca_pem.clone() };
-    coracle_runtime::remote::use_compiler(master);
+/// Makes the runtime of this process send modules to a server for compilation.
+fn use_server_compiler(node: &kube::Client, membership: &Membership) {
+    let server = crate::compiling::ServerCompiler { client: node.clone(), ca_pem: membership.ca_pem.clone() };
+    coracle_runtime::remote::use_compiler(server);
 }
 
 /// Logs when the uplink reconnects, to mark the end of an outage's warnings.
@@ -165,7 +165,7 @@ async fn log_reconnects(uplink: Uplink) {
         uplink.wait_for_connection_state(true).await;
         if lost_at.elapsed() > OUTAGE_MIN {
             let seconds = lost_at.elapsed().as_secs();
-            tracing::warn!(master = uplink.master(), seconds, "the uplink is back");
+            tracing::warn!(server = uplink.server(), seconds, "the uplink is back");
         }
     }
 }
@@ -191,7 +191,7 @@ pub(super) fn run_kubeconfig(arguments: &cli::KubeconfigArgs) -> Result<()> {
     };
     let pki_dir = arguments.dir.data_dir.join("pki");
     if !pki_dir.join("ca.key").is_file() {
-        bail!("{} holds no authority; this must run on a master that keeps its state", pki_dir.display());
+        bail!("{} holds no authority; this must run on a server that keeps its state", pki_dir.display());
     }
     let pki = Pki::load_or_create(Some(&pki_dir))?;
     let server = Kubeconfig::from_yaml(&text)?

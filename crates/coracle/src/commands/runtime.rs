@@ -80,7 +80,7 @@ pub(super) async fn run(arguments: StandaloneRuntime) -> Result<()> {
         let informers =
             Informers::new(kube_proxy_client(&membership.servers, membership, identity)?, stop.clone());
         let servers = membership.servers.clone();
-        tasks.spawn("list of masters", api_servers::watch(servers, informers, pki_dir, stop.clone()));
+        tasks.spawn("list of servers", api_servers::watch(servers, informers, pki_dir, stop.clone()));
         tasks.spawn("renewals", renewals.run(stop.clone()));
     }
     let stopped = until_stopped(tasks, stop);

@@ -10,7 +10,7 @@ pub(super) fn run(arguments: &SecretsArgs) -> Result<()> {
     let keys = dir.data_dir.join("pki");
     Pki::rotate_encryption_key(&keys)?;
     println!("a new key is in {}", keys.join("encryption.yaml").display());
-    println!("restart the master: it encrypts all Secrets anew");
-    println!("of several masters, give each the same file before the first one is restarted");
+    println!("restart the server: it encrypts all Secrets anew");
+    println!("of several servers, give each the same file before the first one is restarted");
     Ok(())
 }

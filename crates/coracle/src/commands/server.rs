@@ -1,4 +1,4 @@
-//! `coracle server` and `coracle apiserver`: a master in the foreground.
+//! `coracle server` and `coracle apiserver`: a server in the foreground.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,13 +7,13 @@ use anyhow::{Context as _, Result, bail};
 use super::shutdown_signal;
 use crate::cli;
 use crate::datadir::DataDir;
-use crate::masters::{JoinTarget, PeerAddress, Peering};
 use crate::overrides::Overrides;
 use crate::progress::Progress;
 use crate::server::{Server, ServerConfig};
+use crate::servers::{JoinTarget, PeerAddress, Peering};
 use crate::store::Datastore;
 use crate::tasks::stop_deadline;
-use crate::upgrade::{Launch, watch_master_upgrades};
+use crate::upgrade::{Launch, watch_server_upgrades};
 
 pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launch) -> Result<()> {
     anyhow::ensure!(
@@ -65,7 +65,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
     if let Some(line) = server.console_banner() {
         println!("{line}");
     }
-    let upgraded = watch_master_upgrades(&launch, server.admin_client(), &name);
+    let upgraded = watch_server_upgrades(&launch, server.admin_client(), &name);
     let result = tokio::select! {
         staged = upgraded => staged,
         error = server.wait_for_failure() => Err(error),
@@ -75,7 +75,7 @@ pub(super) async fn run(arguments: cli::Server, controllers: bool, launch: Launc
     result
 }
 
-/// Determines the peering mode. A master listens for peers unless it uses an external etcd.
+/// Determines the peering mode. A server listens for peers unless it uses an external etcd.
 fn peering_mode(arguments: &cli::Server) -> Result<Peering> {
     if !arguments.datastore.endpoints.is_empty() {
         return Ok(Peering::Alone);
@@ -88,7 +88,7 @@ fn peering_mode(arguments: &cli::Server) -> Result<Peering> {
     };
     if is_unspecified {
         bail!(
-            "--bind-address {bind} is no address that other masters can dial: tell one with --advertise-address"
+            "--bind-address {bind} is no address that other servers can dial: tell one with --advertise-address"
         );
     }
     let peers = PeerAddress { listen: SocketAddr::new(bind, arguments.peer_port), advertise };

@@ -16,9 +16,9 @@ use tokio_util::sync::CancellationToken;
 use super::shutdown_signal;
 use crate::cli::{AutoCompactionMode, MemberCommand, SnapshotCommand, StoreArgs, StoreCommand, StoreRun};
 use crate::datadir::{DataDir, create_private_dir};
-use crate::masters::{MemberRecord, PATH};
 use crate::renewals::Renewals;
 use crate::server::user_agent;
+use crate::servers::{MemberRecord, PATH};
 use crate::tasks::{Tasks, stop_deadline};
 
 pub(super) async fn run(arguments: StoreArgs) -> Result<()> {
@@ -126,7 +126,7 @@ async fn snapshots(data_dir: &Path, command: SnapshotCommand) -> Result<()> {
             let dir = DataDir::open(data_dir)?;
             let (path, record) = (dir.path().join("store"), dir.path().join("master.json"));
             if record.exists() {
-                bail!("{} belongs to a master already; restore into a new directory", data_dir.display());
+                bail!("{} belongs to a server already; restore into a new directory", data_dir.display());
             }
             let options = snapshot::RestoreOptions { bump_revision };
             let restored = tokio::task::spawn_blocking(move || snapshot::restore(&file, &path, options));
@@ -140,7 +140,7 @@ async fn snapshots(data_dir: &Path, command: SnapshotCommand) -> Result<()> {
 async fn members(data_dir: &Path, command: MemberCommand) -> Result<()> {
     let kubeconfig = data_dir.join("kubeconfig");
     if !kubeconfig.is_file() {
-        bail!("no master has run on {}", data_dir.display());
+        bail!("no server has run on {}", data_dir.display());
     }
     let client = coracle_client::remote(&kubeconfig, &user_agent("store")).await?;
     match command {
@@ -169,7 +169,7 @@ async fn members(data_dir: &Path, command: MemberCommand) -> Result<()> {
 fn write_credential(data_dir: &Path, out: &Path) -> Result<()> {
     let pki_dir = data_dir.join("pki");
     if !pki_dir.join("peer-ca.key").is_file() {
-        bail!("{} holds no authority; this must run on a master that keeps its state", pki_dir.display());
+        bail!("{} holds no authority; this must run on a server that keeps its state", pki_dir.display());
     }
     tls::install();
     let pki = Pki::load_or_create(Some(&pki_dir))?;

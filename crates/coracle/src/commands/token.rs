@@ -1,4 +1,4 @@
-//! `coracle token`: join tokens for masters and agents, stored as Kubernetes bootstrap token Secrets.
+//! `coracle token`: join tokens for servers and agents, stored as Kubernetes bootstrap token Secrets.
 
 use std::path::Path;
 
@@ -13,8 +13,8 @@ use kube::api::{DeleteParams, ListParams, PostParams};
 use serde_json::json;
 
 use crate::cli::{TokenArgs, TokenCommand};
-use crate::masters::{JoinToken, MASTERS_GROUP};
 use crate::server::user_agent;
+use crate::servers::{JoinToken, SERVERS_GROUP};
 
 /// The group granted to agent join tokens.
 const AGENTS_GROUP: &str = "system:bootstrappers:coracle:agents";
@@ -25,14 +25,14 @@ const TTL_HOURS_DEFAULT: u32 = 24;
 pub(super) async fn run(arguments: TokenArgs) -> Result<()> {
     let kubeconfig = arguments.dir.data_dir.join("kubeconfig");
     if !kubeconfig.is_file() {
-        bail!("no master has run on {}", arguments.dir.data_dir.display());
+        bail!("no server has run on {}", arguments.dir.data_dir.display());
     }
     let client = coracle_client::remote(&kubeconfig, &user_agent("token")).await?;
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
     match arguments.command.unwrap_or(TokenCommand::Create { ttl: TTL_HOURS_DEFAULT, agent: false }) {
         TokenCommand::Create { ttl, agent } => {
             let role =
-                if agent { (AGENTS_GROUP, "lets agents join") } else { (MASTERS_GROUP, "lets masters join") };
+                if agent { (AGENTS_GROUP, "lets agents join") } else { (SERVERS_GROUP, "lets servers join") };
             create(&secrets, &kubeconfig, ttl, role).await
         }
         TokenCommand::Ls => list(&secrets).await,

@@ -31,7 +31,7 @@ const START_GRACE: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(arguments: Up) -> Result<()> {
     if arguments.servers > 1 && !arguments.datastore.endpoints.is_empty() {
-        bail!("--servers is about masters that hold the state: leave it out with --datastore-endpoints");
+        bail!("--servers is about servers that hold the state: leave it out with --datastore-endpoints");
     }
     // Report manifest errors before starting anything.
     let documents = read_manifests(&arguments.manifests)?;

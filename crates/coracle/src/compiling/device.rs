@@ -21,15 +21,15 @@ const BACKOFF_MAX: Duration = Duration::from_secs(3);
 /// Maximum size of compiled code.
 const CODE_BYTES_MAX: usize = 1 << 30;
 
-/// A remote compiler backed by a master.
-pub(crate) struct MasterCompiler {
+/// A remote compiler backed by a server.
+pub(crate) struct ServerCompiler {
     /// Authenticates as the node.
     pub(crate) client: kube::Client,
     /// The cluster CA, as PEM.
     pub(crate) ca_pem: String,
 }
 
-impl RemoteCompiler for MasterCompiler {
+impl RemoteCompiler for ServerCompiler {
     fn compile<'a>(
         &'a self,
         images: &'a Store,
@@ -44,7 +44,7 @@ impl RemoteCompiler for MasterCompiler {
     }
 }
 
-impl MasterCompiler {
+impl ServerCompiler {
     async fn fetch(&self, images: &Store, module: Digest, target: &str) -> Result<Vec<u8>> {
         let (path, mut is_sent) = (format!("{PREFIX}{module}/{target}"), false);
         loop {
@@ -79,7 +79,7 @@ impl MasterCompiler {
             compiled.is_signature_valid(&signature, &self.ca_pem),
             "the code is not signed by this cluster"
         );
-        tracing::info!(%module, "a master has compiled this");
+        tracing::info!(%module, "a server has compiled this");
         Ok(response.into_body())
     }
 }
@@ -101,11 +101,11 @@ mod tests {
                 let code = kube::client::Body::from(b"code".to_vec());
                 std::future::ready(Response::builder().header(SIGNATURE, &signature).body(code))
             });
-            let master = MasterCompiler {
+            let server = ServerCompiler {
                 client: kube::Client::new(server, "default"),
                 ca_pem: own.ca_pem().to_owned(),
             };
-            assert_eq!(master.compile(&images, module, "t").await.is_ok(), is_taken);
+            assert_eq!(server.compile(&images, module, "t").await.is_ok(), is_taken);
         }
     }
 }

@@ -25,7 +25,7 @@ const MANY_NODES: u16 = 500;
 /// A paginated list that takes longer than this gets 410.
 const SHORT_HISTORY: Duration = Duration::from_secs(20);
 
-/// Test controls shared by the masters and nodes of an ephemeral cluster.
+/// Test controls shared by the servers and nodes of an ephemeral cluster.
 #[derive(Debug, Clone)]
 pub struct TestTools {
     pub(crate) clock: Clock,

@@ -1,4 +1,4 @@
-//! The upgrade loop of a running master or agent. It confirms this binary if it is on trial, executes upgrade
+//! The upgrade loop of a running server or agent. It confirms this binary if it is on trial, executes upgrade
 //! orders, and keeps the status report current. It returns when another binary should start.
 
 use std::time::Duration;
@@ -53,18 +53,18 @@ pub(crate) async fn watch_node_upgrades(
     watch_upgrades(launch, client, informer, write, ready).await
 }
 
-/// Runs the upgrade loop on the ConfigMap of the master `name`, creating it if needed.
-pub(crate) async fn watch_master_upgrades(launch: &Launch, client: kube::Client, name: &str) -> Result<()> {
+/// Runs the upgrade loop on the ConfigMap of the server `name`, creating it if needed.
+pub(crate) async fn watch_server_upgrades(launch: &Launch, client: kube::Client, name: &str) -> Result<()> {
     let plain = name.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
-    let name = format!("{}{}", wire::MASTER_PREFIX, plain.trim_end_matches('-'));
+    let name = format!("{}{}", wire::SERVER_PREFIX, plain.trim_end_matches('-'));
     let stop = CancellationToken::new();
     let _stop = stop.clone().drop_guard();
-    let fields = format!("metadata.namespace={},metadata.name={name}", wire::MASTERS_NAMESPACE);
+    let fields = format!("metadata.namespace={},metadata.name={name}", wire::SERVERS_NAMESPACE);
     let informer = Informers::new(client.clone(), stop).get_filtered::<ConfigMap>(None, Some(&fields));
-    let api = Api::<ConfigMap>::namespaced(client.clone(), wire::MASTERS_NAMESPACE);
+    let api = Api::<ConfigMap>::namespaced(client.clone(), wire::SERVERS_NAMESPACE);
     let write: ReportWriter = Box::new(move |report| {
         let (api, name) = (api.clone(), name.clone());
-        let metadata = json!({"name": name, "labels": {wire::MASTER_LABEL: "true"}, "annotations": {wire::REPORT: report}});
+        let metadata = json!({"name": name, "labels": {wire::SERVER_LABEL: "true"}, "annotations": {wire::REPORT: report}});
         let patch = Patch::Apply(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}));
         Box::pin(async move {
             api.patch(&name, &PatchParams::apply("coracle-master").force(), &patch).await.map(drop)
@@ -246,7 +246,7 @@ impl Upgrader<'_> {
                 }
             }
             tokio::select! {
-                // Without the guard, two masters with the same name would overwrite each other in a tight
+                // Without the guard, two servers with the same name would overwrite each other in a tight
                 // loop.
                 _ = observed.changed(), if due.is_none() => {}
                 _ = desired.changed() => backoff = REPORT_BACKOFF.0,

@@ -1,4 +1,4 @@
-//! Runs in the installed binary before a master or agent starts, and execs the current release.
+//! Runs in the installed binary before a server or agent starts, and execs the current release.
 //!
 //! A binary on trial runs as a supervised child instead, and gets one attempt. If it exits, fails to confirm
 //! in time, or the machine stops meanwhile, the previous binary runs again. Rollback does not depend on the

@@ -1,4 +1,4 @@
-//! Upgrades of masters and agents: a signed release is downloaded, run on trial, and kept only if it reports
+//! Upgrades of servers and agents: a signed release is downloaded, run on trial, and kept only if it reports
 //! ready.
 //!
 //! The installed binary is never overwritten. Releases are stored in `releases/` in the data directory, and
@@ -6,7 +6,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `follower` | in a running master or agent: executes upgrade orders and reports status |
+//! | `follower` | in a running server or agent: executes upgrade orders and reports status |
 //! | `launcher` | before either starts: selects the binary, and supervises a trial run |
 //! | `staging` | stages a release or a rollback as the next trial |
 //! | `transfer` | pushes releases to the cluster's registry and pulls them from it |
@@ -23,5 +23,5 @@ pub(crate) mod state;
 pub(crate) mod transfer;
 pub(crate) mod wire;
 
-pub(crate) use follower::{watch_master_upgrades, watch_node_upgrades};
+pub(crate) use follower::{watch_node_upgrades, watch_server_upgrades};
 pub(crate) use launcher::{Launch, launch};

@@ -118,7 +118,7 @@ fn compatible_targets(is_agent_only: bool) -> Vec<String> {
 }
 
 /// Returns the built-in key and those in [`KEYS_FILE`]. Keys never come from the cluster, so that a
-/// compromised master cannot run arbitrary binaries on the machines.
+/// compromised server cannot run arbitrary binaries on the machines.
 fn trusted_keys(data_dir: &Path) -> Result<Vec<PublicKey>> {
     let path = data_dir.join(KEYS_FILE);
     let text = match fs::read_to_string(&path) {

@@ -1,16 +1,16 @@
-//! Upgrade orders and status reports: JSON annotations on a Node, or on a ConfigMap for a master. Different
+//! Upgrade orders and status reports: JSON annotations on a Node, or on a ConfigMap for a server. Different
 //! versions exchange them, so fields may only be added.
 
 use serde::{Deserialize, Serialize};
 
 /// The annotation that `coracle upgrade` writes.
 pub(crate) const ORDER: &str = "upgrade.coracle.dev/order";
-/// The annotation that a master or agent writes.
+/// The annotation that a server or agent writes.
 pub(crate) const REPORT: &str = "upgrade.coracle.dev/report";
-/// The namespace, name prefix and label of the masters' ConfigMaps.
-pub(crate) const MASTERS_NAMESPACE: &str = "kube-system";
-pub(crate) const MASTER_PREFIX: &str = "coracle-master-";
-pub(crate) const MASTER_LABEL: &str = "upgrade.coracle.dev/master";
+/// The namespace, name prefix and label of the servers' ConfigMaps.
+pub(crate) const SERVERS_NAMESPACE: &str = "kube-system";
+pub(crate) const SERVER_PREFIX: &str = "coracle-master-";
+pub(crate) const SERVER_LABEL: &str = "upgrade.coracle.dev/master";
 
 /// A one-time instruction to a machine to upgrade or roll back.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -91,7 +91,7 @@ async fn wait_for_shop(site: &Site, reader: &Value, run: u32) -> Result<()> {
 
 /// Replaces the certificates of `node` with expired ones.
 pub(crate) fn expire_certificates(site: &Site, node: &str, uid: &Value) -> Result<()> {
-    let pki = Pki::load_or_create(Some(&site.data("master").join("pki")))?;
+    let pki = Pki::load_or_create(Some(&site.data("server").join("pki")))?;
     let client = CertRequest::client(&format!("system:node:{node}"), Some("system:nodes"));
     let serving = CertRequest { sans: vec![node.to_owned()], ..client.clone() };
     for (name, request, usage) in [("client", client, Usage::Client), ("serving", serving, Usage::Server)] {
@@ -108,13 +108,13 @@ pub(crate) fn expire_certificates(site: &Site, node: &str, uid: &Value) -> Resul
 #[tokio::test]
 async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_key() -> Result<()> {
     let site = Site::new();
-    let master = site.start_master();
+    let server = site.start_server();
     let token = site.token();
     let start = || site.start_agent("edge", 1, &token, &["--autonomous"]);
     let agent = start();
     let node = site.ready("/api/v1/nodes/edge").await?;
     let hello = concat!(env!("CARGO_MANIFEST_DIR"), "/../../wasm-samples/prebuilt/hello.wasm");
-    crate::output(&site.data("master"), &["image", "push", hello, "default/web:latest"]);
+    crate::output(&site.data("server"), &["image", "push", hello, "default/web:latest"]);
     site.apply(SHOP).await?;
     let reader = site.ready(&format!("{PODS}/reader")).await?;
     wait_for_shop(&site, &reader, 0).await?;
@@ -124,7 +124,7 @@ async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_k
     site.until(STARTS, |list| list["items"][0].is_object()).await?;
 
     // A clean shutdown saves the routing checkpoint immediately; a running agent takes a second or two.
-    drop(master);
+    drop(server);
     stop(agent)?;
     expire_certificates(&site, "edge", &node["metadata"]["uid"])?;
     let agent = start();
@@ -138,7 +138,7 @@ async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_k
     .await?;
     drop(agent);
 
-    let _master = site.start_master();
+    let _server = site.start_server();
     let returned = k8s_openapi::jiff::Timestamp::now();
     let _agent = start();
     let restarts = |pod: &Value| pod["status"]["containerStatuses"][0]["restartCount"] == 2;
@@ -153,7 +153,7 @@ async fn a_device_reboots_alone_with_an_expired_certificate_and_returns_by_its_k
     .await?;
     // Reading logs also needs the renewed serving certificate.
     let admin = site.admin().await;
-    eventually("the log of the run without a master", || async {
+    eventually("the log of the run without a server", || async {
         let (_, log) =
             send_json(&admin, "GET", &format!("{PODS}/reader/log?previous=true"), &Value::Null).await?;
         ensure!(has_expected_output(&log), "{log}");

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use coracle_test_support::{skip, tool};
 
-use crate::{coracle, failure, output, spawn_until_line, start_master};
+use crate::{coracle, failure, output, spawn_until_line, start_server};
 
 /// Sends a plain HTTP request to the server in a URL printed by `coracle ui`. Returns the raw response.
 fn send(url: &str, request_line: &str, body: &str) -> String {
@@ -33,7 +33,7 @@ fn signs_in(url: &str) -> bool {
 #[test]
 fn the_address_of_coracle_ui_signs_in_once_and_its_port_lends_no_credentials() {
     let data = tempfile::tempdir().unwrap();
-    let (_master, server) = start_master(data.path());
+    let (_server, server) = start_server(data.path());
     let local = output(data.path(), &["ui", "--no-open"]);
     assert!(local.starts_with(&server.replace("https:", "http:")), "{local}");
     assert!(signs_in(&local) && !signs_in(&local));
@@ -66,7 +66,7 @@ fn the_address_of_coracle_ui_signs_in_once_and_its_port_lends_no_credentials() {
 fn without_a_console_there_is_no_plain_http() {
     let data = tempfile::tempdir().unwrap();
     let server = coracle(data.path(), &["server", "--port", "0", "--peer-port", "0", "--no-console"]);
-    let _master = spawn_until_line(server, "kubeconfig: ");
+    let _server = spawn_until_line(server, "kubeconfig: ");
     assert!(failure(data.path(), &["ui", "--no-open"]).contains("no console"));
     let url = crate::url_of(data.path()).replace("https:", "http:");
     assert!(!send(&url, "GET /ui/api/config", "").starts_with("HTTP"));

@@ -55,7 +55,7 @@ async fn a_pod_has_the_device_that_it_requests_and_nobody_else_has() -> Result<(
     let line = File::from(openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY)?);
     grantpt(&line).and_then(|()| unlockpt(&line))?;
     let path = ptsname(&line, Vec::new())?.into_string()?;
-    // A pty cannot be read from the master side unless its slave side is open.
+    // A pty cannot be read from the server side unless its slave side is open.
     let _held = rustix::fs::open(&path, rustix::fs::OFlags::NOCTTY, rustix::fs::Mode::empty())?;
     let cluster = Cluster::start().program(PROGRAM).arg(format!("--device=serial={path}"));
     let cluster = cluster.arg("--device=zeros=/dev/zero,readonly").await?;

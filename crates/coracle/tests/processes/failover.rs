@@ -1,4 +1,4 @@
-//! Tests that nodes, pods and controllers survive lost masters and links that silently drop packets.
+//! Tests that nodes, pods and controllers survive lost servers and links that silently drop packets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,14 +15,14 @@ use kube::Api;
 use kube::api::{ListParams, PostParams};
 use serde_json::json;
 
-use crate::{Process, TIMEOUT, coracle, output, spawn_until_line, start_master, url_of};
+use crate::{Process, TIMEOUT, coracle, output, spawn_until_line, start_server, url_of};
 
 /// Set when a test runs in its own network namespace.
 const INSIDE: &str = "CORACLE_TEST_OWN_NETWORK";
 /// Delay between two writes of the background load.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long a master is partitioned from its nodes: 10 s of continued Lease renewals, the 50 s grace period,
+/// How long a server is partitioned from its nodes: 10 s of continued Lease renewals, the 50 s grace period,
 /// one monitor pass, and time for any evictions.
 const PARTITION_DURATION: Duration = Duration::from_secs(78);
 
@@ -97,10 +97,10 @@ fn connections_that_go_dead_are_replaced() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let (master, worker) = (dir.path().join("master"), dir.path().join("worker"));
-    let server = coracle(&master, &["apiserver", "--port", "0", "--peer-port", "0"]);
-    let _server = spawn_until_line(server, "kubeconfig: ");
-    let kubeconfig = master.join("kubeconfig");
+    let (server, worker) = (dir.path().join("server"), dir.path().join("worker"));
+    let command = coracle(&server, &["apiserver", "--port", "0", "--peer-port", "0"]);
+    let _server = spawn_until_line(command, "kubeconfig: ");
+    let kubeconfig = server.join("kubeconfig");
     let alone = |part: &str| {
         let part =
             coracle(&dir.path().join(part), &[part, "--kubeconfig", kubeconfig.to_str().unwrap()]).spawn();
@@ -109,7 +109,7 @@ fn connections_that_go_dead_are_replaced() {
     let _controllers = alone("controller-manager");
     let _scheduler = alone("scheduler");
     let credential = dir.path().join("edge.kubeconfig");
-    std::fs::write(&credential, output(&master, &["kubeconfig", "--node", "edge"])).unwrap();
+    std::fs::write(&credential, output(&server, &["kubeconfig", "--node", "edge"])).unwrap();
     let agent = ["agent", "--node-name", "edge", "--kubeconfig", credential.to_str().unwrap()];
     let _agent = Process(coracle(&worker, &agent).spawn().unwrap());
 
@@ -123,7 +123,7 @@ fn connections_that_go_dead_are_replaced() {
             "spec": {"selector": {"matchLabels": labels}, "template": template},
         }))
         .unwrap();
-        let deployments: Api<Deployment> = Api::default_namespaced(client(&master).await);
+        let deployments: Api<Deployment> = Api::default_namespaced(client(&server).await);
         deployments.create(&PostParams::default(), &deployment).await.unwrap();
         eventually(&format!("{name} to be available"), || async {
             let status = deployments.get(name).await?.status.unwrap_or_default();
@@ -134,20 +134,20 @@ fn connections_that_go_dead_are_replaced() {
         .unwrap();
     };
     runtime.block_on(deploy("before"));
-    drop_connections_to(url_of(&master).rsplit_once(':').unwrap().1);
+    drop_connections_to(url_of(&server).rsplit_once(':').unwrap().1);
     runtime.block_on(deploy("after"));
 }
 
-/// If all nodes appear dead, the master's own link is the more likely cause.
+/// If all nodes appear dead, the server's own link is the more likely cause.
 #[test]
-fn a_master_that_is_cut_off_evicts_nobody() {
-    if !in_own_network("failover::a_master_that_is_cut_off_evicts_nobody") {
+fn a_server_that_is_cut_off_evicts_nobody() {
+    if !in_own_network("failover::a_server_that_is_cut_off_evicts_nobody") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let master = dir.path().join("master");
-    let (_server, url) = start_master(&master);
-    let token = output(&master, &["token", "create", "--agent"]);
+    let server = dir.path().join("server");
+    let (_server, url) = start_server(&server);
+    let token = output(&server, &["token", "create", "--agent"]);
     let _agents = ["a", "b"].map(|name| {
         let ip = if name == "a" { "127.0.0.21" } else { "127.0.0.22" };
         let own = ["agent", "--node-name", name, "--node-ip", ip, "--server", &url, "--token", &token];
@@ -155,7 +155,7 @@ fn a_master_that_is_cut_off_evicts_nobody() {
     });
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let before = runtime.block_on(async {
-        let pods: Api<Pod> = Api::default_namespaced(client(&master).await);
+        let pods: Api<Pod> = Api::default_namespaced(client(&server).await);
         for node in ["a", "b"] {
             let mut pod = pod(&format!("on-{node}"), node);
             // With this toleration the pod is evicted as soon as its node is tainted unreachable.
@@ -163,9 +163,9 @@ fn a_master_that_is_cut_off_evicts_nobody() {
                 "effect": "NoExecute", "tolerationSeconds": 0}]);
             pod.spec.as_mut().unwrap().tolerations = serde_json::from_value(toleration).unwrap();
             pods.create(&PostParams::default(), &pod).await.unwrap();
-            wait_for_pod(&master, &format!("on-{node}")).await;
+            wait_for_pod(&server, &format!("on-{node}")).await;
         }
-        pod_restarts(&master).await.unwrap()
+        pod_restarts(&server).await.unwrap()
     });
     let port = url.rsplit_once(':').unwrap().1;
     let rules = format!(
@@ -176,21 +176,21 @@ fn a_master_that_is_cut_off_evicts_nobody() {
     std::thread::sleep(PARTITION_DURATION);
     assert!(Command::new("nft").arg("delete table ip cut").status().unwrap().success());
     runtime.block_on(async {
-        tokio::join!(wait_for_heartbeat(&master, "a"), wait_for_heartbeat(&master, "b"));
-        let events: Api<Event> = Api::default_namespaced(client(&master).await);
+        tokio::join!(wait_for_heartbeat(&server, "a"), wait_for_heartbeat(&server, "b"));
+        let events: Api<Event> = Api::default_namespaced(client(&server).await);
         let events = events.list(&ListParams::default()).await.unwrap();
         let reasons: BTreeSet<_> = events.into_iter().filter_map(|event| event.reason).collect();
         assert!(reasons.contains("EvictionsStopped"), "{reasons:?}");
-        assert_eq!(pod_restarts(&master).await.unwrap(), before);
+        assert_eq!(pod_restarts(&server).await.unwrap(), before);
     });
 }
 
-/// Creates ConfigMaps round-robin across the masters, retrying each until one accepts it. Returns the names
+/// Creates ConfigMaps round-robin across the servers, retrying each until one accepts it. Returns the names
 /// created.
-async fn write_steadily(masters: &[PathBuf], stop: &AtomicBool) -> Vec<String> {
+async fn write_steadily(servers: &[PathBuf], stop: &AtomicBool) -> Vec<String> {
     let mut names = Vec::new();
     let mut clients = Vec::new();
-    for data in masters {
+    for data in servers {
         clients.push(Api::<ConfigMap>::default_namespaced(client(data).await));
     }
     while !stop.load(Ordering::Acquire) {
@@ -254,23 +254,23 @@ async fn wait_for_heartbeat(data: &Path, node: &str) {
 }
 
 #[test]
-fn each_master_may_die_in_turn() {
+fn each_server_may_die_in_turn() {
     let dir = tempfile::tempdir().unwrap();
-    let masters = [1, 2, 3].map(|n| dir.path().join(format!("m{n}")));
-    // Use unique addresses, so that a restarted master can rebind its ports.
+    let servers = [1, 2, 3].map(|n| dir.path().join(format!("m{n}")));
+    // Use unique addresses, so that a restarted server can rebind its ports.
     let [.., high, low] = std::process::id().to_be_bytes();
     let start = |index: usize, more: &[&str]| {
         let ip = format!("127.{}.{low}.{}", 128 + high % 100, index + 1);
         let own = ["server", "--bind-address", &ip, "--port", "6443", "--peer-port", "2380"];
-        spawn_until_line(coracle(&masters[index], &[&own, more].concat()), "kubeconfig: ").0
+        spawn_until_line(coracle(&servers[index], &[&own, more].concat()), "kubeconfig: ").0
     };
     let first = start(0, &[]);
-    let url = url_of(&masters[0]);
-    let token = output(&masters[0], &["token"]);
+    let url = url_of(&servers[0]);
+    let token = output(&servers[0], &["token"]);
     let join = ["--join", &url, "--token", &token];
     let mut processes = [first, start(1, &join), start(2, &join)];
-    // Agents are configured with only one master.
-    let token = output(&masters[0], &["token", "create", "--agent"]);
+    // Agents are configured with only one server.
+    let token = output(&servers[0], &["token", "create", "--agent"]);
     let agents = ["a", "b"].map(|name| {
         let ip = if name == "a" { "127.0.0.21" } else { "127.0.0.22" };
         let own = ["agent", "--node-name", name, "--node-ip", ip, "--server", &url, "--token", &token];
@@ -280,27 +280,27 @@ fn each_master_may_die_in_turn() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let pods = async {
         for node in ["a", "b"] {
-            let pods: Api<Pod> = Api::default_namespaced(client(&masters[0]).await);
+            let pods: Api<Pod> = Api::default_namespaced(client(&servers[0]).await);
             eventually("the pod to be taken", || async {
                 Ok(pods.create(&PostParams::default(), &pod(&format!("on-{node}"), node)).await?)
             })
             .await
             .unwrap();
-            wait_for_pod(&masters[0], &format!("on-{node}")).await;
+            wait_for_pod(&servers[0], &format!("on-{node}")).await;
         }
-        cluster_state(&masters[0]).await.unwrap()
+        cluster_state(&servers[0]).await.unwrap()
     };
     let before = runtime.block_on(pods);
     let stop = AtomicBool::new(false);
     let written = std::thread::scope(|scope| {
         let load = scope.spawn(|| {
             let runtime = tokio::runtime::Runtime::new().unwrap();
-            runtime.block_on(write_steadily(&masters, &stop))
+            runtime.block_on(write_steadily(&servers, &stop))
         });
-        for index in 0..masters.len() {
+        for index in 0..servers.len() {
             processes[index].0.kill().unwrap();
             processes[index].0.wait().unwrap();
-            let other = &masters[(index + 1) % masters.len()];
+            let other = &servers[(index + 1) % servers.len()];
             runtime.block_on(async {
                 tokio::join!(wait_for_heartbeat(other, "a"), wait_for_heartbeat(other, "b"))
             });
@@ -311,11 +311,11 @@ fn each_master_may_die_in_turn() {
         load.join().unwrap()
     });
     runtime.block_on(async {
-        let maps: Api<ConfigMap> = Api::default_namespaced(client(&masters[1]).await);
+        let maps: Api<ConfigMap> = Api::default_namespaced(client(&servers[1]).await);
         for name in &written {
             maps.get(name).await.unwrap();
         }
-        assert_eq!(cluster_state(&masters[0]).await.unwrap(), before);
+        assert_eq!(cluster_state(&servers[0]).await.unwrap(), before);
     });
     drop(agents);
 }

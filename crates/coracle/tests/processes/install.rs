@@ -6,7 +6,7 @@ use std::process::Command;
 
 use coracle_test_support::tool;
 
-use crate::{coracle, failure, output, spawn_until_line, start_master};
+use crate::{coracle, failure, output, spawn_until_line, start_server};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_coracle");
 
@@ -30,7 +30,7 @@ fn analyze(root: &Path, arguments: &[&str], unit: &str) {
 #[test]
 fn a_service_of_the_system_is_hardened_and_keeps_its_token_to_itself() {
     let (data, root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (root, (_master, url)) = (root.path(), start_master(data.path()));
+    let (root, (_server, url)) = (root.path(), start_server(data.path()));
     let token = output(data.path(), &["token", "create", "--agent"]);
     let nowhere = ["agent", "install", "--system", "--root", root.to_str().unwrap()];
     assert!(failure(&root.join("empty"), &nowhere).contains("--token"));
@@ -63,7 +63,7 @@ fn a_service_of_the_system_is_hardened_and_keeps_its_token_to_itself() {
 #[test]
 fn the_command_of_a_users_service_joins_the_cluster() {
     let (data, root) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (root, (_master, url)) = (root.path(), start_master(data.path()));
+    let (root, (_server, url)) = (root.path(), start_server(data.path()));
     let token = output(data.path(), &["token", "create", "--agent"]);
     let flags = "--user --data-dir=state --node-name=edge --gateway-http-port=0 --gateway-https-port=0";
     let flags: Vec<&str> = flags.split(' ').chain(["--server", &url, "--token", &token]).collect();

@@ -1,4 +1,4 @@
-//! Tests with masters and agents as separate processes, as on several machines.
+//! Tests with servers and agents as separate processes, as on several machines.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 mod agents;
@@ -15,10 +15,10 @@ mod install;
 mod k3s;
 mod languages;
 mod libraries;
-mod masters;
 mod pytest;
 mod run;
 mod runtimes;
+mod servers;
 mod signals;
 mod site;
 mod skew;
@@ -62,14 +62,14 @@ fn failure(data: &Path, arguments: &[&str]) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
-/// Starts a master and returns it with its URL.
-fn start_master(data: &Path) -> (Process, String) {
+/// Starts a server and returns it with its URL.
+fn start_server(data: &Path) -> (Process, String) {
     let server = coracle(data, &["server", "--port", "0", "--peer-port", "0"]);
     let (server, _) = spawn_until_line(server, "kubeconfig: ");
     (server, url_of(data))
 }
 
-/// The URL of the master that keeps its state in `data`.
+/// The URL of the server that keeps its state in `data`.
 fn url_of(data: &Path) -> String {
     let kubeconfig = std::fs::read_to_string(data.join("kubeconfig")).unwrap();
     let url = kubeconfig.lines().find_map(|line| line.trim().strip_prefix("server: ")).unwrap();

@@ -18,7 +18,7 @@ use serde_json::json;
 use tokio::net::{UnixListener, UnixStream};
 
 use crate::agents::wait_until_ready;
-use crate::{Process, TIMEOUT, coracle, output, spawn_until_line, start_master};
+use crate::{Process, TIMEOUT, coracle, output, spawn_until_line, start_server};
 
 /// gRPC's `UNIMPLEMENTED`.
 const UNIMPLEMENTED: &str = "12";
@@ -50,11 +50,11 @@ async fn without_events(listener: UnixListener, socket: &Path) {
 #[test]
 fn a_runtime_that_tells_no_events_is_asked() {
     let dir = tempfile::tempdir().unwrap();
-    let (master, worker) = (dir.path().join("master"), dir.path().join("worker"));
-    let (_server, url) = start_master(&master);
-    let token = output(&master, &["token", "create", "--agent"]);
+    let (server, worker) = (dir.path().join("server"), dir.path().join("worker"));
+    let (_server, url) = start_server(&server);
+    let token = output(&server, &["token", "create", "--agent"]);
     let kubeconfig = dir.path().join("edge.kubeconfig");
-    let text = output(&master, &["kubeconfig", "--node", "edge", "--node-ip", "127.0.0.12"]);
+    let text = output(&server, &["kubeconfig", "--node", "edge", "--node-ip", "127.0.0.12"]);
     std::fs::write(&kubeconfig, text).unwrap();
     let alone = ["runtime", "--node-name", "edge", "--node-ip", "127.0.0.12", "--kubeconfig"];
     let alone = [&alone[..], &[kubeconfig.to_str().unwrap()]].concat();
@@ -70,12 +70,12 @@ fn a_runtime_that_tells_no_events_is_asked() {
     let join = [&own[..], &[&endpoint, "--server", &url, "--token", &token]].concat();
     let began = Timestamp::now();
     let _agent = Process(coracle(&worker, &join).spawn().unwrap());
-    wait_until_ready(&master, began);
+    wait_until_ready(&server, began);
 
     let pod = json!({"metadata": {"name": "brief"}, "spec": {"restartPolicy": "Never", "containers": [{
         "name": "c", "image": "coracle.local/samples/toolbox:latest", "command": ["sleep", "2"]}]}});
     let ended = async {
-        let client = coracle_client::remote(&master.join("kubeconfig"), "test").await.unwrap();
+        let client = coracle_client::remote(&server.join("kubeconfig"), "test").await.unwrap();
         let pods: Api<Pod> = Api::default_namespaced(client);
         pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
         while pods.get("brief").await.unwrap().status.unwrap().phase.as_deref() != Some("Succeeded") {

@@ -1,4 +1,4 @@
-//! A master and devices as processes on dedicated loopback addresses, so that each can restart unchanged.
+//! A server and devices as processes on dedicated loopback addresses, so that each can restart unchanged.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -13,7 +13,7 @@ use crate::{Process, coracle, output, spawn_until_line};
 
 pub(crate) struct Site {
     pub(crate) dir: tempfile::TempDir,
-    /// The first of eight addresses, which is the master's.
+    /// The first of eight addresses, which is the server's.
     first: u8,
 }
 
@@ -29,7 +29,7 @@ impl Site {
         format!("127.{}.{low}.{}", 128 + high % 100, self.first + index)
     }
 
-    /// The data directory of `master`, or of a node.
+    /// The data directory of `server`, or of a node.
     pub(crate) fn data(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
@@ -38,13 +38,13 @@ impl Site {
         format!("https://{}:6443", self.ip(0))
     }
 
-    pub(crate) fn start_master(&self) -> Process {
+    pub(crate) fn start_server(&self) -> Process {
         let arguments = ["server", "--name", "m", "--bind-address", &self.ip(0), "--peer-port", "2380"];
-        spawn_until_line(coracle(&self.data("master"), &arguments), "kubeconfig: ").0
+        spawn_until_line(coracle(&self.data("server"), &arguments), "kubeconfig: ").0
     }
 
     pub(crate) fn token(&self) -> String {
-        output(&self.data("master"), &["token", "create", "--agent"])
+        output(&self.data("server"), &["token", "create", "--agent"])
     }
 
     /// Starts the agent of the node `name`, at the address `index`.
@@ -57,7 +57,7 @@ impl Site {
     }
 
     pub(crate) async fn admin(&self) -> kube::Client {
-        coracle_client::remote(&self.data("master").join("kubeconfig"), "test").await.unwrap()
+        coracle_client::remote(&self.data("server").join("kubeconfig"), "test").await.unwrap()
     }
 
     /// The path of a file in a node's `pki` directory.
@@ -73,7 +73,7 @@ impl Site {
 
     /// A client with an optional certificate, optionally impersonating a user.
     pub(crate) fn client(&self, credential: Option<&Credential>, as_user: Option<&str>) -> kube::Client {
-        let ca_pem = std::fs::read_to_string(self.data("master").join("pki/ca.crt")).unwrap();
+        let ca_pem = std::fs::read_to_string(self.data("server").join("pki/ca.crt")).unwrap();
         let servers = coracle_client::ApiServers::new(&[self.url()]).unwrap();
         let tls = tls::client(credential, &ca_pem).unwrap();
         match as_user {

@@ -1,4 +1,4 @@
-//! A master of this version takes over from one of an earlier release, and serves that release's agents.
+//! A server of this version takes over from one of an earlier release, and serves that release's agents.
 //!
 //! Each folder of `fixtures/` has what a release wrote: `master.tar.gz` is a data directory without its authorities, with
 //! the node `old` and its pod `web`; `agent.jsonl` has the requests of that node's agent. `docs/releasing.md` says how
@@ -25,10 +25,10 @@ async fn the_data_and_the_agents_of_earlier_releases_are_served() -> Result<()> 
 
 async fn serve(release: &Path) -> Result<()> {
     let site = Site::new();
-    let data = site.data("master");
+    let data = site.data("server");
     tar::Archive::new(flate2::read::GzDecoder::new(File::open(release.join("master.tar.gz"))?))
         .unpack(&data)?;
-    let _master = site.start_master();
+    let _server = site.start_server();
     site.until("/api/v1/namespaces/default/secrets/words", |secret| secret["data"]["a"] == "a2VwdA==")
         .await?;
 

@@ -42,15 +42,15 @@ spec:
   containers: [{name: c, image: 'coracle.local/default/other:v1', args: [hunter2], env: [{name: PASSWORD, value: hunter2}]}]
 ";
 
-/// Sets up a site whose device `edge` was stolen. Also returns the master, the join token and the Node's UID.
+/// Sets up a site whose device `edge` was stolen. Also returns the server, the join token and the Node's UID.
 async fn site_with_stolen_device() -> Result<(Site, crate::Process, String, Value)> {
     let site = Site::new();
-    let master = site.start_master();
+    let server = site.start_server();
     let token = site.token();
     let agent = site.start_agent("edge", 1, &token, &["--autonomous"]);
     let node = site.ready(NODE).await?;
     drop(agent);
-    Ok((site, master, token, node["metadata"]["uid"].clone()))
+    Ok((site, server, token, node["metadata"]["uid"].clone()))
 }
 
 async fn code(client: &kube::Client, path: &str) -> Result<u16> {
@@ -76,7 +76,7 @@ fn mirror_pod(node_uid: &Value) -> Value {
 
 #[tokio::test]
 async fn a_stolen_key_reaches_only_what_its_pods_need() -> Result<()> {
-    let (site, _master, _, uid) = site_with_stolen_device().await?;
+    let (site, _server, _, uid) = site_with_stolen_device().await?;
     site.apply(OBJECTS).await?;
     let (admin, key) = (site.admin().await, site.credential("edge"));
     let (node, proxy) = (site.client(Some(&key), None), site.client(Some(&key), PROXY));
@@ -177,7 +177,7 @@ async fn spare_key(site: &Site, node: &kube::Client) -> Result<Credential> {
 
 #[tokio::test]
 async fn deleting_a_node_revokes_its_keys_until_it_joins_with_a_new_token() -> Result<()> {
-    let (site, _master, token, uid) = site_with_stolen_device().await?;
+    let (site, _server, token, uid) = site_with_stolen_device().await?;
     let key = site.credential("edge");
     let (node, proxy) = (site.client(Some(&key), None), site.client(Some(&key), PROXY));
     let spare = site.client(Some(&spare_key(&site, &node).await?), None);

@@ -83,9 +83,9 @@ async fn reports(site: &Site, path: &str, text: &str) -> Result<()> {
 async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
     let site = Site::new();
-    let (signer, data) = (Signer::new(site.data("signer"))?, site.data("master"));
-    ["master", "a", "b"].into_iter().try_for_each(|name| signer.be_trusted_by(&site.data(name)))?;
-    let _master = site.start_master();
+    let (signer, data) = (Signer::new(site.data("signer"))?, site.data("server"));
+    ["server", "a", "b"].into_iter().try_for_each(|name| signer.be_trusted_by(&site.data(name)))?;
+    let _server = site.start_server();
     let token = site.token();
     let (_a, b) = (site.start_agent("a", 1, &token, &[]), site.start_agent("b", 2, &token, &[]));
     for node in ["/api/v1/nodes/a", "/api/v1/nodes/b"] {
@@ -101,11 +101,11 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
 
     let forged = Signer::new(site.data("forger"))?.release(&new, 1, RUN)?;
     let printed = failure(&data, &upgrade(&["--from", &forged]));
-    ensure!(printed.contains("master/m: SHA256SUMS is not signed by a key"), "{printed}");
+    ensure!(printed.contains("server/m: SHA256SUMS is not signed by a key"), "{printed}");
     let good =
         signer.release(&new, 1, &format!("echo $1 >> {}/started; {RUN}", site.dir.path().display()))?;
-    ensure!(failure(&data, &upgrade(&["--from", &good, "--nodes-only"])).contains("masters first"));
-    ensure!(output(&data, &upgrade(&["--from", &good, "--masters-only"])) == format!("master/m runs {new}"));
+    ensure!(failure(&data, &upgrade(&["--from", &good, "--nodes-only"])).contains("servers first"));
+    ensure!(output(&data, &upgrade(&["--from", &good, "--servers-only"])) == format!("server/m runs {new}"));
 
     // The first node rolls back by itself, and the second never gets the order.
     let printed = failure(&data, &upgrade(&["--from", &signer.release(&new, 1, "exit 3")?, "--nodes-only"]));
@@ -114,7 +114,7 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
 
     site.ready("/api/v1/nodes/a").await?;
     let printed = output(&data, &upgrade(&["--from", &good]));
-    ensure!(printed == format!("master/m runs {new}\nnode/a runs {new}\nnode/b runs {new}"), "{printed}");
+    ensure!(printed == format!("server/m runs {new}\nnode/a runs {new}\nnode/b runs {new}"), "{printed}");
     // The installed binary also launches the release after a reboot.
     drop(b);
     let _b = site.start_agent("b", 2, &token, &[]);
@@ -136,8 +136,8 @@ async fn a_cluster_is_upgraded_in_waves_and_rolled_back() -> Result<()> {
 async fn a_machine_alone_takes_a_file_and_gets_its_data_back() -> Result<()> {
     let Some(_) = tool("minisign") else { return Ok(()) };
     let site = Site::new();
-    let (signer, data) = (Signer::new(site.data("signer"))?, site.data("master"));
-    let _master = site.start_master();
+    let (signer, data) = (Signer::new(site.data("signer"))?, site.data("server"));
+    let _server = site.start_server();
     site.apply("{apiVersion: v1, kind: ConfigMap, metadata: {name: kept}}").await?;
     let (old, new) = (version(0), version(1));
     let refusal = |release: &str, more: &[&str]| {

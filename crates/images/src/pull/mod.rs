@@ -30,7 +30,7 @@ use blobs::Fetcher;
 pub use error::PullError;
 pub use signatures::SignatureError;
 
-/// The registry that the cluster's masters serve.
+/// The registry that the cluster's servers serve.
 pub const CLUSTER_REGISTRY: &str = "coracle.local";
 
 /// Configuration for pulls.
@@ -43,10 +43,10 @@ pub struct PullConfig {
     pub policies: Vec<PathBuf>,
 }
 
-/// Connection settings for the cluster registry on one master.
+/// Connection settings for the cluster registry on one server.
 #[derive(Clone)]
 pub struct ClusterRegistry {
-    /// URL of a master, such as `https://10.0.0.1:6443`.
+    /// URL of a server, such as `https://10.0.0.1:6443`.
     pub url: String,
     /// The trusted CAs and the client certificate.
     pub tls: rustls::ClientConfig,
@@ -57,7 +57,7 @@ impl ClusterRegistry {
     /// kind of caller.
     ///
     /// # Errors
-    /// If the master lacks the blob or the transfer fails.
+    /// If the server lacks the blob or the transfer fails.
     pub async fn download(
         &self,
         repository: &str,
@@ -141,13 +141,13 @@ pub struct Puller {
     inner: Arc<Inner>,
 }
 
-/// URLs of the cluster's masters, in the order in which they are to be asked.
-type MasterUrls = Box<dyn Fn() -> Vec<String> + Send + Sync>;
+/// URLs of the cluster's servers, in the order in which they are to be asked.
+type ServerUrls = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 
 pub(crate) struct Inner {
     pub(crate) store: Store,
     pub(crate) config: PullConfig,
-    cluster: OnceLock<(MasterUrls, HttpClient)>,
+    cluster: OnceLock<(ServerUrls, HttpClient)>,
     /// The shared client for servers with default TLS settings.
     default_http: OnceLock<HttpClient>,
     pulls: Mutex<HashMap<Key, SharedPull>>,
@@ -175,15 +175,15 @@ impl Puller {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Configures how [`CLUSTER_REGISTRY`] is reached: `masters` returns their URLs in the order to try. Only
+    /// Configures how [`CLUSTER_REGISTRY`] is reached: `servers` returns their URLs in the order to try. Only
     /// the first call has an effect, since the nodes of a process share their pulls.
     pub fn set_cluster_registry(
         &self,
         dialer: coracle_uplink::Dialer,
         tls: rustls::ClientConfig,
-        masters: impl Fn() -> Vec<String> + Send + Sync + 'static,
+        servers: impl Fn() -> Vec<String> + Send + Sync + 'static,
     ) {
-        let _ = self.inner.cluster.set((Box::new(masters), HttpClient::with_dialer(dialer, tls)));
+        let _ = self.inner.cluster.set((Box::new(servers), HttpClient::with_dialer(dialer, tls)));
     }
 
     /// The store that images are pulled into.
@@ -259,13 +259,13 @@ impl Inner {
     ) -> Result<Vec<Session>, PullError> {
         let pushes = capability == Capability::Push;
         if name.domain() == CLUSTER_REGISTRY
-            && let Some((masters, http)) = self.cluster.get()
+            && let Some((servers, http)) = self.cluster.get()
         {
             let session = |url: &String| {
                 let endpoint = Endpoint::of_cluster(url);
                 Session::new(endpoint, http.clone(), credentials.clone(), name.path(), pushes)
             };
-            return Ok(masters().iter().map(session).collect());
+            return Ok(servers().iter().map(session).collect());
         }
         let mut sessions = Vec::new();
         for endpoint in hosts::endpoints(&self.config.hosts, name.domain())? {

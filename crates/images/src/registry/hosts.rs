@@ -94,7 +94,7 @@ impl Endpoint {
         }
     }
 
-    /// A master of the cluster, which serves the distribution API beside its own.
+    /// A server of the cluster, which serves the distribution API beside its own.
     pub(crate) fn of_cluster(url: &str) -> Self {
         Self { base: format!("{}/v2", url.trim_end_matches('/')), ..Self::default_for("coracle.local") }
     }

@@ -1,5 +1,5 @@
 //! The node's heartbeat: a Lease in `kube-node-lease`, renewed every ten seconds. While the node has an uplink, the
-//! master at its other end does that.
+//! server at its other end does that.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -250,7 +250,7 @@ async fn make_environment(
     })
     .map_err(config_error)?;
     // A node that starts standalone cannot rebuild the Service variables either.
-    if !objects.is_empty() || config.outlives_masters {
+    if !objects.is_empty() || config.outlives_servers {
         checkpoint::save_environment(config, uid, name, &resolved);
     }
     Ok(resolved)

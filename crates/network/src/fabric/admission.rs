@@ -18,7 +18,7 @@ use crate::pod::Pod;
 use crate::policies::{Direction, Flow, Verdict};
 use crate::routes::Routes;
 
-/// How long a denied connection waits for a sync that allows it. A busy master takes a second to report a new
+/// How long a denied connection waits for a sync that allows it. A busy server takes a second to report a new
 /// pod, and in a large cluster proxies may delay their sync by another. Implementations that drop packets get
 /// the same effect from retransmission: the third SYN is sent after this long.
 const REFUSAL_GRACE: Duration = Duration::from_secs(3);

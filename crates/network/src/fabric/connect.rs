@@ -402,7 +402,7 @@ impl Fabric {
         pods.allocator.as_ref().is_some_and(|addresses| addresses.cidr().contains(&address))
     }
 
-    /// Connects to the master at `host`, or through the uplink, whose master may be the only reachable one.
+    /// Connects to the server at `host`, or through the uplink, whose server may be the only reachable one.
     async fn connect_api_server(
         &self,
         host: SocketAddr,

@@ -1,5 +1,5 @@
 //! Node-to-node tunnels: one mutual-TLS connection per peer carries pod streams in both directions, whichever
-//! side dialled. It is direct or relayed by the masters (`path`), and closed when idle. Peers are
+//! side dialled. It is direct or relayed by the servers (`path`), and closed when idle. Peers are
 //! authenticated in `identity`; the fabric authorises their streams.
 
 mod cork;
@@ -39,7 +39,7 @@ use crate::routes::{NodeRoute, Routes};
 const HANDSHAKES_MAX: usize = 64;
 /// How long a direct handshake, or the header of a stream, may take.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A peer that has not answered a header by then may have moved to another master. Longer than a
+/// A peer that has not answered a header by then may have moved to another server. Longer than a
 /// NetworkPolicy denial takes.
 const VERDICT_OVERDUE: Duration = Duration::from_secs(4);
 /// TCP keepalive: idle time, probe interval and probe count.
@@ -61,7 +61,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 pub struct TunnelConfig {
     /// Where this node accepts tunnels; port 0 chooses one. `None` opens no port.
     pub listen: Option<SocketAddr>,
-    /// The relay through the masters, for nodes that cannot connect directly.
+    /// The relay through the servers, for nodes that cannot connect directly.
     pub uplink: Option<Uplink>,
     /// For accepted connections.
     pub server: Arc<rustls::ServerConfig>,

@@ -1,6 +1,6 @@
 //! Chooses between a direct and a relayed tunnel to a peer.
 //!
-//! The peer's address is dialled first, and the masters' relay a moment later. While a tunnel is relayed,
+//! The peer's address is dialled first, and the servers' relay a moment later. While a tunnel is relayed,
 //! each node that knows the other's address probes it periodically, so a direct tunnel forms even if only one
 //! of them is reachable. Existing streams stay on their tunnel. TLS is end to end either way.
 
@@ -126,7 +126,7 @@ impl Tunnels {
         }
     }
 
-    /// Dials again if the link is relayed. Masters take half a minute to notice that a node has left them.
+    /// Dials again if the link is relayed. Servers take half a minute to notice that a node has left them.
     pub(super) fn redial_if_relayed(self: &Arc<Self>, node: &NodeRoute) {
         let peer = self.peer(&node.name);
         peer.send_modify(|state| {
@@ -197,7 +197,7 @@ impl Tunnels {
         match tokio::join!(direct, relayed) {
             (Ok(()), _) | (_, Some(Ok(()))) => Ok(()),
             (Err(direct), None) => Err(direct),
-            (Err(direct), Some(Err(relayed))) => Err(format!("{direct}; through the masters: {relayed}")),
+            (Err(direct), Some(Err(relayed))) => Err(format!("{direct}; through the servers: {relayed}")),
         }
     }
 

@@ -197,10 +197,10 @@ async fn names_follow_the_sync() {
 }
 
 #[tokio::test]
-async fn a_host_route_is_the_way_to_the_master() {
+async fn a_host_route_is_the_way_to_the_server() {
     let fabric = fabric();
     let pod = attach(&fabric, "pod");
-    let master = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut request = request(1, 0, &[]);
     request.services[0].ports[0].endpoints.push(Endpoint {
         address: "10.127.255.1".to_owned(),
@@ -211,7 +211,7 @@ async fn a_host_route_is_the_way_to_the_master() {
     request.host_routes.push(HostRoute {
         address: "10.127.255.1".to_owned(),
         port: 6443,
-        host_address: master.local_addr().unwrap().to_string(),
+        host_address: server.local_addr().unwrap().to_string(),
     });
     fabric.sync(&request).unwrap();
     for to in ["10.127.255.1:6443", "10.0.0.9:80"] {
@@ -219,7 +219,7 @@ async fn a_host_route_is_the_way_to_the_master() {
         let mut out = pod.connect(to).await.unwrap();
         assert_eq!(out.peer_addr(), to);
         out.write_all(b"hi").await.unwrap();
-        let (mut accepted, _) = master.accept().await.unwrap();
+        let (mut accepted, _) = server.accept().await.unwrap();
         let mut text = [0; 2];
         accepted.read_exact(&mut text).await.unwrap();
         assert_eq!(&text, b"hi");

@@ -215,7 +215,7 @@ async fn datagrams_cross_the_tunnel() {
 #[tokio::test]
 async fn datagrams_cross_a_relay() {
     let ca = authority();
-    let hub = Hub::new(client_config(&ca, issue(&ca, "master", "master")));
+    let hub = Hub::new(client_config(&ca, issue(&ca, "server", "server")));
     let device = |name, cidr| {
         let tunnel = tunnel(&ca, &format!("system:node:{name}"), name);
         node_as(

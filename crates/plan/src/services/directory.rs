@@ -1,4 +1,4 @@
-//! The text of the node directory, which masters send to agents. Each line is
+//! The text of the node directory, which servers send to agents. Each line is
 //! `NAME POD_CIDR[,POD_CIDR] [TUNNEL_ADDRESS] [UID_PREFIX]`, separated by single spaces; extra fields are ignored.
 
 use std::net::SocketAddr;

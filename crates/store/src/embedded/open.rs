@@ -51,7 +51,7 @@ use crate::{
 /// The error for a state file without a log. Such a member could contradict its earlier votes and would lack
 /// writes that it acknowledged.
 const LOG_MISSING: &str = "the log is gone, with writes that were acknowledged; restore a snapshot, or let this \
-                        master join the others anew";
+                        server join the others anew";
 
 impl Embedded {
     /// Opens or creates the store. A sole voter returns once it is the leader and has applied all
@@ -154,7 +154,7 @@ impl Embedded {
             if self.peers.is_none() {
                 let n = voters.len();
                 return Err(OpenError::Raft(format!(
-                    "it is one of {n} masters, and has no way to reach them"
+                    "it is one of {n} servers, and has no way to reach them"
                 )));
             }
             return Ok(());

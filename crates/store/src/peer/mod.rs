@@ -1,4 +1,4 @@
-//! The peer transport between masters: streams, frames, requests and snapshots.
+//! The peer transport between servers: streams, frames, requests and snapshots.
 //!
 //! A member dials each peer that it sends requests to. There is one connection per [lane](wire::Lane), so
 //! that a large append cannot delay a heartbeat. A connection starts with a hello from each side, which

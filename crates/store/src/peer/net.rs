@@ -1,4 +1,4 @@
-//! Establishes byte streams between masters. A stream's peer is already authenticated when it is returned, so
+//! Establishes byte streams between servers. A stream's peer is already authenticated when it is returned, so
 //! the layers above only read and write.
 
 use std::io;
@@ -6,12 +6,12 @@ use std::io;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// A stream of bytes to or from another master.
+/// A stream of bytes to or from another server.
 pub trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + ?Sized> PeerStream for T {}
 
-/// Dials and accepts streams between masters. Implementations handle encryption and authentication, so the
+/// Dials and accepts streams between servers. Implementations handle encryption and authentication, so the
 /// store never sees a certificate.
 pub trait PeerNet: Send + Sync + 'static {
     /// Connects to a member.

@@ -107,7 +107,7 @@ mod tests {
         for (address, expected) in [
             ("10.0.0.1:2380", "10.0.0.1"),
             ("[::1]:2380", "::1"),
-            ("master-1.example:2380", "master-1.example"),
+            ("server-1.example:2380", "server-1.example"),
             ("bare", "bare"),
         ] {
             assert_eq!(host(address), expected);

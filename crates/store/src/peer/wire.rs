@@ -87,7 +87,7 @@ impl Hello {
     pub(super) fn decode(payload: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("hello", payload);
         if reader.bytes()?.as_ref() != b"coracle-store" {
-            return Err(reader.error("not from a master"));
+            return Err(reader.error("not from a server"));
         }
         if reader.varint()? != PROTOCOL {
             return Err(reader.error("another version of the protocol"));

@@ -188,14 +188,14 @@ impl Cluster {
         }
     }
 
-    /// Masters `1..=n`, all voters.
+    /// Servers `1..=n`, all voters.
     pub async fn start(n: u64, disk: Disk) -> Self {
         let mut cluster = Self::empty(disk);
         cluster.grow(n).await;
         cluster
     }
 
-    /// Starts in-memory masters with seeded elections.
+    /// Starts in-memory servers with seeded elections.
     pub async fn start_seeded(n: u64, seed: u64) -> Self {
         let mut cluster = Self { seed: Some(seed), ..Self::empty(Disk::Memory) };
         cluster.grow(n).await;

@@ -1,4 +1,4 @@
-//! Multi-master tests: elections, forwarding, failures and membership changes.
+//! Multi-server tests: elections, forwarding, failures and membership changes.
 #![allow(clippy::unwrap_used)]
 
 mod kit;
@@ -32,7 +32,7 @@ async fn expect_revisions(stream: &mut WatchStream, from: i64, to: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_masters_over_tls_are_one_store() {
+async fn three_servers_over_tls_are_one_store() {
     let mut cluster = Cluster::start_tls(3).await;
     cluster.leader().await;
     let mut last = 1;
@@ -173,7 +173,7 @@ async fn a_minority_refuses_and_rejoins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn five_masters_survive_the_loss_of_two() {
+async fn five_servers_survive_the_loss_of_two() {
     let mut cluster = Cluster::start(5, Disk::Memory).await;
     for round in 0..2 {
         let leader = cluster.leader().await;

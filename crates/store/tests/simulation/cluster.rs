@@ -22,14 +22,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for bootstrap, and for each step of recovery.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Makes a cluster of the first `masters` machines.
-pub(crate) async fn assemble(world: &Rc<World>, masters: usize) {
+/// Makes a cluster of the first `servers` machines.
+pub(crate) async fn assemble(world: &Rc<World>, servers: usize) {
     let first = world.nodes[0].clone();
-    for node in &world.nodes[1..masters] {
+    for node in &world.nodes[1..servers] {
         if !add(world, &first, node, RECOVERY_TIMEOUT).await
             || !promote(world, &first, node, RECOVERY_TIMEOUT).await
         {
-            return world.fail(format!("{} does not become a master", node.host));
+            return world.fail(format!("{} does not become a server", node.host));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Deterministic simulation of several masters under seeded faults: partitions, lost and delayed messages,
+//! Deterministic simulation of several servers under seeded faults: partitions, lost and delayed messages,
 //! power losses, clock jumps, full disks and membership changes. The clients' history must satisfy the
 //! store's guarantees (`support::check`).
 //!

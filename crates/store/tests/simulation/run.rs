@@ -42,7 +42,7 @@ pub(crate) struct Report {
 /// The parameters of a run.
 #[derive(Debug, Clone)]
 pub(crate) struct Scenario {
-    pub(crate) masters: usize,
+    pub(crate) servers: usize,
     pub(crate) kinds: Vec<FaultKind>,
     /// Whether members are replaced during faults.
     pub(crate) membership: bool,
@@ -52,8 +52,8 @@ impl Scenario {
     /// Drawn from the seed.
     pub(crate) fn draw(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(mix(seed ^ 0x5ce0));
-        let masters = if rng.random_bool(0.3) { 5 } else { 3 };
-        Self { masters, kinds: crate::faults::KINDS.to_vec(), membership: rng.random_bool(0.3) }
+        let servers = if rng.random_bool(0.3) { 5 } else { 3 };
+        Self { servers, kinds: crate::faults::KINDS.to_vec(), membership: rng.random_bool(0.3) }
     }
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn run(seed: u64, scenario: &Scenario) -> Report {
     let mut rng = SmallRng::seed_from_u64(mix(seed));
     let time = TrueTime::default();
     let nodes =
-        (0..scenario.masters).map(|index| Rc::new(Node::new(index, &time, rng.random_range(950..=1_050))));
+        (0..scenario.servers).map(|index| Rc::new(Node::new(index, &time, rng.random_range(950..=1_050))));
     let world = Rc::new(World::new(seed, time.clone(), nodes.collect()));
     let mut builder = turmoil::Builder::new();
     builder
@@ -76,7 +76,7 @@ pub(crate) fn run(seed: u64, scenario: &Scenario) -> Report {
         .tcp_capacity(4_096)
         .enable_random_order();
     let mut sim = builder.build();
-    for index in 0..scenario.masters {
+    for index in 0..scenario.servers {
         let world = world.clone();
         sim.host(world.nodes[index].host.clone(), move || node::run(world.clone(), index));
     }
@@ -148,7 +148,7 @@ fn record_panics() -> Arc<Mutex<Vec<String>>> {
 
 /// All clients, from the cluster's assembly to its recovery.
 async fn clients(world: Rc<World>, scenario: Scenario) -> turmoil::Result {
-    cluster::assemble(&world, scenario.masters).await;
+    cluster::assemble(&world, scenario.servers).await;
     if !world.failures.borrow().is_empty() {
         return Ok(());
     }

@@ -1,8 +1,8 @@
-//! Master selection, failover and rebalancing for an uplink.
+//! Server selection, failover and rebalancing for an uplink.
 //!
-//! Failover is make-before-break: while the master is unresponsive or unready, others are dialled, and the
+//! Failover is make-before-break: while the server is unresponsive or unready, others are dialled, and the
 //! old connection stays if it recovers first. So a flaky link loses no streams, and a dead one costs a few
-//! seconds. Each node ranks the masters by rendezvous hashing, which spreads a fleet evenly.
+//! seconds. Each node ranks the servers by rendezvous hashing, which spreads a fleet evenly.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
@@ -21,32 +21,32 @@ use super::{Config, NodeEndpoint, State};
 use crate::error::Error;
 use crate::wire::ALPN;
 
-/// How long to wait for one master before dialling the next in parallel.
+/// How long to wait for one server before dialling the next in parallel.
 const HEAD_START: Duration = Duration::from_millis(750);
 /// Timeout for TCP and TLS, and again for the control stream. Enough for a link that loses a third of its
 /// packets.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Backoff after all masters have failed, doubling up to the maximum. Jitter shortens it by up to half.
+/// Backoff after all servers have failed, doubling up to the maximum. Jitter shortens it by up to half.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(8);
-/// When a master dies, its nodes spread their reconnects over this much time per node, up to the maximum. A
-/// reconnect takes three TLS handshakes and five watches, 10 ms on a slow master, so a higher rate would
+/// When a server dies, its nodes spread their reconnects over this much time per node, up to the maximum. A
+/// reconnect takes three TLS handshakes and five watches, 10 ms on a slow server, so a higher rate would
 /// starve its other work. A node whose own connection was reset waits too: behind a load balancer it cannot
 /// tell the two cases apart.
 const SPREAD_PER_UPLINK: Duration = Duration::from_millis(15);
 const SPREAD_MAX: Duration = Duration::from_secs(25);
-/// Seconds until a node tries to move to its preferred master. The delay doubles after each attempt, up to
-/// the maximum: that master may never be reachable from here.
+/// Seconds until a node tries to move to its preferred server. The delay doubles after each attempt, up to
+/// the maximum: that server may never be reachable from here.
 const REBALANCE_S: Range<u64> = 60..180;
 const REBALANCE_MAX: Duration = Duration::from_secs(3600);
-/// How often to retry masters that do not support uplinks, in case they were upgraded.
+/// How often to retry servers that do not support uplinks, in case they were upgraded.
 const UNSUPPORTED_RETRY: Duration = Duration::from_secs(30);
 
 struct Keeper<'a> {
     config: Config,
     tls: TlsConnector,
     endpoint: &'a NodeEndpoint,
-    /// Set while a new connection registers as the uplink. The master may already have closed the old one, so
+    /// Set while a new connection registers as the uplink. The server may already have closed the old one, so
     /// the attempt must not be cancelled.
     is_committed: AtomicBool,
 }
@@ -61,7 +61,7 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
     let mut session = keeper.connect().await;
     loop {
         let (opener, uplinks) = (session.opener.clone(), session.uplinks);
-        tracing::info!(master = %opener.master, "the uplink is connected");
+        tracing::info!(server = %opener.server, "the uplink is connected");
         endpoint.state.send_replace(State::Connected(opener.clone()));
         let (health, health_rx) = watch::channel(Health::Good);
         let mut replacement = Box::pin(keeper.replacement(&opener, health_rx));
@@ -83,7 +83,7 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
             }
             Err(reason) => reason,
         };
-        tracing::info!(master = %opener.master, why = reason, "the uplink is lost");
+        tracing::info!(server = %opener.server, why = reason, "the uplink is lost");
         endpoint.state.send_replace(State::Connecting);
         sleep((SPREAD_PER_UPLINK * uplinks).min(SPREAD_MAX).mul_f32(rand::random())).await;
         session = keeper.connect().await;
@@ -91,17 +91,17 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
 }
 
 impl Keeper<'_> {
-    /// Retries until some master is connected. Consecutive identical errors are logged once.
+    /// Retries until some server is connected. Consecutive identical errors are logged once.
     async fn connect(&self) -> Session {
         let (mut backoff, mut logged) = (RETRY_MIN, None);
         loop {
-            let masters = self.ranked();
-            let error = match self.dial(&masters).await {
+            let servers = self.ranked();
+            let error = match self.dial(&servers).await {
                 Ok(session) => return session,
                 Err(error) => error,
             };
             let (state, wait) = match &error {
-                Error::Unsupported => (State::Unsupported(masters), UNSUPPORTED_RETRY),
+                Error::Unsupported => (State::Unsupported(servers), UNSUPPORTED_RETRY),
                 Error::Offline { reason } => (State::Offline(reason.clone()), backoff),
                 other => (State::Offline(other.to_string()), backoff),
             };
@@ -140,15 +140,15 @@ impl Keeper<'_> {
         loop {
             sleep(jittered(backoff)).await;
             backoff = (backoff * 2).min(backoff_max);
-            let mut masters = candidates(self.ranked(), &current.master, health);
+            let mut servers = candidates(self.ranked(), &current.server, health);
             if health == Health::Good && current.has_relays() {
                 // Rebalancing is not worth breaking a relay, such as an exec session.
-                masters.clear();
+                servers.clear();
             }
-            // Try the other masters one by one: the first to respond may be unready too.
-            let parallelism = if health == Health::Silent { masters.len().max(1) } else { 1 };
-            for masters in masters.chunks(parallelism) {
-                match self.dial(masters).await {
+            // Try the other servers one by one: the first to respond may be unready too.
+            let parallelism = if health == Health::Silent { servers.len().max(1) } else { 1 };
+            for servers in servers.chunks(parallelism) {
+                match self.dial(servers).await {
                     Ok(next) if next.is_ready || health == Health::Silent => return next,
                     Ok(_) => {}
                     Err(error) => tracing::debug!(%error, "the uplink stays where it is"),
@@ -157,34 +157,34 @@ impl Keeper<'_> {
         }
     }
 
-    /// Dials the masters with staggered starts, and returns the first session established.
-    async fn dial(&self, masters: &[String]) -> Result<Session, Error> {
-        let timed_out = |master: &str| Error::Offline { reason: format!("{master}: no answer in time") };
-        let attempt = async |master: &String| {
-            let socket = timeout(HANDSHAKE_TIMEOUT, handshake(master, &self.tls)).await;
-            (master.clone(), socket.unwrap_or_else(|_| Err(timed_out(master))))
+    /// Dials the servers with staggered starts, and returns the first session established.
+    async fn dial(&self, servers: &[String]) -> Result<Session, Error> {
+        let timed_out = |server: &str| Error::Offline { reason: format!("{server}: no answer in time") };
+        let attempt = async |server: &String| {
+            let socket = timeout(HANDSHAKE_TIMEOUT, handshake(server, &self.tls)).await;
+            (server.clone(), socket.unwrap_or_else(|_| Err(timed_out(server))))
         };
-        let (mut waiting, mut attempts) = (masters.iter(), FuturesUnordered::new());
-        let mut failure = Error::Offline { reason: "no master is known".to_owned() };
+        let (mut waiting, mut attempts) = (servers.iter(), FuturesUnordered::new());
+        let mut failure = Error::Offline { reason: "no server is known".to_owned() };
         loop {
             attempts.extend(waiting.next().map(attempt));
             let Ok(ended) = timeout(HEAD_START, attempts.next()).await else { continue };
             let error = match ended {
                 None => return Err(failure),
                 Some((_, Err(error))) => error,
-                Some((master, Ok(socket))) => {
-                    let started = Session::start(&master, socket, &self.config.ports);
+                Some((server, Ok(socket))) => {
+                    let started = Session::start(&server, socket, &self.config.ports);
                     self.is_committed.store(true, Ordering::Relaxed);
                     let started = timeout(HANDSHAKE_TIMEOUT, started).await;
                     self.is_committed.store(false, Ordering::Relaxed);
                     match started {
                         Ok(Ok(session)) => return Ok(session),
                         Ok(Err(error)) => error,
-                        Err(_) => timed_out(&master),
+                        Err(_) => timed_out(&server),
                     }
                 }
             };
-            // Prefer an error reported by a master to a connection failure.
+            // Prefer an error reported by a server to a connection failure.
             if matches!(failure, Error::Offline { .. }) {
                 failure = error;
             }
@@ -192,27 +192,27 @@ impl Keeper<'_> {
     }
 
     fn ranked(&self) -> Vec<String> {
-        rank(&self.config.name, (self.config.masters)())
+        rank(&self.config.name, (self.config.servers)())
     }
 }
 
-/// The masters in the order in which a node prefers them.
-fn rank(node: &str, mut masters: Vec<String>) -> Vec<String> {
-    masters.sort_by_cached_key(|master| {
+/// The servers in the order in which a node prefers them.
+fn rank(node: &str, mut servers: Vec<String>) -> Vec<String> {
+    servers.sort_by_cached_key(|server| {
         let mut hasher = DefaultHasher::new();
-        (node, master).hash(&mut hasher);
+        (node, server).hash(&mut hasher);
         hasher.finish()
     });
-    masters
+    servers
 }
 
-/// The masters that are worth dialling while the connection to `current` has this health.
+/// The servers that are worth dialling while the connection to `current` has this health.
 fn candidates(ranked: Vec<String>, current: &str, health: Health) -> Vec<String> {
-    let is_other = |master: &String| master != current;
+    let is_other = |server: &String| server != current;
     match health {
         Health::Good => ranked.into_iter().take_while(is_other).collect(),
         Health::Unready => ranked.into_iter().filter(is_other).collect(),
-        // Also redial the current master: a NAT router may have dropped the connection.
+        // Also redial the current server: a NAT router may have dropped the connection.
         Health::Silent => ranked.into_iter().filter(is_other).chain([current.to_owned()]).collect(),
     }
 }
@@ -225,24 +225,24 @@ fn jittered(backoff: Duration) -> Duration {
 mod tests {
     use super::*;
 
-    fn masters(names: &str) -> Vec<String> {
+    fn servers(names: &str) -> Vec<String> {
         names.chars().map(String::from).collect()
     }
 
     #[test]
-    fn a_fleet_spreads_over_the_masters_and_a_lost_one_moves_only_its_own_nodes() {
-        let first = |node: u32, names| rank(&format!("device-{node}"), masters(names)).remove(0);
-        for master in ["a", "b", "c"] {
-            let share = (0..3000).filter(|node| first(*node, "abc") == master).count();
-            assert!((900..1100).contains(&share), "{master} has {share}");
+    fn a_fleet_spreads_over_the_servers_and_a_lost_one_moves_only_its_own_nodes() {
+        let first = |node: u32, names| rank(&format!("device-{node}"), servers(names)).remove(0);
+        for server in ["a", "b", "c"] {
+            let share = (0..3000).filter(|node| first(*node, "abc") == server).count();
+            assert!((900..1100).contains(&share), "{server} has {share}");
         }
         assert!((0..3000).all(|node| first(node, "cab") == "c" || first(node, "ab") == first(node, "abc")));
     }
 
     #[test]
-    fn the_worse_a_connection_is_the_more_masters_will_do() {
+    fn the_worse_a_connection_is_the_more_servers_will_do() {
         for (health, expected) in [(Health::Good, "a"), (Health::Unready, "ac"), (Health::Silent, "acb")] {
-            assert_eq!(candidates(masters("abc"), "b", health), masters(expected), "{health:?}");
+            assert_eq!(candidates(servers("abc"), "b", health), servers(expected), "{health:?}");
         }
     }
 }

@@ -27,7 +27,7 @@ use crate::wire::{Port, StreamTarget};
 const BACKLOG_MAX: usize = 128;
 /// How long opening a stream waits for a connection that is being made.
 const CONNECTING_WAIT_MAX: Duration = Duration::from_secs(20);
-/// Timeout for a plain TCP connection to a master that does not support uplinks.
+/// Timeout for a plain TCP connection to a server that does not support uplinks.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before reopening a failed directory stream on a live connection.
 const DIRECTORY_RETRY: Duration = Duration::from_secs(5);
@@ -35,10 +35,10 @@ const DIRECTORY_RETRY: Duration = Duration::from_secs(5);
 /// How an uplink is dialled.
 #[derive(Clone)]
 pub struct Config {
-    /// The node's name. It decides which master is preferred, so that a fleet spreads over all of them.
+    /// The node's name. It decides which server is preferred, so that a fleet spreads over all of them.
     pub name: String,
-    /// The URLs of the masters that are known now, as `https://HOST:PORT`.
-    pub masters: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
+    /// The URLs of the servers that are known now, as `https://HOST:PORT`.
+    pub servers: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     /// The node's client certificate and the cluster's CA.
     pub tls: rustls::ClientConfig,
     /// The ports on which this process accepts streams.
@@ -57,7 +57,7 @@ impl fmt::Debug for Config {
 /// The inbound streams of one port.
 pub type Incoming = mpsc::Receiver<BoxIo>;
 
-/// A node's connection to the masters, and through them to other nodes. Cheap to clone.
+/// A node's connection to the servers, and through them to other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Uplink(Arc<NodeEndpoint>);
 
@@ -78,7 +78,7 @@ impl Listeners {
     }
 }
 
-/// Opens streams for a node that runs inside a master's process.
+/// Opens streams for a node that runs inside a server's process.
 pub(crate) type OpenLocally =
     Arc<dyn Fn(String, Port) -> futures::future::BoxFuture<'static, Result<BoxIo, Error>> + Send + Sync>;
 
@@ -89,9 +89,9 @@ enum State {
     Connected(Opener),
     /// The last attempt has failed.
     Offline(String),
-    /// The masters at these URLs do not support uplinks.
+    /// The servers at these URLs do not support uplinks.
     Unsupported(Vec<String>),
-    /// In a master's own process.
+    /// In a server's own process.
     Local(OpenLocally),
 }
 
@@ -130,17 +130,17 @@ impl Uplink {
         incoming
     }
 
-    /// Whether the node is in a master's own process, where [`Uplink::open_api`] is not needed.
+    /// Whether the node is in a server's own process, where [`Uplink::open_api`] is not needed.
     #[must_use]
     pub fn is_local(&self) -> bool {
         matches!(*self.0.state.borrow(), State::Local(_))
     }
 
-    /// The URL of the master that is connected now.
+    /// The URL of the server that is connected now.
     #[must_use]
-    pub fn master(&self) -> Option<String> {
+    pub fn server(&self) -> Option<String> {
         match &*self.0.state.borrow() {
-            State::Connected(opener) => Some(opener.master.to_string()),
+            State::Connected(opener) => Some(opener.server.to_string()),
             _ => None,
         }
     }
@@ -152,20 +152,20 @@ impl Uplink {
         let _ = states.wait_for(|state| matches!(state, State::Connected(_)) == is_connected).await;
     }
 
-    /// Opens a stream to the API server, or a plain TCP connection if the masters do not support uplinks.
+    /// Opens a stream to the API server, or a plain TCP connection if the servers do not support uplinks.
     ///
     /// # Errors
-    /// [`Error::Offline`], [`Error::Refused`]; [`Error::Unsupported`] in a master's own process.
+    /// [`Error::Offline`], [`Error::Refused`]; [`Error::Unsupported`] in a server's own process.
     pub fn open_api(&self) -> BoxFuture<'_, Result<BoxIo, Error>> {
         Box::pin(async move {
             match self.settled_state().await {
-                State::Unsupported(masters) => connect_any(&masters).await,
+                State::Unsupported(servers) => connect_any(&servers).await,
                 state => Ok(Box::new(state.opener()?.open(&StreamTarget::Api).await?) as BoxIo),
             }
         })
     }
 
-    /// A stream to a port of another node, relayed by one or two masters.
+    /// A stream to a port of another node, relayed by one or two servers.
     ///
     /// # Errors
     /// Every kind of [`Error`].
@@ -182,7 +182,7 @@ impl Uplink {
     }
 
     /// Calls `updated` with the directory, and again after each change, across reconnects. Returns only if
-    /// the masters do not support uplinks or the node runs inside a master.
+    /// the servers do not support uplinks or the node runs inside a server.
     pub async fn watch_directory(&self, mut updated: impl FnMut(&Directory)) {
         let (mut directory, mut states) = (Directory::default(), self.0.state.subscribe());
         loop {
@@ -223,9 +223,9 @@ impl State {
     }
 }
 
-async fn connect_any(masters: &[String]) -> Result<BoxIo, Error> {
+async fn connect_any(servers: &[String]) -> Result<BoxIo, Error> {
     let mut reason = String::new();
-    for url in masters.iter().filter_map(|url| url.parse().ok()) {
+    for url in servers.iter().filter_map(|url| url.parse().ok()) {
         match tokio::time::timeout(FALLBACK_TIMEOUT, connect(url, API_DEAD_PEER_TIMEOUT)).await {
             Ok(Ok(connection)) => return Ok(Box::new(connection)),
             Ok(Err(error)) => reason = error.to_string(),

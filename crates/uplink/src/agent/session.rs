@@ -1,4 +1,4 @@
-//! One connection to one master: its handshakes, its heartbeats, and the streams that the master offers.
+//! One connection to one server: its handshakes, its heartbeats, and the streams that the server offers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::stream::{BoxIo, Stream};
 use crate::tcp::{self, bare_host, connect};
 use crate::wire::{self, Notice, Port, StreamTarget};
 
-/// A heartbeat that is unanswered for this long makes the master suspect...
+/// A heartbeat that is unanswered for this long makes the server suspect...
 const HEARTBEAT_GRACE_MIN: Duration = Duration::from_millis(2500);
 /// ...or for this many round trips, if that is longer, as on a slow and lossy link.
 const HEARTBEAT_GRACE_ROUND_TRIPS: u32 = 16;
@@ -33,7 +33,7 @@ const LINE_BYTES_MAX: u64 = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Health {
     Good,
-    /// The master responds, but its store does not accept writes. It still relays.
+    /// The server responds, but its store does not accept writes. It still relays.
     Unready,
     /// A heartbeat is overdue.
     Silent,
@@ -42,7 +42,7 @@ pub(super) enum Health {
 /// Opens streams on one connection.
 #[derive(Clone)]
 pub(super) struct Opener {
-    pub(super) master: Arc<str>,
+    pub(super) server: Arc<str>,
     requests: SendRequest<Bytes>,
     /// Each open stream to or from a node holds a receiver of this.
     relays: watch::Sender<()>,
@@ -76,19 +76,19 @@ impl Opener {
 /// A connection with its control stream. Dropping it resets all of its streams.
 pub(super) struct Session {
     pub(super) opener: Opener,
-    /// Whether the master's store accepts writes.
+    /// Whether the server's store accepts writes.
     pub(super) is_ready: bool,
-    /// The master's number of uplinks when this one connected.
+    /// The server's number of uplinks when this one connected.
     pub(super) uplinks: u32,
     heartbeat_grace: Duration,
     control: Stream,
     _connection: AbortOnDropHandle<()>,
 }
 
-/// Establishes TCP and TLS to a master, without registering as the node's uplink yet.
-pub(super) async fn handshake(master: &str, tls: &TlsConnector) -> Result<BoxIo, Error> {
-    let offline = |reason: &dyn std::fmt::Display| Error::Offline { reason: format!("{master}: {reason}") };
-    let url: Uri = master.parse().map_err(|error| offline(&error))?;
+/// Establishes TCP and TLS to a server, without registering as the node's uplink yet.
+pub(super) async fn handshake(server: &str, tls: &TlsConnector) -> Result<BoxIo, Error> {
+    let offline = |reason: &dyn std::fmt::Display| Error::Offline { reason: format!("{server}: {reason}") };
+    let url: Uri = server.parse().map_err(|error| offline(&error))?;
     let name = ServerName::try_from(bare_host(&url).to_owned()).map_err(|error| offline(&error))?;
     let socket = connect(url, tcp::DEAD_PEER_TIMEOUT).await.map_err(|error| offline(&error))?;
     let socket = tls.connect(name, ReadAhead::new(socket)).await.map_err(|error| offline(&error))?;
@@ -100,8 +100,8 @@ pub(super) async fn handshake(master: &str, tls: &TlsConnector) -> Result<BoxIo,
 
 impl Session {
     /// Starts HTTP/2 and opens the control stream, which registers the uplink for `ports`.
-    pub(super) async fn start(master: &str, socket: BoxIo, ports: &[Port]) -> Result<Self, Error> {
-        // A master-to-master link has no ports. It carries many nodes' streams, which must not block each
+    pub(super) async fn start(server: &str, socket: BoxIo, ports: &[Port]) -> Result<Self, Error> {
+        // A server-to-server link has no ports. It carries many nodes' streams, which must not block each
         // other.
         let window = if ports.is_empty() { i32::MAX.unsigned_abs() } else { wire::NODE_WINDOW_BYTES };
         let (requests, connection) = h2::client::Builder::new()
@@ -117,7 +117,7 @@ impl Session {
                 tracing::debug!(%error, "an uplink broke");
             }
         }));
-        let opener = Opener { master: master.into(), requests, relays: watch::Sender::default() };
+        let opener = Opener { server: server.into(), requests, relays: watch::Sender::default() };
         let sent_at = Instant::now();
         let (head, control) = opener.request(&StreamTarget::Control(ports.to_vec())).await?;
         let uplinks = head.get(wire::UPLINKS).and_then(|count| count.to_str().ok()?.parse().ok());
@@ -164,11 +164,11 @@ impl Session {
                 let (mut line, mut bounded) = (String::new(), (&mut notices).take(LINE_BYTES_MAX));
                 tokio::select! {
                     read = bounded.read_line(&mut line) => match read {
-                        Ok(0) => return "the master closed the connection".to_owned(),
+                        Ok(0) => return "the server closed the connection".to_owned(),
                         Ok(_) => {}
                         Err(error) => return error.to_string(),
                     },
-                    () = silence => return "the master does not answer".to_owned(),
+                    () = silence => return "the server does not answer".to_owned(),
                 }
                 match Notice::parse(&line) {
                     Notice::Heartbeat => {}

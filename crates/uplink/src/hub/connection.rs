@@ -29,7 +29,7 @@ use crate::wire::{self, Notice, Port, StreamTarget};
 const STREAMS_MAX: u32 = 8192;
 /// Maximum API server streams per node, including those of its pods; further ones are refused.
 const API_STREAMS_MAX: usize = 256;
-/// Maximum relays per node, so that it cannot exhaust the master's limit...
+/// Maximum relays per node, so that it cannot exhaust the server's limit...
 const RELAYS_PER_NODE_MAX: usize = super::RELAYS_MAX / 4;
 /// ...and per pair of nodes, so that one cannot fill the other's window by not reading.
 const RELAYS_PER_PAIR_MAX: usize = 4;
@@ -102,7 +102,7 @@ pub(super) async fn serve(hub: Hub, socket: BoxIo, caller: Caller, api: Box<dyn 
         last_heartbeat: Mutex::new(Instant::now()),
         closed: CancellationToken::new(),
     });
-    let relays = if caller == Caller::Master { super::RELAYS_MAX } else { RELAYS_PER_NODE_MAX };
+    let relays = if caller == Caller::Server { super::RELAYS_MAX } else { RELAYS_PER_NODE_MAX };
     let connection = Arc::new(Connection {
         hub,
         caller,
@@ -139,7 +139,7 @@ impl Drop for Connection {
 impl Connection {
     async fn accept(self: Arc<Self>, socket: BoxIo) -> Result<(), h2::Error> {
         let (window, streams_max) = match self.caller {
-            Caller::Master => (i32::MAX.unsigned_abs(), STREAMS_MAX),
+            Caller::Server => (i32::MAX.unsigned_abs(), STREAMS_MAX),
             Caller::Node(_) => (wire::NODE_WINDOW_BYTES, STREAMS_MAX),
             // Just enough to send the refusal.
             Caller::Refused(_) => (wire::FRAME_BYTES_MAX, 1),
@@ -172,7 +172,7 @@ impl Connection {
             (Caller::Node(_), Some(StreamTarget::Directory)) => self.directory(pending).await,
             (Caller::Node(_), Some(StreamTarget::Api)) => self.open_api(pending),
             (Caller::Node(_), Some(StreamTarget::Node(node, port @ Port::Network)))
-            | (Caller::Master, Some(StreamTarget::Node(node, port))) => {
+            | (Caller::Server, Some(StreamTarget::Node(node, port))) => {
                 Box::pin(self.relay(&node, port, pending)).await
             }
             _ => Err(refused("this caller may not open that stream")),
@@ -219,7 +219,7 @@ impl Connection {
     fn take_offer(&self, id: u64, pending: PendingStream<'_>) -> Result<(), Error> {
         let waiting =
             self.attachment.offers.lock().remove(&id).ok_or_else(|| refused("there is no such offer"))?;
-        // The requester may have reached the node through another master meanwhile.
+        // The requester may have reached the node through another server meanwhile.
         let _ = waiting.send(pending.accept()?);
         Ok(())
     }
@@ -249,7 +249,7 @@ impl Connection {
     async fn relay(&self, node: &str, port: Port, pending: PendingStream<'_>) -> Result<(), Error> {
         let permits = self.relay_permits(node)?;
         let mut far = match self.caller {
-            Caller::Master => self.hub.open_here(node, port).await?,
+            Caller::Server => self.hub.open_here(node, port).await?,
             _ => self.hub.open(node, port).await?,
         };
         let mut near = pending.accept()?.with_guard(permits);
@@ -271,11 +271,11 @@ impl Connection {
         let own = Arc::clone(&self.relays).try_acquire_owned();
         let own = own.map_err(|_| refused("this caller has too many relays"))?;
         let common = Arc::clone(&self.hub.0.relays).try_acquire_owned();
-        let common = common.map_err(|_| refused("this master relays all that it can"))?;
+        let common = common.map_err(|_| refused("this server relays all that it can"))?;
         let mut relays_to = self.relays_to.lock();
         relays_to.retain(|_, relays| Arc::strong_count(relays) > 1);
         let pair = relays_to.entry(node.to_owned()).or_default();
-        if self.caller != Caller::Master && Arc::strong_count(pair) > RELAYS_PER_PAIR_MAX {
+        if self.caller != Caller::Server && Arc::strong_count(pair) > RELAYS_PER_PAIR_MAX {
             return Err(refused("this node has too many relays to that one"));
         }
         Ok((own, common, Arc::clone(pair)))

@@ -1,7 +1,7 @@
-//! The master's side of all uplinks: tracks connected nodes and routes streams to them.
+//! The server's side of all uplinks: tracks connected nodes and routes streams to them.
 //!
-//! Node locations are not stored. If a node is not connected here, or is slow to respond, the master asks all
-//! other masters over its own uplinks to them; they do not forward the request further.
+//! Node locations are not stored. If a node is not connected here, or is slow to respond, the server asks all
+//! other servers over its own uplinks to them; they do not forward the request further.
 
 mod connection;
 
@@ -25,13 +25,13 @@ use crate::error::Error;
 use crate::stream::BoxIo;
 use crate::wire::Port;
 
-/// Maximum concurrent relays per master; further ones are refused. A pair of nodes needs one for all their
+/// Maximum concurrent relays per server; further ones are refused. A pair of nodes needs one for all their
 /// pods. Each holds at most a window and two buffers per direction, and almost nothing while both ends keep
 /// up.
 const RELAYS_MAX: usize = 4096;
-/// How long to wait for a node connected here before also asking other masters: it may have moved.
+/// How long to wait for a node connected here before also asking other servers: it may have moved.
 const HEAD_START: Duration = Duration::from_secs(1);
-/// Time between the heartbeats of one master to another.
+/// Time between the heartbeats of one server to another.
 const PEER_HEARTBEAT: Duration = Duration::from_secs(2);
 /// Buffer size per direction of a stream to an in-process node.
 const LOCAL_BUFFER_BYTES: usize = 64 * 1024;
@@ -41,19 +41,19 @@ const LOCAL_BUFFER_BYTES: usize = 64 * 1024;
 pub enum Caller {
     /// The node of this name.
     Node(String),
-    /// Another master.
-    Master,
+    /// Another server.
+    Server,
     /// A client that is not allowed an uplink, with the reason.
     Refused(String),
 }
 
-/// A master's end of all uplinks. Cheap to clone.
+/// A server's end of all uplinks. Cheap to clone.
 #[derive(Clone)]
 pub struct Hub(Arc<Inner>);
 
 struct Inner {
     nodes: watch::Sender<HashMap<(String, Port), Attached>>,
-    /// The other masters. The uplink to one is dialled when it is first needed.
+    /// The other servers. The uplink to one is dialled when it is first needed.
     peers: Mutex<HashMap<SocketAddr, Option<(Uplink, DropGuard)>>>,
     peer_tls: rustls::ClientConfig,
     ready: watch::Sender<bool>,
@@ -75,7 +75,7 @@ impl fmt::Debug for Hub {
 }
 
 impl Hub {
-    /// Creates an empty hub. `peer_tls` must authenticate it to other masters as a [`Caller::Master`].
+    /// Creates an empty hub. `peer_tls` must authenticate it to other servers as a [`Caller::Server`].
     #[must_use]
     pub fn new(peer_tls: rustls::ClientConfig) -> Self {
         Self(Arc::new(Inner {
@@ -114,10 +114,10 @@ impl Hub {
         Uplink::local(Arc::new(open), listeners)
     }
 
-    /// A stream to a port of a node, whichever master has its uplink.
+    /// A stream to a port of a node, whichever server has its uplink.
     ///
     /// # Errors
-    /// [`Error::NotConnected`], [`Error::NoAnswer`]; [`Error::Refused`] if a master is at its relay limit.
+    /// [`Error::NotConnected`], [`Error::NoAnswer`]; [`Error::Refused`] if a server is at its relay limit.
     pub fn open<'a>(&'a self, node: &'a str, port: Port) -> BoxFuture<'a, Result<BoxIo, Error>> {
         Box::pin(self.open_anywhere(node, port))
     }
@@ -138,7 +138,7 @@ impl Hub {
             match attempt {
                 Ok(stream) => return Ok(stream),
                 Err(error @ (Error::NoAnswer { .. } | Error::Refused { .. })) => failure = error,
-                // That master does not have the node, or is gone, and its nodes with it.
+                // That server does not have the node, or is gone, and its nodes with it.
                 Err(_) => {}
             }
         }
@@ -158,7 +158,7 @@ impl Hub {
         }
     }
 
-    /// Sets the addresses of the other masters.
+    /// Sets the addresses of the other servers.
     pub fn set_peers(&self, addresses: &[SocketAddr]) {
         let mut peers = self.0.peers.lock();
         peers.retain(|address, _| addresses.contains(address));
@@ -171,7 +171,7 @@ impl Hub {
         let dial = |address: SocketAddr| {
             let config = Config {
                 name: String::new(),
-                masters: Arc::new(move || vec![format!("https://{address}")]),
+                servers: Arc::new(move || vec![format!("https://{address}")]),
                 tls: self.0.peer_tls.clone(),
                 ports: Vec::new(),
                 heartbeat: PEER_HEARTBEAT,
@@ -183,19 +183,19 @@ impl Hub {
         peers.iter_mut().map(|(address, peer)| peer.get_or_insert_with(|| dial(*address)).0.clone()).collect()
     }
 
-    /// Sets whether this master's store accepts writes. While it does not, nodes look for another master.
+    /// Sets whether this server's store accepts writes. While it does not, nodes look for another server.
     pub fn set_ready(&self, is_ready: bool) {
         self.0.ready.send_if_modified(|known| std::mem::replace(known, is_ready) != is_ready);
     }
 
-    /// Waits until this master has the uplink of some node in another process.
+    /// Waits until this server has the uplink of some node in another process.
     pub async fn wait_for_remote_node(&self) {
         let mut nodes = self.0.nodes.subscribe();
         // `self` keeps the sender alive.
         let _ = nodes.wait_for(|nodes| nodes.values().any(|it| matches!(it, Attached::Remote(_)))).await;
     }
 
-    /// The nodes whose kubelet is connected to this master, with a heartbeat no older than `within`.
+    /// The nodes whose kubelet is connected to this server, with a heartbeat no older than `within`.
     #[must_use]
     pub fn connected_kubelets(&self, within: Duration) -> Vec<String> {
         let nodes = self.0.nodes.borrow();

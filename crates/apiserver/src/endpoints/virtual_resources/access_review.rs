@@ -328,9 +328,9 @@ mod tests {
         let own = json!({"spec": {"resourceAttributes": pods("a")}});
         let answer = review_self(&authorizer(), &UserInfo::new("eve", ["x"]), own).unwrap();
         assert_eq!(answer["status"], json!({"allowed": false}));
-        let masters = UserInfo::new("root", [UserInfo::MASTERS]);
+        let servers = UserInfo::new("root", [UserInfo::MASTERS]);
         let path = json!({"spec": {"nonResourceAttributes": {"path": "/metrics", "verb": "get"}}});
-        assert_eq!(review_self(&authorizer(), &masters, path).unwrap()["status"], json!({"allowed": true}));
+        assert_eq!(review_self(&authorizer(), &servers, path).unwrap()["status"], json!({"allowed": true}));
         let other = json!({"verb": "get", "resource": "nodes", "name": "b"});
         let node = json!({"spec": {"user": "system:node:a", "groups": ["system:nodes"], "resourceAttributes": other}});
         let reason = "node 'a' cannot read 'b', only its own Node object";

@@ -179,7 +179,7 @@ async fn repair_ip_addresses(registry: &Registry, allocators: &Allocators) -> Re
         let key = key_of(*address).bytes();
         let found = storage::get(kv, key.clone()).await.map_err(store_error)?;
         let expected = found.map_or(0, |kv| kv.mod_revision);
-        // Another master may do the same; one of them is enough.
+        // Another server may do the same; one of them is enough.
         storage::put(kv, key, expected, made).await.map_err(store_error)?;
     }
     Ok(())

@@ -46,7 +46,7 @@ fn claims_go_with_the_write() {
     for claim in &claims {
         all.release(&Allocation::from_claim_key(claim));
     }
-    assert!(all.reserve(&mut new, None, false).is_ok(), "another master's deletion frees it here");
+    assert!(all.reserve(&mut new, None, false).is_ok(), "another server's deletion frees it here");
     assert_eq!(Allocation::from_claim_key(b"/coracle/claims/port/x"), Allocation::default());
 }
 

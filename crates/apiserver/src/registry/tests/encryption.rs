@@ -136,7 +136,7 @@ async fn a_key_service_guards_the_keys() {
     let before = stored(&kv).await;
     assert!(id(&before) != 0 && !before.windows(4).any(|part| part == b"data"));
 
-    // Another master reads it. After a key rotation, both load the new seed before either uses it.
+    // Another server reads it. After a key rotation, both load the new seed before either uses it.
     let (second, _shutdown) = start(&kv, served()).await;
     assert_eq!(get(&second, &format!("{uri}/s")).await.unwrap()["data"]["k"], "dg==");
     *key_id.lock() = "two";

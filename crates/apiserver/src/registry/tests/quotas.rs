@@ -22,7 +22,7 @@ async fn a_quota_is_exact_however_many_create() {
     let made =
         send(&one, Method::POST, uri, quota(json!({"configmaps": "6", "secrets": "1"}))).await.unwrap();
     assert_eq!(made["status"], json!({}));
-    // Make sure that the other master's cache has the quota.
+    // Make sure that the other server's cache has the quota.
     get(&other, QUOTA).await.unwrap();
 
     let names: Vec<String> = (0..40).map(|n| format!("m{n}")).collect();

@@ -165,7 +165,7 @@ async fn a_watch_repeats_nothing_that_a_read_of_the_store_showed() {
 }
 
 #[tokio::test]
-async fn a_definition_of_another_master_is_in_effect_before_its_watch_tells() {
+async fn a_definition_of_another_server_is_in_effect_before_its_watch_tells() {
     let store = SharedStore::open(RevisionTracking::Reads).await;
     let (one, _shutdown) = registry_over(store.clone()).await;
     let flowing = watch::Sender::new(true);

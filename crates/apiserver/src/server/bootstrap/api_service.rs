@@ -1,6 +1,6 @@
 //! `default/kubernetes`: how pods reach the API.
 //!
-//! The Service has the first address of the service range. Its endpoints are the masters' fabric addresses,
+//! The Service has the first address of the service range. Its endpoints are the servers' fabric addresses,
 //! since pods cannot reach the host network. An annotation on the slice lists the corresponding host
 //! addresses, in the same order.
 
@@ -10,11 +10,11 @@ use ipnet::Ipv4Net;
 use serde_json::{Value, json};
 
 use super::RequiredObject;
-use crate::server::bootstrap::Masters;
+use crate::server::bootstrap::ServerLeases;
 
 /// Port of the API inside the cluster's network, whatever the ports on the hosts are.
 const FABRIC_PORT: u16 = 6443;
-/// The annotation with which the proxy maps the masters' fabric addresses to host addresses.
+/// The annotation with which the proxy maps the servers' fabric addresses to host addresses.
 const HOST_ADDRESS: &str = "network.coracle.dev/host-address";
 
 /// The Service.
@@ -42,9 +42,9 @@ pub(super) fn service(service_cidr: Ipv4Net) -> RequiredObject {
 }
 
 /// Endpoints and EndpointSlice.
-pub(super) fn endpoints(masters: &Masters) -> [RequiredObject; 2] {
+pub(super) fn endpoints(servers: &ServerLeases) -> [RequiredObject; 2] {
     let ports = json!([{ "name": "https", "protocol": "TCP", "port": FABRIC_PORT }]);
-    let addresses: Vec<Value> = masters.keys().map(|ip| json!({ "ip": ip })).collect();
+    let addresses: Vec<Value> = servers.keys().map(|ip| json!({ "ip": ip })).collect();
     let endpoints = json!({
         "apiVersion": "v1",
         "kind": "Endpoints",
@@ -55,9 +55,9 @@ pub(super) fn endpoints(masters: &Masters) -> [RequiredObject; 2] {
         },
         "subsets": [{ "addresses": addresses, "ports": ports }],
     });
-    let hosts: Vec<String> = masters.values().map(ToString::to_string).collect();
+    let hosts: Vec<String> = servers.values().map(ToString::to_string).collect();
     let ready: Vec<Value> =
-        masters.keys().map(|ip| json!({ "addresses": [ip], "conditions": { "ready": true } })).collect();
+        servers.keys().map(|ip| json!({ "addresses": [ip], "conditions": { "ready": true } })).collect();
     let slice = json!({
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
@@ -110,14 +110,14 @@ fn reconcile_fields(stored: &Value, desired: &Value, fields: &[&str]) -> Option<
 mod tests {
     use super::*;
 
-    fn masters(all: &[(&str, &str)]) -> Masters {
+    fn servers(all: &[(&str, &str)]) -> ServerLeases {
         all.iter().map(|(ip, host)| (ip.parse().unwrap(), host.parse().unwrap())).collect()
     }
 
     #[test]
-    fn masters_come_and_go_and_the_same_ones_change_nothing() {
-        let one = masters(&[("10.127.255.1", "127.0.0.1:1")]);
-        let two = masters(&[("10.127.255.1", "127.0.0.1:1"), ("10.127.255.2", "127.0.0.1:2")]);
+    fn servers_come_and_go_and_the_same_ones_change_nothing() {
+        let one = servers(&[("10.127.255.1", "127.0.0.1:1")]);
+        let two = servers(&[("10.127.255.1", "127.0.0.1:1"), ("10.127.255.2", "127.0.0.1:2")]);
         for (before, after) in endpoints(&one).iter().zip(&endpoints(&two)) {
             assert_eq!((before.reconcile)(&before.value, &before.value), None);
             assert_eq!((before.reconcile)(&before.value, &after.value).as_ref(), Some(&after.value));
@@ -129,14 +129,14 @@ mod tests {
 
     #[test]
     fn a_new_port_is_followed() {
-        let [_, before] = endpoints(&masters(&[("10.127.255.1", "127.0.0.1:1")]));
-        let [_, after] = endpoints(&masters(&[("10.127.255.1", "127.0.0.1:2")]));
+        let [_, before] = endpoints(&servers(&[("10.127.255.1", "127.0.0.1:1")]));
+        let [_, after] = endpoints(&servers(&[("10.127.255.1", "127.0.0.1:2")]));
         assert_eq!((before.reconcile)(&before.value, &after.value), Some(after.value));
     }
 
     #[test]
     fn what_leads_elsewhere_is_put_right_and_what_users_add_stays() {
-        for desired in endpoints(&masters(&[("10.127.255.1", "127.0.0.1:1")])) {
+        for desired in endpoints(&servers(&[("10.127.255.1", "127.0.0.1:1")])) {
             let mut stored = desired.value.clone();
             stored["metadata"]["labels"] = json!({ "theirs": "1" });
             for ports in ["/subsets/0/ports/0/port", "/ports/0/port"] {

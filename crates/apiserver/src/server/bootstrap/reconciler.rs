@@ -21,7 +21,7 @@ use ipnet::Ipv4Net;
 use super::{RequiredObject, api_service, ensure_with_retry, flow_control, objects, service_range};
 use crate::loopback::{DriftWatch, ResourcePath};
 use crate::registry::Registry;
-use crate::server::bootstrap::Masters;
+use crate::server::bootstrap::ServerLeases;
 use crate::server::config::Config;
 
 /// The paths watched for drift. Flow control collections are watched whole, since they hold little else.
@@ -42,9 +42,9 @@ const WATCHED: [ResourcePath<'static>; 11] = [
 /// The maintained objects and their reconciliation state.
 pub(crate) struct Reconciler {
     objects: Vec<MaintainedObject>,
-    /// Those that depend on which masters serve.
+    /// Those that depend on which servers serve.
     endpoints: Vec<MaintainedObject>,
-    masters: Masters,
+    servers: ServerLeases,
     drift: DriftWatch,
 }
 
@@ -96,7 +96,7 @@ impl Reconciler {
         Self {
             objects: objects.map(MaintainedObject::new).collect(),
             endpoints: Vec::new(),
-            masters: Masters::new(),
+            servers: ServerLeases::new(),
             drift: DriftWatch::new(WATCHED.to_vec()),
         }
     }
@@ -105,12 +105,16 @@ impl Reconciler {
     ///
     /// # Errors
     /// The first error.
-    pub(crate) async fn reconcile(&mut self, registry: &Registry, masters: &Masters) -> Result<(), Status> {
+    pub(crate) async fn reconcile(
+        &mut self,
+        registry: &Registry,
+        servers: &ServerLeases,
+    ) -> Result<(), Status> {
         // Armed first, so that what changes meanwhile is not missed.
         let mut outcome = self.drift.arm(registry).await;
-        if self.endpoints.is_empty() || self.masters != *masters {
-            self.endpoints = api_service::endpoints(masters).into_iter().map(MaintainedObject::new).collect();
-            self.masters.clone_from(masters);
+        if self.endpoints.is_empty() || self.servers != *servers {
+            self.endpoints = api_service::endpoints(servers).into_iter().map(MaintainedObject::new).collect();
+            self.servers.clone_from(servers);
         }
         for maintained in self.objects.iter_mut().chain(&mut self.endpoints) {
             let mut written = maintained.reconcile(registry).await;

@@ -34,7 +34,7 @@ pub(super) async fn mark_ready(registry: &Registry) -> Result<(), Status> {
     let mut outcome = Ok(());
     for _ in 0..ATTEMPTS_MAX {
         outcome = try_mark_ready(registry).await;
-        // Another master wrote it between our read and our write.
+        // Another server wrote it between our read and our write.
         if !matches!(&outcome, Err(status) if status.code == 409) {
             break;
         }

@@ -57,7 +57,7 @@ impl HandlerChain {
         }
         let mut index = self.registry.resources();
         if index.find(&info.group, &info.version, &info.plural).is_none() {
-            // Another master may have written the definition just now.
+            // Another server may have written the definition just now.
             catch_up_definitions(&self.registry).await;
             index = self.registry.resources();
         }

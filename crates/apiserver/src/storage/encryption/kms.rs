@@ -1,7 +1,7 @@
 //! Envelope encryption with a KMS v2 plugin (KEP-3299).
 //!
 //! The plugin never sees an object. It encrypts *seeds*, from which a key is derived for each value. The
-//! encrypted seeds are kept in the store, so every master that can reach the plugin can decrypt the others'
+//! encrypted seeds are kept in the store, so every server that can reach the plugin can decrypt the others'
 //! writes:
 //!
 //! | key | value |
@@ -9,7 +9,7 @@
 //! | `/coracle/encryption/<provider>/<digest of the plugin's key id>` | [`Record`] as JSON |
 //!
 //! A new seed is created when the plugin's key rotates. It is used for writes only after
-//! [`PROPAGATION_DELAY`], when all masters have loaded it.
+//! [`PROPAGATION_DELAY`], when all servers have loaded it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use crate::storage::{self, StorageError, TxnOutcome};
 
 /// How often the plugin's status and the stored seeds are polled.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a new seed is stored before it is used for writes; all masters have polled by then.
+/// How long a new seed is stored before it is used for writes; all servers have polled by then.
 const PROPAGATION_DELAY: SignedDuration = SignedDuration::from_secs(150);
 /// Bytes of a seed.
 const SEED_BYTES: usize = 32;
@@ -199,7 +199,7 @@ impl KmsProvider {
             let value = serde_json::to_vec(&record)?;
             let written = storage::put(kv, storage_key.clone().into(), 0, value.into()).await?;
             if let TxnOutcome::Conflict(_) = written {
-                tracing::debug!(provider = self.name, "another master was first to make a seed");
+                tracing::debug!(provider = self.name, "another server was first to make a seed");
             }
             records = self.records(kv, &prefix).await?;
         }

@@ -64,7 +64,7 @@ impl Installation<'_> {
             "this node belongs to no cluster yet: give --server and --token, or --kubeconfig"
         );
         if let Some(token) = &agent.token {
-            token.parse::<crate::masters::JoinToken>()?;
+            token.parse::<crate::servers::JoinToken>()?;
         }
         let config = if self.is_system { "/etc".into() } else { user_config()? };
         let units = config.join(if self.is_system { "systemd/system" } else { "systemd/user" });

@@ -44,7 +44,7 @@ fn read_release(folder: &Path) -> Result<(Vec<u8>, String)> {
 
 async fn local(arguments: &UpgradeArgs, request: TrialRequest) -> Result<()> {
     let data_dir = &arguments.cluster.dir.data_dir;
-    ensure!(data_dir.join("VERSION").is_file(), "no master or agent has run on {}", data_dir.display());
+    ensure!(data_dir.join("VERSION").is_file(), "no server or agent has run on {}", data_dir.display());
     let (releases, order) = (Releases::new(data_dir), request.order.clone());
     let is_staged = match (&arguments.from, &arguments.rollback) {
         (Some(folder), _) => {

@@ -1,4 +1,4 @@
-//! Rolling upgrade of a cluster: masters one by one, then a canary node, then the rest in waves. A rollback
+//! Rolling upgrade of a cluster: servers one by one, then a canary node, then the rest in waves. A rollback
 //! does nodes first. The first failure stops it. Offline nodes get their order last and execute it when they
 //! reconnect.
 
@@ -24,12 +24,12 @@ use crate::upgrade::wire::{self, Action, Order, Phase, Report};
 /// Maximum number of concurrent API requests within a wave.
 const REQUESTS_MAX: usize = 16;
 
-/// A master or a node that takes part in upgrades.
+/// A server or a node that takes part in upgrades.
 #[derive(Debug, Clone)]
 struct Machine {
-    /// The name of its Node, or of its ConfigMap for a master.
+    /// The name of its Node, or of its ConfigMap for a server.
     name: String,
-    is_master: bool,
+    is_server: bool,
     is_offline: bool,
     is_selected: bool,
     report: Report,
@@ -37,8 +37,8 @@ struct Machine {
 
 impl std::fmt::Display for Machine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.is_master {
-            true => write!(f, "master/{}", self.name.strip_prefix(wire::MASTER_PREFIX).unwrap_or(&self.name)),
+        match self.is_server {
+            true => write!(f, "server/{}", self.name.strip_prefix(wire::SERVER_PREFIX).unwrap_or(&self.name)),
             false => write!(f, "node/{}", self.name),
         }
     }
@@ -50,7 +50,7 @@ pub(super) async fn run(arguments: &UpgradeArgs, request: TrialRequest) -> Resul
             .await?;
     let cluster = Cluster {
         nodes: Api::all(client.clone()),
-        masters: Api::namespaced(client.clone(), wire::MASTERS_NAMESPACE),
+        servers: Api::namespaced(client.clone(), wire::SERVERS_NAMESPACE),
     };
     let machines = cluster.machines(arguments).await?;
     let action = match (&arguments.from, &arguments.rollback) {
@@ -66,7 +66,7 @@ pub(super) async fn run(arguments: &UpgradeArgs, request: TrialRequest) -> Resul
     let selected =
         selected.filter(|one| arguments.rollback.as_ref().is_none_or(|from| one.report.version == *from));
     let (offline, online): (Vec<&Machine>, Vec<&Machine>) = selected.partition(|one| one.is_offline);
-    ensure!(!offline.is_empty() || !online.is_empty(), "no master or node is concerned");
+    ensure!(!offline.is_empty() || !online.is_empty(), "no server or node is concerned");
     for wave in waves(&online, arguments.wave_size.get(), arguments.rollback.is_some()) {
         cluster.send_order(&order, &wave).await?;
         let done = tokio::time::timeout(arguments.wait, cluster.wait_for_outcomes(&order, wave)).await;
@@ -102,18 +102,18 @@ async fn publish(client: &kube::Client, folder: &Path, machines: &[Machine]) -> 
     Ok(Action::Install { checksums: Digest::of(&checksums), signature })
 }
 
-/// Refuses an upgrade after which a node would be ahead of a master, or more than one minor version behind.
+/// Refuses an upgrade after which a node would be ahead of a server, or more than one minor version behind.
 fn check_skew(machines: &[Machine], version: &str) -> Result<()> {
     let target: Version = version.parse()?;
-    let selects = |is_master| machines.iter().any(|one| one.is_selected && one.is_master == is_master);
-    let (selects_masters, selects_nodes) = (selects(true), selects(false));
+    let selects = |is_server| machines.iter().any(|one| one.is_selected && one.is_server == is_server);
+    let (selects_servers, selects_nodes) = (selects(true), selects(false));
     for machine in machines {
         let current = &machine.report.version;
         if machine.is_selected {
             release::check_upgrade_path(current, version).with_context(|| machine.to_string())?;
-        } else if machine.is_master && selects_nodes && target.is_later_minor_than(&current.parse()?) {
-            bail!("{machine} runs {current}: upgrade the masters first");
-        } else if !machine.is_master && selects_masters && target.skips_minor_from(&current.parse()?) {
+        } else if machine.is_server && selects_nodes && target.is_later_minor_than(&current.parse()?) {
+            bail!("{machine} runs {current}: upgrade the servers first");
+        } else if !machine.is_server && selects_servers && target.skips_minor_from(&current.parse()?) {
             bail!(
                 "{machine} runs {current}, more than one minor version behind {version}: upgrade it first, or delete it"
             );
@@ -123,12 +123,12 @@ fn check_skew(machines: &[Machine], version: &str) -> Result<()> {
 }
 
 fn waves<'a>(machines: &[&'a Machine], size: usize, nodes_first: bool) -> Vec<Vec<&'a Machine>> {
-    let (masters, nodes): (Vec<&Machine>, Vec<&Machine>) = machines.iter().partition(|one| one.is_master);
+    let (servers, nodes): (Vec<&Machine>, Vec<&Machine>) = machines.iter().partition(|one| one.is_server);
     let (first, others) = nodes.split_at(nodes.len().min(1));
-    let (masters, nodes) = (masters.chunks(1), first.chunks(1).chain(others.chunks(size)));
+    let (servers, nodes) = (servers.chunks(1), first.chunks(1).chain(others.chunks(size)));
     match nodes_first {
-        true => nodes.chain(masters).map(<[_]>::to_vec).collect(),
-        false => masters.chain(nodes).map(<[_]>::to_vec).collect(),
+        true => nodes.chain(servers).map(<[_]>::to_vec).collect(),
+        false => servers.chain(nodes).map(<[_]>::to_vec).collect(),
     }
 }
 
@@ -138,19 +138,19 @@ fn parse_report(meta: &ObjectMeta) -> Option<Report> {
 
 struct Cluster {
     nodes: Api<Node>,
-    masters: Api<ConfigMap>,
+    servers: Api<ConfigMap>,
 }
 
 impl Cluster {
-    /// Lists all masters and nodes that report a version.
+    /// Lists all servers and nodes that report a version.
     async fn machines(&self, arguments: &UpgradeArgs) -> Result<Vec<Machine>> {
         let mut all = Vec::new();
-        for master in self.masters.list_metadata(&ListParams::default().labels(wire::MASTER_LABEL)).await? {
-            let Some(report) = parse_report(&master.metadata) else { continue };
-            let name = master.metadata.name.unwrap_or_default();
+        for server in self.servers.list_metadata(&ListParams::default().labels(wire::SERVER_LABEL)).await? {
+            let Some(report) = parse_report(&server.metadata) else { continue };
+            let name = server.metadata.name.unwrap_or_default();
             all.push(Machine {
                 name,
-                is_master: true,
+                is_server: true,
                 is_offline: false,
                 is_selected: !arguments.nodes_only,
                 report,
@@ -164,15 +164,15 @@ impl Cluster {
         for node in self.nodes.list(&ListParams::default()).await? {
             let name = object::name(&node.metadata).to_owned();
             let is_named = arguments.nodes.is_empty() || arguments.nodes.contains(&name);
-            let is_selected = !arguments.masters_only && is_named && selected.contains(&name);
+            let is_selected = !arguments.servers_only && is_named && selected.contains(&name);
             let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
             let is_offline = conditions.any(|one| one.type_ == "Ready" && one.status == "Unknown");
             match parse_report(&node.metadata) {
-                Some(report) => all.push(Machine { name, is_master: false, is_offline, is_selected, report }),
+                Some(report) => all.push(Machine { name, is_server: false, is_offline, is_selected, report }),
                 None => unreported += usize::from(is_selected),
             }
         }
-        let is_known = |name: &&String| all.iter().any(|one| !one.is_master && one.name == **name);
+        let is_known = |name: &&String| all.iter().any(|one| !one.is_server && one.name == **name);
         if let Some(name) = arguments.nodes.iter().find(|name| !is_known(name)) {
             bail!("there is no node {name} that `coracle agent` runs");
         }
@@ -189,8 +189,8 @@ impl Cluster {
             Patch::Merge(json!({"metadata": {"annotations": {wire::ORDER: serde_json::to_string(order)?}}}));
         let (params, patch) = (&PatchParams::default(), &patch);
         let writes = machines.iter().map(|machine| async move {
-            match machine.is_master {
-                true => self.masters.patch_metadata(&machine.name, params, patch).await.map(drop),
+            match machine.is_server {
+                true => self.servers.patch_metadata(&machine.name, params, patch).await.map(drop),
                 false => self.nodes.patch_metadata(&machine.name, params, patch).await.map(drop),
             }
             .with_context(|| machine.to_string())
@@ -223,10 +223,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Fetches a machine's report. Also `None` if the request fails, as it does while a master restarts.
+    /// Fetches a machine's report. Also `None` if the request fails, as it does while a server restarts.
     async fn fetch_report(&self, machine: &Machine) -> Option<Report> {
-        let meta = match machine.is_master {
-            true => self.masters.get_metadata(&machine.name).await.ok()?.metadata,
+        let meta = match machine.is_server {
+            true => self.servers.get_metadata(&machine.name).await.ok()?.metadata,
             false => self.nodes.get_metadata(&machine.name).await.ok()?.metadata,
         };
         parse_report(&meta)
@@ -237,7 +237,7 @@ impl Cluster {
 mod tests {
     use super::*;
 
-    /// Masters have names that begin with `m`.
+    /// Servers have names that begin with `m`.
     fn machine(name: &str, version: &str, is_selected: bool) -> Machine {
         let report = Report {
             version: version.into(),
@@ -247,7 +247,7 @@ mod tests {
         };
         Machine {
             name: name.into(),
-            is_master: name.starts_with('m'),
+            is_server: name.starts_with('m'),
             is_offline: false,
             is_selected,
             report,
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn masters_go_alone_and_one_node_goes_first() {
+    fn servers_go_alone_and_one_node_goes_first() {
         let all = ["m1", "m2", "a", "b", "c", "d"].map(|name| machine(name, "0.1.0", true));
         let names = |nodes_first| {
             let waves = waves(&all.each_ref(), 2, nodes_first).into_iter();
@@ -266,8 +266,8 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_never_ahead_of_masters_nor_far_behind() {
-        for (master, node, is_allowed) in [
+    fn nodes_are_never_ahead_of_servers_nor_far_behind() {
+        for (server, node, is_allowed) in [
             (("0.2.0", true), ("0.2.0", true), true),
             (("0.2.0", true), ("0.2.0", false), true),
             (("0.3.0", false), ("0.2.0", true), true),
@@ -275,8 +275,8 @@ mod tests {
             (("0.2.0", true), ("0.1.0", false), false),
             (("0.2.0", true), ("0.1.0", true), false),
         ] {
-            let machines = [machine("m", master.0, master.1), machine("a", node.0, node.1)];
-            assert_eq!(check_skew(&machines, "0.3.0").is_ok(), is_allowed, "{master:?} {node:?}");
+            let machines = [machine("m", server.0, server.1), machine("a", node.0, node.1)];
+            assert_eq!(check_skew(&machines, "0.3.0").is_ok(), is_allowed, "{server:?} {node:?}");
         }
     }
 }

@@ -51,7 +51,7 @@ fn containing(text: String, part: &str) -> Result<(), String> {
     if text.contains(part) { Ok(()) } else { Err(text) }
 }
 
-/// kubectl for the master with this data directory.
+/// kubectl for the server with this data directory.
 struct Kubectl(PathBuf);
 
 impl Kubectl {
@@ -124,16 +124,16 @@ impl Kubectl {
 /// Builds the command for an agent on a home's device that joins through `url`.
 fn device(home: &Home, dir: &Path, name: &str, (url, token): (&str, &str)) -> Command {
     let mut agent = home.device.command(env!("CARGO_BIN_EXE_coracle"));
-    agent.args(["agent", "--compile-on-master", "--node-name", name, "--server", url, "--token", token]);
+    agent.args(["agent", "--compile-on-server", "--node-name", name, "--server", url, "--token", token]);
     agent.env("CORACLE_DATA_DIR", dir.join(name));
     agent
 }
 
-/// Starts masters at these addresses. Also returns an agent join token.
-fn masters(dir: &Path, addresses: &[&str], first_url: &str) -> (Vec<(Process, Kubectl)>, String) {
-    let first = dir.join("master-0");
+/// Starts servers at these addresses. Also returns an agent join token.
+fn servers(dir: &Path, addresses: &[&str], first_url: &str) -> (Vec<(Process, Kubectl)>, String) {
+    let first = dir.join("server-0");
     let start = |(index, address): (usize, &&str)| {
-        let data = dir.join(format!("master-{index}"));
+        let data = dir.join(format!("server-{index}"));
         let mut server = coracle(&data, &["server", "--bind-address", address, "--port", "443"]);
         if index > 0 {
             server.args(["--join", first_url, "--token", &output(&first, &["token"])]);
@@ -151,17 +151,17 @@ fn devices_behind_routers_are_nodes_like_others() {
     sh("for host in 1 2 3 10; do ip address add 192.0.2.$host/32 dev lo; done");
     let (dir, url) = (tempfile::tempdir().unwrap(), "https://192.0.2.1:443");
     let mut homes = [Home::new(1), Home::new(2)];
-    let (mut masters, token) = masters(dir.path(), &["192.0.2.1", "192.0.2.2", "192.0.2.3"], url);
+    let (mut servers, token) = servers(dir.path(), &["192.0.2.1", "192.0.2.2", "192.0.2.3"], url);
     let near =
         ["agent", "--node-name", "near", "--node-ip", "192.0.2.10", "--server", url, "--token", &token];
     let agents = [
         coracle(&dir.path().join("near"), &near),
         device(&homes[0], dir.path(), "a", (url, &token)),
-        // The two devices connect to different masters.
+        // The two devices connect to different servers.
         device(&homes[1], dir.path(), "b", ("https://192.0.2.2:443", &token)),
     ];
     let _agents = agents.map(|agent| spawn_until_line(agent, "node ").0);
-    let kubectl = &masters[2].1;
+    let kubectl = &servers[2].1;
     kubectl.deploy(&["a", "b", "near"]);
     let pods = kubectl.pods();
 
@@ -173,9 +173,9 @@ fn devices_behind_routers_are_nodes_like_others() {
     let is_used = |host: usize| {
         homes[0].sockets("established").iter().any(|(_, peer)| *peer == format!("192.0.2.{}:443", host + 1))
     };
-    let used = until("the master of a", || (0..3).find(|host| is_used(*host)).ok_or_else(String::new));
-    drop(masters.remove(used));
-    let kubectl = &masters[0].1;
+    let used = until("the server of a", || (0..3).find(|host| is_used(*host)).ok_or_else(String::new));
+    drop(servers.remove(used));
+    let kubectl = &servers[0].1;
     kubectl.connects("a", "b");
     kubectl.connects("b", "a");
     assert_eq!(kubectl.pods(), pods);
@@ -218,7 +218,7 @@ fn pods_reach_each_other(kubectl: &Kubectl, homes: &[Home; 2]) {
     }
     let has_direct_tunnel =
         |home: &Home| containing(format!("{:?}", home.sockets("established")), "192.0.2.10:");
-    // The first device was contacted through a master and dialled back.
+    // The first device was contacted through a server and dialled back.
     until("direct tunnels", || homes.iter().try_for_each(has_direct_tunnel));
 
     let curl = |url| ["-fsS", "-m", "10", url];
@@ -260,7 +260,7 @@ fn links_go_bad(kubectl: &Kubectl, homes: &mut [Home; 2]) {
     kubectl.connects("a", "b");
 }
 
-/// The cluster is `coracle up`, whose own node is in the master's process.
+/// The cluster is `coracle up`, whose own node is in the server's process.
 #[test]
 fn a_device_is_back_after_an_hour_without_its_link() {
     if !may_run("a_device_is_back_after_an_hour_without_its_link") {
@@ -295,15 +295,15 @@ fn a_device_is_back_after_an_hour_without_its_link() {
     assert_eq!(kubectl.pods(), pods);
 }
 
-/// The masters have only IPv6 addresses. One agent has one too, and the device has nothing but the proxy.
+/// The servers have only IPv6 addresses. One agent has one too, and the device has nothing but the proxy.
 #[test]
-fn masters_are_reached_over_ipv6_and_through_a_proxy() {
-    if !may_run("masters_are_reached_over_ipv6_and_through_a_proxy") {
+fn servers_are_reached_over_ipv6_and_through_a_proxy() {
+    if !may_run("servers_are_reached_over_ipv6_and_through_a_proxy") {
         return;
     }
     sh("for host in 1 2 10; do ip address add 2001:db8::$host/128 dev lo nodad; done");
     let (dir, home, url) = (tempfile::tempdir().unwrap(), Home::new(1), "https://[2001:db8::1]:443");
-    let (masters, token) = masters(dir.path(), &["2001:db8::1", "2001:db8::2"], url);
+    let (servers, token) = servers(dir.path(), &["2001:db8::1", "2001:db8::2"], url);
     let proxy = TcpListener::bind("198.51.1.1:3128").unwrap();
     std::thread::spawn(move || {
         proxy.incoming().flatten().for_each(|client| drop(std::thread::spawn(|| tunnel(client))));
@@ -317,7 +317,7 @@ fn masters_are_reached_over_ipv6_and_through_a_proxy() {
         ["agent", "--node-name", "near", "--node-ip", "2001:db8::10", "--server", url, "--token", &token];
     let _agents = [behind_proxy, coracle(&dir.path().join("near"), &near)]
         .map(|agent| spawn_until_line(agent, "node ").0);
-    let kubectl = &masters[1].1;
+    let kubectl = &servers[1].1;
     kubectl.deploy(&["a", "near"]);
     kubectl.connects("a", "near");
     kubectl.connects("near", "a");

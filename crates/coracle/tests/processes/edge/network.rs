@@ -1,5 +1,5 @@
 //! Simulated home networks, each with a router and a device in network namespaces. The test's own namespace
-//! acts as the internet and hosts the masters.
+//! acts as the internet and hosts the servers.
 //!
 //! ```text
 //! device 192.168.1.2 ── router (NAT) 198.51.N.2 ── delay.py ── 198.51.N.1 the internet, 192.0.2.0/24

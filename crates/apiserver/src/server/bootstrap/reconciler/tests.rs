@@ -12,15 +12,15 @@ use crate::{loopback, registry};
 /// How long to wait for a drift notification.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn cluster() -> (Registry, Reconciler, Masters) {
+async fn cluster() -> (Registry, Reconciler, ServerLeases) {
     let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
     let config = registry::Config::default();
     let mut reconciler = Reconciler::with_objects(config.service_cidr, Vec::new());
     let registry = Registry::new(kv, config);
     registry.start(CancellationToken::new()).await.unwrap();
-    let masters = Masters::from([("10.127.255.1".parse().unwrap(), "127.0.0.1:6443".parse().unwrap())]);
-    reconciler.reconcile(&registry, &masters).await.unwrap();
-    (registry, reconciler, masters)
+    let servers = ServerLeases::from([("10.127.255.1".parse().unwrap(), "127.0.0.1:6443".parse().unwrap())]);
+    reconciler.reconcile(&registry, &servers).await.unwrap();
+    (registry, reconciler, servers)
 }
 
 /// Each object's name and resourceVersion.
@@ -37,15 +37,15 @@ async fn versions(registry: &Registry, reconciler: &Reconciler) -> Vec<(String, 
 
 #[tokio::test]
 async fn what_is_in_order_is_not_written_again() {
-    let (registry, mut reconciler, masters) = cluster().await;
+    let (registry, mut reconciler, servers) = cluster().await;
     // The range's status is written after the range.
-    reconciler.reconcile(&registry, &masters).await.unwrap();
+    reconciler.reconcile(&registry, &servers).await.unwrap();
     let before = versions(&registry, &reconciler).await;
     assert!(before.iter().all(|(_, version)| !version.is_null()), "{before:?}");
     for maintained in reconciler.objects.iter_mut().chain(&mut reconciler.endpoints) {
         maintained.synced_revision = 0;
     }
-    reconciler.reconcile(&registry, &masters).await.unwrap();
+    reconciler.reconcile(&registry, &servers).await.unwrap();
     assert_eq!(versions(&registry, &reconciler).await, before);
     assert!(
         reconciler
@@ -58,7 +58,7 @@ async fn what_is_in_order_is_not_written_again() {
 
 #[tokio::test]
 async fn what_is_deleted_is_told_of_and_comes_back() {
-    let (registry, mut reconciler, masters) = cluster().await;
+    let (registry, mut reconciler, servers) = cluster().await;
     let deleted = [
         ResourcePath::core("services").in_namespace("default").named("kubernetes"),
         ResourcePath::core("endpoints").in_namespace("default").named("kubernetes"),
@@ -73,7 +73,7 @@ async fn what_is_deleted_is_told_of_and_comes_back() {
         // The previous round's own writes may be reported first.
         while back.is_err() {
             tokio::time::timeout(WATCH_TIMEOUT, reconciler.drifted()).await.unwrap();
-            reconciler.reconcile(&registry, &masters).await.unwrap();
+            reconciler.reconcile(&registry, &servers).await.unwrap();
             back = loopback::get(&registry, at).await;
         }
     }
@@ -81,7 +81,7 @@ async fn what_is_deleted_is_told_of_and_comes_back() {
 
 #[tokio::test]
 async fn endpoints_that_lead_elsewhere_are_put_right_and_a_users_flow_schema_stays() {
-    let (registry, mut reconciler, masters) = cluster().await;
+    let (registry, mut reconciler, servers) = cluster().await;
     let endpoints = ResourcePath::core("endpoints").in_namespace("default").named("kubernetes");
     let mut stored = loopback::get(&registry, endpoints).await.unwrap();
     let wanted = stored["subsets"].clone();
@@ -93,16 +93,16 @@ async fn endpoints_that_lead_elsewhere_are_put_right_and_a_users_flow_schema_sta
     theirs["spec"]["matchingPrecedence"] = 77.into();
     loopback::update(&registry, schema, &theirs).await.unwrap();
 
-    reconciler.reconcile(&registry, &masters).await.unwrap();
+    reconciler.reconcile(&registry, &servers).await.unwrap();
     assert_eq!(loopback::get(&registry, endpoints).await.unwrap()["subsets"], wanted);
     assert_eq!(loopback::get(&registry, schema).await.unwrap()["spec"]["matchingPrecedence"], 77);
 }
 
 #[test]
 fn the_drift_of_all_that_is_kept_is_told_of() {
-    let masters = Masters::new();
+    let servers = ServerLeases::new();
     let reconciler = Reconciler::with_objects(registry::Config::default().service_cidr, Vec::new());
-    let endpoints = api_service::endpoints(&masters);
+    let endpoints = api_service::endpoints(&servers);
     for wanted in reconciler.objects.iter().map(|maintained| &maintained.desired).chain(&endpoints) {
         let at = wanted.path();
         let covers = |watched: &ResourcePath<'_>| {

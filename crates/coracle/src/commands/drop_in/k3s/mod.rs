@@ -118,7 +118,7 @@ async fn serve(flags: ServerFlags) -> Result<()> {
         started = Cluster::start(cluster_config(&flags)?, Progress::quiet()) => started?,
     };
     let served = async {
-        write_kubeconfig(&flags, cluster.servers().first().context("the cluster has no master")?)?;
+        write_kubeconfig(&flags, cluster.servers().first().context("the cluster has no server")?)?;
         let mut manifests = Manifests::new(cluster.admin_client(), rooted(MANIFESTS), flags.disable);
         let watch = async {
             manifests.apply_changed().await;

@@ -1,4 +1,4 @@
-//! The supported kube-apiserver flags and their translation into master settings. Defaults match
+//! The supported kube-apiserver flags and their translation into server settings. Defaults match
 //! kube-apiserver's, except that the address is loopback.
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -152,7 +152,7 @@ impl Flags {
         Ok(self.security.clone())
     }
 
-    /// Converts the remaining flags to overrides for a master without controllers or nodes.
+    /// Converts the remaining flags to overrides for a server without controllers or nodes.
     pub(super) fn overrides(&self) -> Result<Overrides> {
         if self.authorization_config.is_some() {
             bail!("--authorization-config is not supported: use --authorization-mode");

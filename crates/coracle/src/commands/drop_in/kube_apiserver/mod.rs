@@ -59,7 +59,7 @@ async fn serve(flags: Flags, stop: impl Future<Output = Result<()>>) -> Result<(
         started = Cluster::start(config, Progress::quiet()) => started?,
     };
     let served = async {
-        let server = cluster.servers().first().context("the cluster has no master")?;
+        let server = cluster.servers().first().context("the cluster has no server")?;
         let identity =
             Identity::new(&serving_credential(&flags, server.pki())?).context("the serving certificate")?;
         let authorities = format!("{}{client_ca_pem}", server.pki().ca_pem());

@@ -1,4 +1,4 @@
-//! The client side of joining a cluster as a master.
+//! The client side of joining a cluster as a server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,26 +20,26 @@ use super::admission::{JoinRequest, JoinResponse, MembershipApi, PATH};
 use super::token::JoinToken;
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
-/// Attempts while the cluster has no leader or another master is being added.
+/// Attempts while the cluster has no leader or another server is being added.
 const ATTEMPTS_MAX: usize = 10;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// The port used if the URL has none.
 const PORT_DEFAULT: u16 = 6443;
 
-/// The existing master to join through.
+/// The existing server to join through.
 #[derive(Clone)]
 pub enum JoinTarget {
-    /// A remote master.
+    /// A remote server.
     Url(String, JoinToken),
-    /// A master of this process.
+    /// A server of this process.
     InProcess(Arc<MembershipApi>),
 }
 
-/// Sends a join request. Requests to a remote master are retried on 503.
+/// Sends a join request. Requests to a remote server are retried on 503.
 ///
 /// # Errors
-/// If the master does not respond, the token is rejected, or the response is malformed.
+/// If the server does not respond, the token is rejected, or the response is malformed.
 pub(crate) async fn join(join_target: &JoinTarget, request: &JoinRequest) -> Result<JoinResponse> {
     let (url, token) = match join_target {
         JoinTarget::InProcess(api) => {
@@ -50,7 +50,7 @@ pub(crate) async fn join(join_target: &JoinTarget, request: &JoinRequest) -> Res
     };
     let target: Uri = url.parse().with_context(|| format!("{url:?} is no URL"))?;
     if target.scheme() != Some(&Scheme::HTTPS) {
-        bail!("{url:?} is no URL of a master: it begins with https://");
+        bail!("{url:?} is no URL of a server: it begins with https://");
     }
     let authority = target.authority().with_context(|| format!("{url:?} names no host"))?.clone();
     let mut last_error = None;
@@ -60,7 +60,7 @@ pub(crate) async fn join(join_target: &JoinTarget, request: &JoinRequest) -> Res
         match attempt.unwrap_or_else(|_| bail!("no answer within {} s", ATTEMPT_TIMEOUT.as_secs())) {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(status)) if status.code != 503 => {
-                bail!("{url} does not admit this master: {}", status.message)
+                bail!("{url} does not admit this server: {}", status.message)
             }
             Ok(Err(status)) => last_error = Some(anyhow::anyhow!(status.message)),
             Err(error) => return Err(error.context(format!("joining by {url}"))),
@@ -101,10 +101,10 @@ async fn send_join_request(
     Ok(Err(status.unwrap_or_else(|_| Status::failure(code.as_u16(), "Unknown", code.to_string()))))
 }
 
-/// Opens a TLS connection to a master, verified against the CA that the token pins.
+/// Opens a TLS connection to a server, verified against the CA that the token pins.
 ///
 /// # Errors
-/// If the master is unreachable or belongs to another cluster.
+/// If the server is unreachable or belongs to another cluster.
 pub(crate) async fn connect(host: &str, port: u16, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
     let url = format!("https://{host}:{port}").parse().context("its address")?;
     let stream = coracle_uplink::connect(url, coracle_uplink::DEAD_PEER_TIMEOUT)
@@ -114,5 +114,5 @@ pub(crate) async fn connect(host: &str, port: u16, token: &JoinToken) -> Result<
     let connector = TlsConnector::from(Arc::new(tls::pinned_client(token.ca_fingerprint)?));
     let name = ServerName::try_from(host.to_owned()).context("its name")?;
     let connected = connector.connect(name, stream).await;
-    connected.context("it is not the master that the token was made by (or not a Coracle master)")
+    connected.context("it is not the server that the token was made by (or not a Coracle server)")
 }

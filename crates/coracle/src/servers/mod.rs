@@ -1,6 +1,6 @@
-//! Multi-master support: joining, member identity and peer connections.
+//! Multi-server support: joining, member identity and peer connections.
 //!
-//! A new master sends a [`token`] and its peer address to a running master, and receives a member ID and the
+//! A new server sends a [`token`] and its peer address to a running server, and receives a member ID and the
 //! cluster's [`Keys`](coracle_pki::Keys) ([`admission`], [`join`]). It saves its [`record`] and never has to
 //! join again. It starts as a Raft learner and is promoted once it has caught up ([`member`]).
 
@@ -23,4 +23,4 @@ pub(crate) use join::connect;
 pub(crate) use member::wait_until_voter;
 pub(crate) use membership::Membership;
 pub(crate) use record::MemberRecord;
-pub(crate) use token::MASTERS_GROUP;
+pub(crate) use token::SERVERS_GROUP;

@@ -1,4 +1,4 @@
-//! A master's persistent identity: `master.json` in its data directory, mode 0600.
+//! A server's persistent identity: `master.json` in its data directory, mode 0600.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::datadir::write_private;
 
 const FILE: &str = "master.json";
-/// This master's identity. Created before the store is first opened; only the peer address changes.
+/// This server's identity. Created before the store is first opened; only the peer address changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct MemberRecord {

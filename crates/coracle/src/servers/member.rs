@@ -1,4 +1,4 @@
-//! Promotes this master from learner to voter and publishes a changed peer address.
+//! Promotes this server from learner to voter and publishes a changed peer address.
 
 use std::time::Duration;
 
@@ -14,27 +14,27 @@ const QUORUM_WAIT: Duration = Duration::from_secs(5);
 /// Number of promotion rounds between progress messages.
 const REPORT_EVERY: u32 = 10;
 
-/// Waits until this master is a voter and its peer address in the member list is current.
+/// Waits until this server is a voter and its peer address in the member list is current.
 ///
 /// # Errors
 /// If it was removed from the cluster.
 pub(crate) async fn wait_until_voter(store: &Embedded, peer_address: &str, progress: Progress) -> Result<()> {
     promote(store, progress).await?;
-    // A majority of the masters may be started later than this one.
+    // A majority of the servers may be started later than this one.
     loop {
         match store.ready(QUORUM_WAIT).await {
             Ok(()) => break,
             Err(Error::NoLeader | Error::LeaderChanged | Error::Timeout) => {
-                progress.report_phase("waiting for a majority of the masters");
+                progress.report_phase("waiting for a majority of the servers");
             }
-            Err(error) => return Err(error).context("this master cannot take part"),
+            Err(error) => return Err(error).context("this server cannot take part"),
         }
     }
     let members = store.members();
     let stale = |member: &MemberInfo| member.id == store.member_id() && member.peer_address != peer_address;
     if members.iter().any(stale) {
         let updated = store.member_update(store.member_id(), peer_address).await;
-        updated.context("the other masters are not told this master's new address")?;
+        updated.context("the other servers are not told this server's new address")?;
     }
     Ok(())
 }
@@ -46,7 +46,7 @@ async fn promote(store: &Embedded, progress: Progress) -> Result<()> {
         match current.role {
             Role::Voter | Role::Leader => return Ok(()),
             Role::Removed => {
-                bail!("this master was removed from its cluster; start it on a new data directory")
+                bail!("this server was removed from its cluster; start it on a new data directory")
             }
             Role::Waiting | Role::Learner => {}
         }
@@ -57,7 +57,7 @@ async fn promote(store: &Embedded, progress: Progress) -> Result<()> {
             match store.member_promote(store.member_id()).await {
                 Ok(())
                 | Err(Error::LearnerNotReady | Error::NoLeader | Error::LeaderChanged | Error::Timeout) => {}
-                Err(error) => return Err(error).context("this master does not get a vote"),
+                Err(error) => return Err(error).context("this server does not get a vote"),
             }
         }
         tokio::time::sleep(PROMOTE_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! A master's identity, established before its store opens: keys, member record and peer configuration.
+//! A server's identity, established before its store opens: keys, member record and peer configuration.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -15,7 +15,7 @@ use super::record::MemberRecord;
 use crate::progress::Progress;
 use crate::renewals::Renewals;
 
-/// Where a master's peers reach it.
+/// Where a server's peers reach it.
 #[derive(Debug, Clone, Copy)]
 pub struct PeerAddress {
     /// Where it listens; port 0 chooses one, which it then keeps.
@@ -24,7 +24,7 @@ pub struct PeerAddress {
     pub advertise: IpAddr,
 }
 
-/// How a master peers with other masters.
+/// How a server peers with other servers.
 #[derive(Clone, Default)]
 pub enum Peering {
     /// It does not listen for peers.
@@ -46,10 +46,10 @@ impl std::fmt::Debug for Peering {
     }
 }
 
-/// A master's keys, member record and peer configuration.
+/// A server's keys, member record and peer configuration.
 pub(crate) struct Membership {
     pub(crate) pki: Arc<Pki>,
-    /// `None` for a master that has never had peers or shared a store.
+    /// `None` for a server that has never had peers or shared a store.
     pub(crate) record: Option<MemberRecord>,
     pub(crate) peers: Option<PeerConfig>,
     /// Renews its peer certificate.
@@ -57,8 +57,8 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    /// Loads this master's identity from the data directory `dir`, or creates one. Nothing is saved if
-    /// `ephemeral`. With `shares_store` (an external etcd) it needs an ID that is unique among the masters
+    /// Loads this server's identity from the data directory `dir`, or creates one. Nothing is saved if
+    /// `ephemeral`. With `shares_store` (an external etcd) it needs an ID that is unique among the servers
     /// using it. `snapshot_keys` replaces the keys on disk.
     ///
     /// # Errors
@@ -81,7 +81,7 @@ impl Membership {
         let saved = if ephemeral { None } else { MemberRecord::load(dir)? };
         let peers = match (peering, &saved) {
             (Peering::Peers(address) | Peering::Join(address, _), _) => Some(bind(*address, saved.as_ref())?),
-            // A master that has had peers must listen regardless of its flags, since its store needs them.
+            // A server that has had peers must listen regardless of its flags, since its store needs them.
             (Peering::Alone, Some(record)) if !record.peer_address.is_empty() => Some(rebind(record)?),
             (Peering::Alone, _) => None,
         };
@@ -102,7 +102,7 @@ impl Membership {
             (Peering::Join(_, join_target), None) => {
                 let request = JoinRequest { name: name.to_owned(), peer_address: address };
                 let response = join(join_target, &request).await?;
-                progress.report_phase("admitted by a master");
+                progress.report_phase("admitted by a server");
                 let member_id =
                     u64::from_str_radix(&response.member_id, 16).context("the member id is none")?;
                 let pki = match &pki_dir {
@@ -125,7 +125,7 @@ impl Membership {
         Ok(Self { pki, record: Some(record), peers: Some(peers), renewals })
     }
 
-    /// The stable owner name used in this master's persistent claims.
+    /// The stable owner name used in this server's persistent claims.
     pub(crate) fn claim_owner(&self) -> String {
         format!("{:x}", self.record.as_ref().map_or(MemberRecord::FIRST_MEMBER, |record| record.member_id))
     }
@@ -142,7 +142,7 @@ fn bind(address: PeerAddress, saved: Option<&MemberRecord>) -> Result<PeerListen
 
 /// Binds the recorded peer address.
 fn rebind(record: &MemberRecord) -> Result<PeerListener> {
-    let address: SocketAddr = record.peer_address.parse().context("the record of this master is damaged")?;
+    let address: SocketAddr = record.peer_address.parse().context("the record of this server is damaged")?;
     PeerListener::bind(address, address.ip())
 }
 

@@ -1,4 +1,4 @@
-//! The membership API for masters: `POST /coracle/v1/masters` joins. Administrators list masters with GET and
+//! The membership API for servers: `POST /coracle/v1/masters` joins. Administrators list servers with GET and
 //! remove a dead one with DELETE.
 //!
 //! The API server has already authorized the caller; the default roles allow holders of a join token. The
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 /// The path of the membership API.
 pub const PATH: &str = "/coracle/v1/masters";
 
-/// A new master's request to join.
+/// A new server's request to join.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct JoinRequest {
@@ -42,7 +42,7 @@ pub(crate) struct JoinResponse {
     pub(crate) keys: Keys,
 }
 
-/// Adds, lists and removes masters.
+/// Adds, lists and removes servers.
 pub struct MembershipApi {
     store: Arc<Embedded>,
     pki: Arc<Pki>,
@@ -50,7 +50,7 @@ pub struct MembershipApi {
 }
 
 impl MembershipApi {
-    /// `has_peers` is whether this master listens for peers; if not, joins are rejected.
+    /// `has_peers` is whether this server listens for peers; if not, joins are rejected.
     pub(crate) fn new(store: Arc<Embedded>, pki: Arc<Pki>, has_peers: bool) -> Self {
         Self { store, pki, has_peers }
     }
@@ -61,7 +61,7 @@ impl MembershipApi {
     /// If the request is invalid, or the store rejects the change.
     pub(crate) async fn add_learner(&self, request: &JoinRequest) -> Result<JoinResponse, Status> {
         if !self.has_peers {
-            let message = "this master does not listen for others: start it with `coracle server`";
+            let message = "this server does not listen for others: start it with `coracle server`";
             return Err(Status::bad_request(message));
         }
         if let Some(message) = names::dns1123_subdomain(&request.name).first() {
@@ -78,7 +78,7 @@ impl MembershipApi {
         let id = match existing {
             Some(member) if member.name == request.name && member.is_learner => member.id,
             Some(member) => {
-                let message = format!("{} is the address of master {:?}", member.peer_address, member.name);
+                let message = format!("{} is the address of server {:?}", member.peer_address, member.name);
                 return Err(Status::failure(409, "AlreadyExists", message));
             }
             None => {
@@ -86,7 +86,7 @@ impl MembershipApi {
                 added.map_err(|error| to_status(&error))?.id
             }
         };
-        tracing::info!(name = request.name, address = request.peer_address, "a master joins");
+        tracing::info!(name = request.name, address = request.peer_address, "a server joins");
         Ok(JoinResponse { member_id: format!("{id:x}"), keys: self.pki.export_keys() })
     }
 }
@@ -94,7 +94,7 @@ impl MembershipApi {
 impl MembershipApi {
     fn list(&self) -> Value {
         let leader = self.store.leader();
-        let masters: Vec<Value> = self
+        let servers: Vec<Value> = self
             .store
             .members()
             .into_iter()
@@ -112,14 +112,14 @@ impl MembershipApi {
                 })
             })
             .collect();
-        json!({ "masters": masters })
+        json!({ "masters": servers })
     }
 
-    /// Removes a permanently lost master.
+    /// Removes a permanently lost server.
     async fn remove(&self, body: &Value) -> Result<(), Status> {
         let id = body.get("memberId").and_then(Value::as_str);
         let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
-        let id = id.ok_or_else(|| Status::bad_request("memberId is no id of a master"))?;
+        let id = id.ok_or_else(|| Status::bad_request("memberId is no id of a server"))?;
         self.store.member_remove(id).await.map_err(|error| to_status(&error))
     }
 }

@@ -1,4 +1,4 @@
-//! Several masters as separate processes: joining, losing one, snapshots.
+//! Several servers as separate processes: joining, losing one, snapshots.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -32,12 +32,12 @@ fn eventually(data: &Path, arguments: &[&str]) -> String {
     }
 }
 
-struct Master {
+struct Server {
     child: Child,
     url: String,
 }
 
-impl Master {
+impl Server {
     fn start(data: &Path, more: &[&str]) -> Self {
         let mut child = coracle(data, &["server", "--port", "0", "--peer-port", "0"])
             .args(more)
@@ -46,7 +46,7 @@ impl Master {
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let ready = lines.find(|line| line.as_ref().unwrap().starts_with("kubeconfig: "));
-        assert!(ready.is_some(), "master on {} does not start", data.display());
+        assert!(ready.is_some(), "server on {} does not start", data.display());
         std::thread::spawn(move || lines.for_each(drop));
         Self { child, url: url_of(data) }
     }
@@ -57,7 +57,7 @@ impl Master {
     }
 }
 
-impl Drop for Master {
+impl Drop for Server {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -76,7 +76,7 @@ fn members(data: &Path, role: &str) -> Vec<String> {
 }
 
 /// Stops the leader under write load and asserts that no write fails.
-fn stop_cleanly(leader: &mut Master, other: &Path) {
+fn stop_cleanly(leader: &mut Server, other: &Path) {
     let stopped = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let writing = scope.spawn(|| {
@@ -109,19 +109,19 @@ fn assert_controllers_run(data: &Path) {
 }
 
 #[test]
-fn three_masters_join_lose_one_and_get_another() {
+fn three_servers_join_lose_one_and_get_another() {
     let dir = tempfile::tempdir().unwrap();
     let at = |n: usize| dir.path().join(format!("m{n}"));
-    let mut first = Master::start(&at(1), &["--name", "m1"]);
+    let mut first = Server::start(&at(1), &["--name", "m1"]);
     let token = eventually(&at(1), &["token"]).trim().to_owned();
     let join = |n: usize, url: &str| {
-        Master::start(&at(n), &["--name", &format!("m{n}"), "--join", url, "--token", &token])
+        Server::start(&at(n), &["--name", &format!("m{n}"), "--join", url, "--token", &token])
     };
     let second = join(2, &first.url);
     let third = join(3, &second.url);
     assert_eq!((members(&at(3), "leader").len(), members(&at(3), "voter").len()), (1, 2));
 
-    // A write to one master is visible on another.
+    // A write to one server is visible on another.
     eventually(&at(2), &["token", "create", "--ttl", "7"]);
     assert_eq!(eventually(&at(3), &["token", "ls"]).lines().count(), 3);
 
@@ -134,7 +134,7 @@ fn three_masters_join_lose_one_and_get_another() {
 
     // It can rejoin, or be removed and replaced.
     drop(first);
-    let mut back = Master::start(&at(1), &[]);
+    let mut back = Server::start(&at(1), &[]);
     assert_eq!(eventually(&at(1), &["token", "ls"]).lines().count(), 4);
     assert!(back.signal(Signal::TERM).success());
     eventually(&at(2), &["store", "member", "rm", &dead]);
@@ -144,19 +144,19 @@ fn three_masters_join_lose_one_and_get_another() {
     assert!(!all.contains(&dead), "{all}");
 
     // Stopping the leader cleanly fails no write.
-    let mut masters = [("m2", second), ("m3", third), ("m4", fourth)];
+    let mut servers = [("m2", second), ("m3", third), ("m4", fourth)];
     let leader_name = members_with_names(&at(4), "leader").remove(0).1;
     let other = if leader_name == "m4" { 3 } else { 4 };
-    let leader = masters.iter_mut().find(|(name, _)| *name == leader_name).unwrap();
+    let leader = servers.iter_mut().find(|(name, _)| *name == leader_name).unwrap();
     stop_cleanly(&mut leader.1, &at(other));
     let tokens = eventually(&at(other), &["token", "ls"]).lines().count();
-    drop(masters);
+    drop(servers);
 
-    // All masters restart together with their data intact.
+    // All servers restart together with their data intact.
     let again: Vec<_> = [2, 3, 4]
         .map(|n| {
             let data = at(n);
-            std::thread::spawn(move || Master::start(&data, &[]))
+            std::thread::spawn(move || Server::start(&data, &[]))
         })
         .into_iter()
         .map(|starting| starting.join().unwrap())
@@ -169,23 +169,23 @@ fn three_masters_join_lose_one_and_get_another() {
 fn who_may_not_join_is_told_why() {
     let dir = tempfile::tempdir().unwrap();
     let (one, other, new) = (dir.path().join("a"), dir.path().join("b"), dir.path().join("c"));
-    let master = Master::start(&one, &[]);
-    let stranger = Master::start(&other, &[]);
+    let server = Server::start(&one, &[]);
+    let stranger = Server::start(&other, &[]);
     let token = eventually(&one, &["token"]).trim().to_owned();
     let foreign = eventually(&other, &["token"]).trim().to_owned();
     let with = |url: &str, token: &str| {
         failure(&new, &["server", "--port", "0", "--peer-port", "0", "--join", url, "--token", token])
     };
-    assert!(with(&master.url, "abc").contains("no token for joining"));
+    assert!(with(&server.url, "abc").contains("no token for joining"));
     assert!(with("http://127.0.0.1:1", &token).contains("https://"));
     assert!(with("https://127.0.0.1:1", &token).contains("cannot be reached"));
-    assert!(with(&master.url, &foreign).contains("not the master that the token was made by"));
+    assert!(with(&server.url, &foreign).contains("not the server that the token was made by"));
     let id = token.split('.').nth(2).unwrap().to_owned();
-    assert!(with(&master.url, &token.replace(&id, "aaaaaa")).contains("Unauthorized"));
+    assert!(with(&server.url, &token.replace(&id, "aaaaaa")).contains("Unauthorized"));
     eventually(&one, &["token", "rm", &id]);
-    assert!(with(&master.url, &token).contains("Unauthorized"));
+    assert!(with(&server.url, &token).contains("Unauthorized"));
     assert!(!new.join("store").exists(), "nothing is left of an attempt");
-    drop((master, stranger));
+    drop((server, stranger));
 }
 
 #[test]
@@ -193,10 +193,10 @@ fn a_snapshot_is_restored_to_a_new_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let (old, new, file) = (dir.path().join("old"), dir.path().join("new"), dir.path().join("s.db"));
     let file = file.to_str().unwrap();
-    let mut master = Master::start(&old, &[]);
+    let mut server = Server::start(&old, &[]);
     eventually(&old, &["token"]);
     assert!(failure(&old, &["store", "snapshot", "save", file]).contains("in use"));
-    assert!(master.signal(Signal::TERM).success());
+    assert!(server.signal(Signal::TERM).success());
     assert!(eventually(&old, &["store", "snapshot", "save", file]).contains("revision"));
     assert!(eventually(&old, &["store", "snapshot", "status", file]).contains("TOTAL KEYS"));
     assert!(failure(&old, &["store", "snapshot", "restore", file]).contains("new directory"));
@@ -204,7 +204,7 @@ fn a_snapshot_is_restored_to_a_new_cluster() {
     // Tokens are Secrets, encrypted with the old cluster's keys.
     std::fs::create_dir(new.join("pki")).unwrap();
     std::fs::copy(old.join("pki/encryption.yaml"), new.join("pki/encryption.yaml")).unwrap();
-    let restored = Master::start(&new, &[]);
+    let restored = Server::start(&new, &[]);
     assert_eq!(eventually(&new, &["token", "ls"]).lines().count(), 2);
     drop(restored);
 

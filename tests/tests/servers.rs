@@ -1,4 +1,4 @@
-//! Consistency across several masters, each with its own API server and store replica.
+//! Consistency across several servers, each with its own API server and store replica.
 
 use std::collections::BTreeSet;
 
@@ -24,9 +24,9 @@ fn service(name: &str) -> Result<Service> {
     Ok(serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec}))?)
 }
 
-async fn masters_in_endpoints(client: &Client, expected: usize) -> Result<()> {
+async fn servers_in_endpoints(client: &Client, expected: usize) -> Result<()> {
     let endpoints: Api<Endpoints> = Api::default_namespaced(client.clone());
-    eventually(&format!("{expected} masters behind default/kubernetes"), || async {
+    eventually(&format!("{expected} servers behind default/kubernetes"), || async {
         let subsets = endpoints.get("kubernetes").await?.subsets.unwrap_or_default();
         let addresses: usize = subsets.iter().map(|s| s.addresses.as_ref().map_or(0, Vec::len)).sum();
         ensure!(addresses == expected, "there are {addresses}");
@@ -36,12 +36,12 @@ async fn masters_in_endpoints(client: &Client, expected: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_one_master_does_all_know() -> Result<()> {
+async fn what_one_server_does_all_know() -> Result<()> {
     let mut cluster = Cluster::start().servers(3).agents(0).await?;
     let maps = |n: usize| Api::<ConfigMap>::default_namespaced(cluster.client_of(n));
-    masters_in_endpoints(&cluster.client_of(1), 3).await?;
+    servers_in_endpoints(&cluster.client_of(1), 3).await?;
 
-    // A watch on one master sees writes to the others in order.
+    // A watch on one server sees writes to the others in order.
     let version =
         maps(2).list(&ListParams::default()).await?.metadata.resource_version.context("no version")?;
     let mut seen = maps(2).watch(&WatchParams::default(), &version).await?.boxed();
@@ -49,7 +49,7 @@ async fn what_one_master_does_all_know() -> Result<()> {
     for n in 0..12 {
         let name = format!("m{n}");
         let created = maps(n % 3).create(&PostParams::default(), &map(&name)?).await?;
-        // A write is immediately readable on any master.
+        // A write is immediately readable on any server.
         let found = maps((n + 1) % 3).get(&name).await?;
         ensure!(found.metadata.uid == created.metadata.uid);
         expected.push(name);
@@ -72,7 +72,7 @@ async fn what_one_master_does_all_know() -> Result<()> {
     ensure!(matches!(&refused, Err(kube::Error::Api(status)) if status.code == 409), "{refused:?}");
 
     ensure!(cluster.stop_server(1).await);
-    masters_in_endpoints(&cluster.client_of(1), 2).await?;
+    servers_in_endpoints(&cluster.client_of(1), 2).await?;
     Api::<ConfigMap>::default_namespaced(cluster.client_of(1))
         .create(&PostParams::default(), &map("after")?)
         .await?;
@@ -81,7 +81,7 @@ async fn what_one_master_does_all_know() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn masters_never_give_an_address_twice() -> Result<()> {
+async fn servers_never_give_an_address_twice() -> Result<()> {
     let cluster = Cluster::start().servers(3).agents(0).await?;
     let services = |n: usize| Api::<Service>::default_namespaced(cluster.client_of(n));
     let making = (0..60).map(|n| {
@@ -95,7 +95,7 @@ async fn masters_never_give_an_address_twice() -> Result<()> {
         created.iter().filter_map(|s| s.spec.as_ref()?.ports.as_ref()?.first()?.node_port).collect();
     ensure!((addresses.len(), ports.len()) == (60, 60), "{addresses:?} {ports:?}");
 
-    // An address freed on one master can be requested on another; an allocated one cannot.
+    // An address freed on one server can be requested on another; an allocated one cannot.
     let taken = created[0].spec.as_ref().and_then(|s| s.cluster_ip.clone()).context("no address")?;
     let asking = |name: &str| -> Result<Service> {
         let spec = json!({"clusterIP": taken, "ports": [{"port": 80}]});
@@ -115,7 +115,7 @@ async fn masters_never_give_an_address_twice() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_custom_resource_is_served_by_every_master() -> Result<()> {
+async fn a_custom_resource_is_served_by_every_server() -> Result<()> {
     let cluster = Cluster::start().servers(3).agents(0).await?;
     let definition: CustomResourceDefinition = serde_json::from_value(json!({
         "metadata": {"name": "boats.example.com"},
@@ -134,7 +134,7 @@ async fn a_custom_resource_is_served_by_every_master() -> Result<()> {
     let boats = |n: usize| Api::<DynamicObject>::default_namespaced_with(cluster.client_of(n), &boat);
     let mut mine = DynamicObject::new("mine", &boat);
     mine.data = json!({"spec": {"oars": 2}});
-    eventually("the third master to serve boats", || async {
+    eventually("the third server to serve boats", || async {
         boats(2).create(&PostParams::default(), &mine).await?;
         Ok(())
     })
@@ -154,7 +154,7 @@ async fn a_custom_resource_is_served_by_every_master() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn masters_of_one_process_start_again() -> Result<()> {
+async fn servers_of_one_process_start_again() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
     let start = || Cluster::start().servers(3).agents(1).data_dir(&data);

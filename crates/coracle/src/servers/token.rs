@@ -12,8 +12,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rand::Rng as _;
 
-/// The group granted to master join tokens.
-pub(crate) const MASTERS_GROUP: &str = "system:bootstrappers:coracle:masters";
+/// The group granted to server join tokens.
+pub(crate) const SERVERS_GROUP: &str = "system:bootstrappers:coracle:masters";
 const VERSION: &str = "c1";
 const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
 const ID_CHARS: usize = 6;
@@ -65,7 +65,7 @@ impl FromStr for JoinToken {
     fn from_str(text: &str) -> Result<Self> {
         let parts: Vec<&str> = text.trim().split('.').collect();
         let [VERSION, ca_fingerprint, id, secret] = parts[..] else {
-            bail!("this is no token for joining; `coracle token` on a master prints one")
+            bail!("this is no token for joining; `coracle token` on a server prints one")
         };
         let ca_fingerprint =
             URL_SAFE_NO_PAD.decode(ca_fingerprint).ok().and_then(|bytes| bytes.try_into().ok());

@@ -1,6 +1,6 @@
-//! A master's peer listener and mutual TLS between masters.
+//! A server's peer listener and mutual TLS between servers.
 //!
-//! Masters use a separate peer CA, so certificates of users, nodes and components are rejected here.
+//! Servers use a separate peer CA, so certificates of users, nodes and components are rejected here.
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::ops::Range;
@@ -33,18 +33,18 @@ impl PeerListener {
     pub(crate) fn bind(listen: SocketAddr, advertise: IpAddr) -> Result<Self> {
         let chosen = if listen.port() == 0 { bind_stable_port(listen.ip()) } else { None };
         let listener = chosen.map_or_else(|| TcpListener::bind(listen), Ok).with_context(|| {
-            format!("cannot listen for other masters on {listen}: choose another with --peer-port, or stop what uses it")
+            format!("cannot listen for other servers on {listen}: choose another with --peer-port, or stop what uses it")
         })?;
-        listener.set_nonblocking(true).context("cannot listen for other masters")?;
+        listener.set_nonblocking(true).context("cannot listen for other servers")?;
         Ok(Self { listener, advertise })
     }
 
-    /// `host:port` where other masters dial this one.
+    /// `host:port` where other servers dial this one.
     ///
     /// # Errors
     /// If the local address cannot be read.
     pub(crate) fn address(&self) -> Result<String> {
-        let port = self.listener.local_addr().context("cannot learn the port for other masters")?.port();
+        let port = self.listener.local_addr().context("cannot learn the port for other servers")?.port();
         Ok(SocketAddr::new(self.advertise, port).to_string())
     }
 
@@ -69,7 +69,7 @@ impl PeerListener {
         let server = Arc::new(tls::rotating_mutual_server(&identity, pki.peer_ca_pem())?);
         let client = Arc::new(tls::rotating_client(Some(&identity), pki.peer_ca_pem())?);
         let listener =
-            tokio::net::TcpListener::from_std(self.listener).context("cannot listen for other masters")?;
+            tokio::net::TcpListener::from_std(self.listener).context("cannot listen for other servers")?;
         Ok(PeerConfig::new(address, Arc::new(TlsPeerNet::new(listener, server, client))))
     }
 }
@@ -92,7 +92,7 @@ mod tests {
         let peers = PeerListener::bind((here, 0).into(), here).unwrap();
         let address: SocketAddr = peers.address().unwrap().parse().unwrap();
         assert!(STABLE_PORTS.contains(&address.port()), "{address}");
-        // It is free again as soon as the master has ended.
+        // It is free again as soon as the server has ended.
         drop(peers);
         PeerListener::bind(address, here).unwrap();
     }

@@ -1,7 +1,7 @@
-//! Allocates each master's address on the cluster network.
+//! Allocates each server's address on the cluster network.
 //!
-//! Each master permanently claims an address from [`NETWORK`] in the store, under an owner name that is
-//! stable across restarts. A cluster's first master gets the first address.
+//! Each server permanently claims an address from [`NETWORK`] in the store, under an owner name that is
+//! stable across restarts. A cluster's first server gets the first address.
 
 use std::net::Ipv4Addr;
 
@@ -10,10 +10,10 @@ use coracle_store::{
     Compare, CompareResult, CompareTarget, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnRequest,
 };
 
-/// The masters' address range, disjoint from the pod and Service ranges.
+/// The servers' address range, disjoint from the pod and Service ranges.
 const NETWORK: Ipv4Addr = Ipv4Addr::new(10, 127, 255, 0);
-/// Maximum number of masters over a cluster's lifetime, limited by the last octet.
-const MASTERS_MAX: u8 = 254;
+/// Maximum number of servers over a cluster's lifetime, limited by the last octet.
+const SERVERS_MAX: u8 = 254;
 const PREFIX: &str = "/coracle/fabric/";
 
 /// The address that belongs to `owner`; claims the first free one if it has none.
@@ -21,7 +21,7 @@ const PREFIX: &str = "/coracle/fabric/";
 /// # Errors
 /// If the store fails, or every address is claimed.
 pub(crate) async fn claim_address(kv: &dyn Kv, owner: &str) -> Result<Ipv4Addr> {
-    let what = "the master's address in the cluster's network";
+    let what = "the server's address in the cluster's network";
     let found = kv.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await.context(what)?;
     let mine = found.kvs.iter().find(|claim| claim.value == owner.as_bytes());
     if let Some(ip) = mine.and_then(|claim| ip_of(&claim.key)) {
@@ -29,7 +29,7 @@ pub(crate) async fn claim_address(kv: &dyn Kv, owner: &str) -> Result<Ipv4Addr> 
     }
     let taken: Vec<Ipv4Addr> = found.kvs.iter().filter_map(|claim| ip_of(&claim.key)).collect();
     let [a, b, c, _] = NETWORK.octets();
-    for ip in (1..=MASTERS_MAX).map(|n| Ipv4Addr::new(a, b, c, n)).filter(|ip| !taken.contains(ip)) {
+    for ip in (1..=SERVERS_MAX).map(|n| Ipv4Addr::new(a, b, c, n)).filter(|ip| !taken.contains(ip)) {
         let key = format!("{PREFIX}{ip}");
         let free = Compare {
             range: KeyRange::Key(key.clone().into()),
@@ -38,12 +38,12 @@ pub(crate) async fn claim_address(kv: &dyn Kv, owner: &str) -> Result<Ipv4Addr> 
         };
         let put = Op::Put(PutRequest::new(key, owner.to_owned()));
         let request = TxnRequest { compare: vec![free], success: vec![put], failure: Vec::new() };
-        // The transaction fails if another master claimed the address first.
+        // The transaction fails if another server claimed the address first.
         if kv.txn(request).await.context(what)?.succeeded {
             return Ok(ip);
         }
     }
-    bail!("every address for masters is claimed; delete keys of masters that are gone below {PREFIX}")
+    bail!("every address for servers is claimed; delete keys of servers that are gone below {PREFIX}")
 }
 
 fn ip_of(key: &[u8]) -> Option<Ipv4Addr> {
@@ -56,7 +56,7 @@ mod tests {
     use coracle_store::{Embedded, EmbeddedConfig};
 
     #[tokio::test]
-    async fn masters_keep_addresses_of_their_own() {
+    async fn servers_keep_addresses_of_their_own() {
         let store = Embedded::open(EmbeddedConfig::default()).await.unwrap();
         let first = claim_address(&*store, "a").await.unwrap();
         assert_eq!(first, Ipv4Addr::new(10, 127, 255, 1));

@@ -1,7 +1,7 @@
-//! Tracks the live masters and publishes them as the endpoints of `default/kubernetes`.
+//! Tracks the live servers and publishes them as the endpoints of `default/kubernetes`.
 //!
-//! As in kube-apiserver's lease reconciler, each master stores its address under a lease. It removes the
-//! record on shutdown; after a crash the record expires in [`LEASE_TTL_S`]. All masters watch the records and
+//! As in kube-apiserver's lease reconciler, each server stores its address under a lease. It removes the
+//! record on shutdown; after a crash the record expires in [`LEASE_TTL_S`]. All servers watch the records and
 //! reconcile the endpoints; the first writes, and the rest find nothing to do.
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,51 +13,51 @@ use coracle_store::{Error, KeyRange, Kv, Op, PutRequest, RangeRequest, TxnReques
 use tokio_util::sync::CancellationToken;
 
 use crate::registry::Registry;
-use crate::server::bootstrap::{Masters, Reconciler};
+use crate::server::bootstrap::{Reconciler, ServerLeases};
 use crate::server::config::Config;
 
-/// The key prefix of the records, followed by the master's fabric address.
+/// The key prefix of the records, followed by the server's fabric address.
 const PREFIX: &str = "/coracle/masters/";
-/// How long a crashed master stays listed, as in kube-apiserver.
+/// How long a crashed server stays listed, as in kube-apiserver.
 const LEASE_TTL_S: i64 = 15;
 /// How often the lease is renewed and the endpoints are reconciled.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for revoking the lease at shutdown, when the store may have lost quorum.
 const REVOKE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns the host addresses of the live masters.
+/// Returns the host addresses of the live servers.
 ///
 /// # Errors
 /// The store's error, if the read fails.
-pub async fn masters(kv: &dyn Kv) -> Result<Vec<SocketAddr>, Error> {
+pub async fn servers(kv: &dyn Kv) -> Result<Vec<SocketAddr>, Error> {
     let found = kv.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await?;
     Ok(found.kvs.iter().filter_map(|record| Some(parse(&record.key, &record.value)?.1)).collect())
 }
 
-/// This master.
+/// This server.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Master {
+pub(crate) struct Server {
     fabric_ip: Ipv4Addr,
     host: SocketAddr,
 }
 
-impl Master {
-    /// The master of `config` that listens on `address`.
+impl Server {
+    /// The server of `config` that listens on `address`.
     pub(crate) fn new(config: &Config, address: SocketAddr) -> Self {
         let host = SocketAddr::new(config.advertise_address, address.port());
-        Self { fabric_ip: config.master_fabric_ip, host }
+        Self { fabric_ip: config.server_fabric_ip, host }
     }
 
-    /// Returns all live masters, including this one.
+    /// Returns all live servers, including this one.
     ///
     /// # Errors
     /// The store's error, if the read fails.
-    pub(crate) async fn all(&self, kv: &dyn Kv) -> Result<Masters, Error> {
+    pub(crate) async fn all(&self, kv: &dyn Kv) -> Result<ServerLeases, Error> {
         let found = kv.range(RangeRequest::new(KeyRange::prefix(PREFIX))).await?;
-        let mut masters: Masters =
+        let mut servers: ServerLeases =
             found.kvs.iter().filter_map(|record| parse(&record.key, &record.value)).collect();
-        masters.insert(self.fabric_ip, self.host);
-        Ok(masters)
+        servers.insert(self.fabric_ip, self.host);
+        Ok(servers)
     }
 
     /// Renews the record and reconciles the default objects until `shutdown`, then removes the record.
@@ -73,11 +73,11 @@ impl Master {
         let running = async {
             loop {
                 let renewed = self.renew(kv, lease).await;
-                // Stay ready if the store is full, since every master has the same problem.
+                // Stay ready if the store is full, since every server has the same problem.
                 config.kubelets.hub.set_ready(matches!(renewed, Ok(_) | Err(Error::NoSpace)));
                 match renewed {
                     Ok(id) => lease = id,
-                    Err(error) => tracing::warn!(%error, "the record of this master was not renewed"),
+                    Err(error) => tracing::warn!(%error, "the record of this server was not renewed"),
                 }
                 if let Err(status) = self.reconcile(config, kv, registry, &mut reconciler).await {
                     tracing::warn!(why = status.message, "the cluster's own objects are not up to date");
@@ -96,7 +96,7 @@ impl Master {
         if lease != 0
             && !matches!(tokio::time::timeout(REVOKE_TIMEOUT, kv.lease_revoke(lease)).await, Ok(Ok(())))
         {
-            tracing::debug!("the record of this master is left to its lease");
+            tracing::debug!("the record of this server is left to its lease");
         }
     }
 
@@ -122,10 +122,10 @@ impl Master {
         registry: &Registry,
         reconciler: &mut Reconciler,
     ) -> Result<(), Status> {
-        let masters = self.all(kv).await.map_err(Status::internal)?;
-        let others: Vec<SocketAddr> = masters.values().copied().filter(|host| *host != self.host).collect();
+        let servers = self.all(kv).await.map_err(Status::internal)?;
+        let others: Vec<SocketAddr> = servers.values().copied().filter(|host| *host != self.host).collect();
         config.kubelets.hub.set_peers(&others);
-        reconciler.reconcile(registry, &masters).await
+        reconciler.reconcile(registry, &servers).await
     }
 }
 
@@ -135,7 +135,7 @@ async fn changed(kv: &dyn Kv) {
     match kv.watch(request).await {
         Ok(mut records) => drop(records.recv().await),
         Err(error) => {
-            tracing::debug!(%error, "the masters cannot be watched");
+            tracing::debug!(%error, "the servers cannot be watched");
             std::future::pending::<()>().await;
         }
     }
