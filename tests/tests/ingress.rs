@@ -303,7 +303,7 @@ async fn a_request_for_which_no_pod_comes_is_told_why() -> Result<()> {
     eventually("the other reason", || async {
         // Two, so that the load changes and is reported.
         let reasons = try_join_all([(); 2].map(|()| answers_with(nodes[0][0], 503))).await?;
-        ensure!(reasons[0].contains("takes no writes"), "{reasons:?}");
+        ensure!(reasons[0].contains("cannot write to the API server"), "{reasons:?}");
         Ok(())
     })
     .await?;

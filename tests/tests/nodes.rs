@@ -171,7 +171,7 @@ spec:
     ensure!(message.contains("--allow-host-network"), "{message}");
     closed.apply(&pod("nosy", "hostPID: true")).await?;
     let message = closed.event("nosy", "FailedCreatePodSandBox").await?;
-    ensure!(message.contains("process table"), "{message}");
+    ensure!(message.contains("host PID namespace"), "{message}");
     closed.stop().await;
 
     let cluster = Cluster::start().node(|node| node.allow_host_network = true).await?;

@@ -38,9 +38,9 @@ async fn a_component_judges_pods_and_its_failures_follow_the_policy() -> Result<
         Api::all_with(cluster.client(), &ApiResource::from_gvk_with_plural(&kind, "wasmadmissionpolicies"));
     for (component, wanted) in [
         ("crash", "unreachable"),
-        ("spin", "did not end within"),
-        ("memhog", "bytes of memory"),
-        ("none", "there is no image"),
+        ("spin", "timed out after"),
+        ("memhog", "memory limit of"),
+        ("none", "samples/none:latest not found"),
     ] {
         for failure_policy in ["Fail", "Ignore"] {
             let spec = json!({"spec": {"image": format!("coracle.local/samples/{component}:latest"),

@@ -163,7 +163,7 @@ async fn a_private_registry_is_pulled_from_with_the_pods_secret() -> Result<()> 
     event(&cluster, "early", "FailedToRetrieveImagePullSecret", "(login)").await?;
     cluster.apply(&pod("nobody", &image, "")).await?;
     event(&cluster, "nobody", "Pulling", &image).await?;
-    event(&cluster, "nobody", "Failed", "refuses access to team/tool").await?;
+    event(&cluster, "nobody", "Failed", "denied access to team/tool").await?;
     event(&cluster, "nobody", "Failed", "Error: ErrImagePull").await?;
     event(&cluster, "nobody", "BackOff", "Back-off pulling image").await?;
     waits_for(&cluster, "nobody", "ImagePullBackOff").await?;
@@ -179,7 +179,7 @@ async fn a_private_registry_is_pulled_from_with_the_pods_secret() -> Result<()> 
     cluster.apply(&pod("friend", &image, "imagePullSecrets: [{name: login}]")).await?;
     event(&cluster, "friend", "Pulled", "already present on machine and can be accessed").await?;
     cluster.apply(&pod("stranger", &image, "")).await?;
-    event(&cluster, "stranger", "Failed", "refuses access to team/tool").await?;
+    event(&cluster, "stranger", "Failed", "denied access to team/tool").await?;
     cluster.apply(&pod("curious", &image, "").replace("args:", "imagePullPolicy: Never, args:")).await?;
     waits_for(&cluster, "curious", "ErrImageNeverPull").await?;
     let account =
@@ -525,7 +525,7 @@ async fn mirrors_and_signatures_are_configured_by_files() -> Result<()> {
         }]}},
     });
     std::fs::write(&policy, signed.to_string())?;
-    ensure!(expect_error(pull().await)?.to_string().contains("no signature"));
+    ensure!(expect_error(pull().await)?.to_string().contains("no cosign signature"));
 
     // The signature, in the layout that `cosign sign --key` uses.
     let payload = json!({"critical": {

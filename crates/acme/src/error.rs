@@ -11,7 +11,7 @@ const DETAIL_CHARS_MAX: usize = 500;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The request got no response.
-    #[error("cannot reach {url}")]
+    #[error("failed to reach {url}")]
     Unreachable {
         /// The request's URL.
         url: String,
@@ -30,19 +30,19 @@ pub enum Error {
         retry_after: Option<Duration>,
     },
     /// The response violates the protocol.
-    #[error("the authority's answer is not understood: {0}")]
+    #[error("unexpected response from the ACME server: {0}")]
     Protocol(String),
     /// Polling the CA for a result timed out.
-    #[error("the authority has not decided in time")]
+    #[error("timed out waiting for the ACME server to process the order")]
     Timeout,
     /// The account key cannot be parsed or used.
-    #[error("the account's key is unusable")]
+    #[error("invalid ACME account key")]
     Key,
     /// Generating a certificate or a signing request failed.
-    #[error("cannot make a request for these names")]
+    #[error("failed to create certificate signing request")]
     Certificate(#[from] rcgen::Error),
     /// There are no root certificates to verify servers with.
-    #[error("cannot set up TLS")]
+    #[error("failed to set up TLS")]
     Tls(#[from] coracle_pki::Error),
 }
 

@@ -80,9 +80,7 @@ impl Order {
                 |type_: &&ChallengeType| authorization.challenges.iter().any(|it| it.r#type == **type_);
             let type_ = types.iter().find(is_offered).cloned();
             let Some(offer) = type_.and_then(|type_| authorization.challenge(type_)) else {
-                return Err(Error::Protocol(format!(
-                    "it offers no challenge for {host} that can be answered"
-                )));
+                return Err(Error::Protocol(format!("no supported challenge type offered for {host}")));
             };
             challenges.push(Challenge {
                 type_: offer.r#type.clone(),
@@ -109,7 +107,7 @@ impl Order {
         }
         let failure = match self.0.poll_ready(&POLLING).await {
             Ok(OrderStatus::Ready) => return Ok(()),
-            Ok(status) => Error::Protocol(format!("the order's status is {status:?}")),
+            Ok(status) => Error::Protocol(format!("order status is {status:?}")),
             Err(error @ instant_acme::Error::Api(_)) => error.into(),
             Err(error) => return Err(error.into()),
         };

@@ -72,7 +72,7 @@ impl Files {
         let Some(page) = self.decoded(INDEX).await else {
             let text = match self {
                 Self::Embedded(_) => NOT_BUILT_MESSAGE.to_owned(),
-                Self::Dir(_) => format!("The folder of --console-dir has no {INDEX}.\n"),
+                Self::Dir(_) => format!("{INDEX} not found in the --console-dir directory.\n"),
             };
             let mut response = wire::empty(StatusCode::NOT_FOUND).map(|_| Body::from(text));
             set_header(&mut response, header::CONTENT_TYPE, "text/plain; charset=utf-8");

@@ -48,14 +48,14 @@ impl Uploads {
         let uploads = format!("/v2/{repository}/blobs/uploads/");
         let _permit = self.0.acquire().await.map_err(Status::internal)?;
         let module = tokio::time::timeout(UPLOAD_TIMEOUT, wire::read_body(body, MODULE_BYTES_MAX)).await;
-        let module = module.map_err(|_| Status::timeout("the module did not arrive in time", 0))??;
+        let module = module.map_err(|_| Status::timeout("timed out receiving the module", 0))??;
         let described = tokio::task::spawn_blocking(move || {
             ModuleInfo::of(&module).map(|info| (info, ModuleArtifact::of(module)))
         });
         let (info, artifact) = described
             .await
             .map_err(Status::internal)?
-            .map_err(|error| Status::bad_request(format!("this is not a WebAssembly module: {error}")))?;
+            .map_err(|error| Status::bad_request(format!("invalid WebAssembly module: {error}")))?;
         let tag = &info.digest.to_hex()[..TAG_DIGITS];
         if !is_dry_run {
             for (digest, blob) in artifact.blobs {

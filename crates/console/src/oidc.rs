@@ -73,7 +73,7 @@ pub(crate) struct RelyingParty {
 
 impl RelyingParty {
     pub(crate) fn new(config: Oidc) -> Self {
-        let outbound = Outbound::new("the issuer", config.ca_pem.clone());
+        let outbound = Outbound::new("OIDC issuer", config.ca_pem.clone());
         Self { config, outbound, provider: OnceCell::new() }
     }
 
@@ -134,7 +134,11 @@ impl RelyingParty {
         }
         let reason =
             response["error_description"].as_str().or(response["error"].as_str()).unwrap_or("no ID token");
-        Err(Status::failure(401, "Unauthorized", format!("the issuer refuses: {reason}")))
+        Err(Status::failure(
+            401,
+            "Unauthorized",
+            format!("the OIDC issuer rejected the token request: {reason}"),
+        ))
     }
 
     async fn provider(&self) -> Result<&Provider, Status> {
@@ -142,13 +146,16 @@ impl RelyingParty {
             let request = Request::get(&self.config.discovery_url);
             let (_, provider) = self.outbound.send::<Provider>(request, String::new()).await?;
             if provider.issuer != self.config.issuer {
-                return Err(self.outbound.bad_gateway(format_args!("it calls itself {:?}", provider.issuer)));
+                return Err(self.outbound.bad_gateway(format_args!(
+                    "discovery document has unexpected issuer {:?}",
+                    provider.issuer
+                )));
             }
             // The page navigates to the first, so it must not be a `javascript:` URL; the second receives
             // secrets.
             let endpoints = [&provider.authorization_endpoint, &provider.token_endpoint];
             if !endpoints.iter().all(|url| url.starts_with("https://")) {
-                return Err(self.outbound.bad_gateway("its endpoints are not https"));
+                return Err(self.outbound.bad_gateway("endpoints must use https"));
             }
             Ok(provider)
         };
@@ -169,7 +176,7 @@ fn check_redirect(parts: &Parts, uri: &str) -> Result<(), Status> {
     if authority.parse::<Authority>().is_ok() && (uri == own("https") || uri == own("http")) {
         return Ok(());
     }
-    Err(Status::bad_request(format!("redirectUri must be {CALLBACK} of this server")))
+    Err(Status::bad_request(format!("redirectUri must be {CALLBACK} on this server")))
 }
 
 #[cfg(test)]

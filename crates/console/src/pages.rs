@@ -102,8 +102,7 @@ pub(crate) async fn serve(api: &dyn ApiServer, vault: &Vault, request: Request<B
     let (mut parts, body) = request.into_parts();
     let TicketedRequest { ticket, prefix } =
         TicketedRequest::parse(&parts).ok_or_else(Status::no_such_path)?;
-    let expired =
-        || Status::failure(410, "Gone", "this address has ended: open the port again in the console");
+    let expired = || Status::failure(410, "Gone", "this URL has expired; open the port again in the console");
     let Ticket { grant, proxy } = vault.get(Purpose::Page, ticket).await?.ok_or_else(expired)?;
     let user = match grant {
         Grant::User { user, .. } => user,
@@ -117,7 +116,7 @@ pub(crate) async fn serve(api: &dyn ApiServer, vault: &Vault, request: Request<B
     };
     let rest = &parts.uri.path()[prefix.len()..];
     if !rest.starts_with('/') || has_parent_segment(rest) {
-        return Err(Status::bad_request("the path leaves the page"));
+        return Err(Status::bad_request("invalid path: must start with '/' and must not contain '..'"));
     }
     let query = parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let (uri, prefix) = (format!("{proxy}{rest}{query}"), prefix.to_owned());

@@ -116,7 +116,11 @@ impl Service {
         };
         // CSRF protection: browsers attach client certificates regardless of the requesting site.
         if matches!(wire::header(&parts, "sec-fetch-site"), Some("cross-site" | "same-site")) {
-            return Err(Status::failure(403, "Forbidden", "pages of other sites may not use the console"));
+            return Err(Status::failure(
+                403,
+                "Forbidden",
+                "cross-origin requests to the console are not allowed",
+            ));
         }
         let oidc = || self.oidc.as_ref().ok_or_else(Status::no_such_path);
         let result = match (parts.method.as_str(), endpoint) {

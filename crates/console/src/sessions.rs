@@ -36,7 +36,7 @@ impl Grant {
     pub(crate) fn for_caller(caller: &Caller) -> Result<Self, Status> {
         let forbidden = |message: &str| Err(Status::failure(403, "Forbidden", message));
         match &caller.credential {
-            Credential::Impersonation => forbidden("the console cannot be used by impersonation"),
+            Credential::Impersonation => forbidden("the console does not support impersonation"),
             _ if caller.user.in_group("system:nodes") => forbidden("nodes cannot use the console"),
             Credential::Token(token) => Ok(Self::Token(token.clone())),
             Credential::Certificate { not_after_s } => {
@@ -98,7 +98,8 @@ impl Sessions {
                 Ok(format!("{TOKEN_PREFIX}{secret}"))
             }
             None => {
-                let message = "this address was used already or is too old: `coracle ui` opens a new one";
+                let message =
+                    "this login link has expired or was already used; run `coracle ui` to open a new one";
                 Err(Status::failure(401, "Unauthorized", message))
             }
         }

@@ -65,7 +65,8 @@ impl Vault {
     ) -> Result<String, Status> {
         let secret = new_secret(user);
         let mut sealed = serde_json::to_vec(&Entry { expires, value }).map_err(Status::internal)?;
-        let (cipher, nonce) = cipher(&secret).ok_or_else(|| Status::internal("no cipher"))?;
+        let (cipher, nonce) =
+            cipher(&secret).ok_or_else(|| Status::internal("failed to initialize cipher"))?;
         cipher.seal_in_place_append_tag(nonce, Aad::empty(), &mut sealed).map_err(Status::internal)?;
 
         let owned = RangeRequest::new(KeyRange::prefix(prefix(purpose, &secret)));
@@ -115,7 +116,7 @@ impl Vault {
     /// Revokes a lease and its key, so that leases do not outnumber secrets. On failure it expires by itself.
     async fn revoke(&self, lease: i64) {
         if let Err(error) = self.0.lease_revoke(lease).await {
-            tracing::debug!(%error, "the lease of a secret was not revoked");
+            tracing::debug!(%error, "failed to revoke console secret lease");
         }
     }
 }
@@ -147,7 +148,7 @@ fn key(purpose: Purpose, secret: &str) -> String {
 }
 
 fn unavailable(error: coracle_store::Error) -> Status {
-    Status::service_unavailable(format!("the store does not answer: {error}"))
+    Status::service_unavailable(format!("the datastore is unavailable: {error}"))
 }
 
 #[cfg(test)]

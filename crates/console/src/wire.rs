@@ -29,15 +29,16 @@ pub(crate) async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Sta
         Err(error) if error.is::<LengthLimitError>() => {
             Err(Status::too_large(format_args!("limit is {bytes_max}")))
         }
-        Err(error) => Err(Status::bad_request(format!("reading the body failed: {error}"))),
+        Err(error) => Err(Status::bad_request(format!("failed to read request body: {error}"))),
     }
 }
 
 /// Reads and parses a JSON body.
 pub(crate) async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Status> {
     let body = tokio::time::timeout(JSON_TIMEOUT, read_body(body, JSON_BYTES_MAX)).await;
-    let body = body.map_err(|_| Status::timeout("the body did not arrive in time", 0))??;
-    serde_json::from_slice(&body).map_err(|error| Status::bad_request(format!("the body: {error}")))
+    let body = body.map_err(|_| Status::timeout("timed out reading request body", 0))??;
+    serde_json::from_slice(&body)
+        .map_err(|error| Status::bad_request(format!("invalid request body: {error}")))
 }
 
 /// Builds a JSON response with `no-store`, since some contain credentials.
@@ -86,7 +87,7 @@ pub(crate) fn valid_name(text: &str) -> Result<&str, Status> {
     let is_name = text.len() <= NAME_BYTES_MAX
         && text.bytes().next().is_some_and(is_letter)
         && text.bytes().all(|byte| is_letter(byte) || matches!(byte, b'-' | b'.'));
-    if is_name { Ok(text) } else { Err(Status::bad_request(format!("{text:?} is no valid name"))) }
+    if is_name { Ok(text) } else { Err(Status::bad_request(format!("invalid name {text:?}"))) }
 }
 
 /// The current Unix time. Credentials expire by the real clock, not the cluster's test clock.

@@ -315,7 +315,7 @@ fn an_external_etcd_that_cannot_be_used_is_named() {
         (&["up", "--datastore-endpoints", "127.0.0.1:1"], "http://"),
         (&["up", "--datastore-endpoints", secure], "--datastore-cafile"),
         (&["up", "--datastore-endpoints", secure, "--datastore-cafile", missing], missing),
-        (&["up", "--datastore-endpoints", secure, "--datastore-cafile", empty], "holds no certificate"),
+        (&["up", "--datastore-endpoints", secure, "--datastore-cafile", empty], "no certificate found"),
     ] {
         let printed = failure(coracle(arguments).args(["--port", "0"]).env("CORACLE_DATA_DIR", dir.path()));
         assert!(printed.contains(wanted), "{arguments:?}: {wanted:?} is not in {printed}");

@@ -31,7 +31,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// Nobody listens there, or the file may not be opened by this user.
-    #[error("cannot reach the container runtime at {path}")]
+    #[error("failed to connect to the container runtime at {path}")]
     Unreachable {
         /// The socket's path.
         path: PathBuf,
@@ -45,14 +45,14 @@ pub enum ConnectError {
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     /// Another process answers on the socket.
-    #[error("another process already serves {path}; stop it or choose another socket")]
+    #[error("socket {path} is in use by another process; stop that process or choose another socket")]
     InUse {
         /// The socket's path.
         path: PathBuf,
     },
     /// The path is longer than the system's socket addresses allow, its directory is
     /// missing, or it may not be written.
-    #[error("cannot listen on {path}")]
+    #[error("failed to listen on {path}")]
     Io {
         /// The socket's path.
         path: PathBuf,
@@ -86,7 +86,7 @@ where
 {
     let mut stream = Some(TokioIo::new(stream));
     let once = tower::service_fn(move |_: Uri| {
-        let stream = stream.take().ok_or_else(|| io::Error::other("the stream has ended"));
+        let stream = stream.take().ok_or_else(|| io::Error::other("the stream is closed"));
         std::future::ready(stream)
     });
     Endpoint::from_static("http://stream").connect_with_connector(once).await
@@ -216,6 +216,6 @@ mod tests {
     #[tokio::test]
     async fn an_absent_runtime_is_named() {
         let error = connect("unix:///nonexistent/r.sock").await.unwrap_err();
-        assert_eq!(error.to_string(), "cannot reach the container runtime at /nonexistent/r.sock");
+        assert_eq!(error.to_string(), "failed to connect to the container runtime at /nonexistent/r.sock");
     }
 }

@@ -16,13 +16,13 @@ const MIRROR_FRAMES_MAX: usize = 16;
 /// Why a body was aborted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BodyError {
-    #[error("the body is too large")]
+    #[error("body too large")]
     TooLarge,
-    #[error("the time is over")]
+    #[error("body transfer timed out")]
     TimedOut,
-    #[error("the original of a mirrored request broke off, or was too fast")]
+    #[error("the original request was aborted or its mirror fell behind")]
     MirrorLost,
-    #[error("the stream was reset before its end")]
+    #[error("stream reset before the end of the body")]
     Reset,
     #[error(transparent)]
     Peer(#[from] hyper::Error),

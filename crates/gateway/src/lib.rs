@@ -48,7 +48,7 @@ use crate::telemetry::Telemetry;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The access log cannot be written.
-    #[error("cannot open the access log {}", path.display())]
+    #[error("failed to open access log {}", path.display())]
     AccessLog {
         /// The file.
         path: PathBuf,
@@ -57,7 +57,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// The informers stopped, so changes would go unnoticed.
-    #[error("the informers ended before the gateway; they must live at least as long")]
+    #[error("informers stopped while the gateway was running")]
     InformersEnded,
 }
 

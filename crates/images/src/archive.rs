@@ -127,20 +127,26 @@ impl Puller {
         let index = read.map_err(|error| PullError::Aborted(error.to_string()))??;
         let entries = match Document::parse(&index).map_err(PullError::from)? {
             Document::Index(index) => index.manifests,
-            Document::Image(_) => return Err(ArchiveError::NoImage("its index.json is no index")),
+            Document::Image(_) => return Err(ArchiveError::NoImage("index.json is not an image index")),
         };
         if name.is_some() && entries.len() != 1 {
-            return Err(ArchiveError::NoImage("it holds several images: load it without a name"));
+            return Err(ArchiveError::NoImage("the archive contains several images; load it without a name"));
         }
         let mut loaded = Vec::new();
         for entry in entries {
             let Some(name) = name.cloned().or_else(|| name_of(&entry)) else {
-                return Err(ArchiveError::NoImage("it does not name its image: give a name with a tag"));
+                return Err(ArchiveError::NoImage(
+                    "the archive does not name its image; specify a name with a tag",
+                ));
             };
             let image = self.import_image(&entry, &name).await?;
             loaded.push((name, image));
         }
-        if loaded.is_empty() { Err(ArchiveError::NoImage("it holds no image")) } else { Ok(loaded) }
+        if loaded.is_empty() {
+            Err(ArchiveError::NoImage("the archive contains no images"))
+        } else {
+            Ok(loaded)
+        }
     }
 
     /// Boxed, so that callers in other crates do not compile the assembly of an image again.
@@ -185,9 +191,9 @@ fn name_of(entry: &Descriptor) -> Option<Reference> {
 }
 
 /// The error message for a file that is not an image archive.
-const NOT_AN_ARCHIVE: &str = "it is neither a WebAssembly module nor an archive of images";
+const NOT_AN_ARCHIVE: &str = "the file is not a WebAssembly module or an image archive";
 const OLD_DOCKER: &str =
-    "it was written by an old `docker save`: use Docker 25 or newer, or `skopeo copy … oci-archive:FILE`";
+    "unsupported legacy `docker save` format; use Docker 25 or newer, or `skopeo copy … oci-archive:FILE`";
 
 /// Extracts an archive's blobs into the ingest directory and returns its `index.json`.
 fn stage(path: &Path, ingest: &Path) -> Result<Vec<u8>, ArchiveError> {
@@ -226,7 +232,7 @@ fn stage_blob(content: &mut dyn Read, digest: &Digest, ingest: &Path) -> Result<
     let target = ingest.join(digest.to_hex());
     let staged = unpack::write_hashed(content, &temp_path).and_then(|found| {
         if found != *digest {
-            return Err(UnpackError::Archive(format!("what it calls {digest} is {found}")));
+            return Err(UnpackError::Archive(format!("digest mismatch: expected {digest}, got {found}")));
         }
         std::fs::rename(&temp_path, &target).map_err(DiskError::new("write", &target))?;
         Ok(())

@@ -72,7 +72,7 @@ impl CodeCache {
         let path = disk.path(module, target);
         let mut file = disk::read(&path).ok()??;
         if !disk.is_authentic(&file, module, target) {
-            tracing::warn!(path = %path.display(), "compiled code is not authentic; compiling again");
+            tracing::warn!(path = %path.display(), "cached code failed its integrity check; recompiling");
             return None;
         }
         // Touch the file: eviction goes by modification time.

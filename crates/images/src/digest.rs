@@ -15,7 +15,7 @@ const QUOTE_BYTES_MAX: usize = 80;
 
 /// Text that is not `sha256:` and 64 lower-case hex digits.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{0:?} is not a digest: expected sha256: and 64 hex digits")]
+#[error("invalid digest {0:?}: expected sha256: followed by 64 hex digits")]
 pub struct InvalidDigest(String);
 
 impl Digest {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 /// A file could not be read or written.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {action} {path}")]
+#[error("failed to {action} {path}")]
 pub struct DiskError {
     /// The operation that failed.
     pub action: &'static str,

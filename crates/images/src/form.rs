@@ -38,15 +38,15 @@ pub(crate) enum LayerKind {
 pub enum FormatError {
     /// The image is for a native platform.
     #[error(
-        "it is a {0} image, and this node runs WebAssembly only: build the program for wasm32-wasip1 or \
-         wasm32-wasip2 and push that"
+        "unsupported image platform {0}: this node runs WebAssembly only; build and push an image for \
+         wasm32-wasip1 or wasm32-wasip2"
     )]
     NativePlatform(Platform),
     /// The index lists no image.
-    #[error("its index lists no image")]
+    #[error("the image index is empty")]
     EmptyIndex,
     /// Another kind of artifact, such as a Helm chart.
-    #[error("none of its layers is WebAssembly or an archive of files; it has: {0}")]
+    #[error("the image has no WebAssembly or tar layers; found: {0}")]
     NoProgram(String),
 }
 

@@ -99,7 +99,7 @@ fn stays_within(root: &Path, dir: &Path) {
     for entry in fs::read_dir(dir).unwrap() {
         let entry = entry.unwrap();
         if let Ok(real) = entry.path().canonicalize() {
-            assert!(real.starts_with(root), "{} leads to {}", entry.path().display(), real.display());
+            assert!(real.starts_with(root), "{} resolves to {}", entry.path().display(), real.display());
         }
         if entry.file_type().unwrap().is_dir() {
             stays_within(root, &entry.path());

@@ -35,7 +35,7 @@ pub enum OpenError {
         format: u32,
     },
     /// The file cannot be parsed.
-    #[error("{path} is damaged; move it away to start with no images")]
+    #[error("image index {path} is corrupt; move or delete the file to start with no images")]
     Corrupt {
         /// The file.
         path: PathBuf,
@@ -136,7 +136,7 @@ pub(crate) fn read(path: &Path) -> Result<Images, OpenError> {
             Ok(reference) => reference,
             // Adding `library/` can push a name that an older version stored over the limit.
             Err(error) if error.problem == NAME_TOO_LONG => {
-                tracing::warn!(%error, "a stored image is ignored; load it under a shorter name");
+                tracing::warn!(%error, "ignoring stored image; load it under a shorter name");
                 continue;
             }
             Err(_) => return Err(corrupt()),

@@ -47,7 +47,7 @@ impl ModuleInfo {
     /// As [`ModuleReport::of`].
     pub fn of(wasm: &[u8]) -> Result<Self, String> {
         if !wasm.starts_with(b"\0asm") {
-            return Err("it does not begin as one".to_owned());
+            return Err("missing WebAssembly magic number".to_owned());
         }
         Ok(Self { facts: ModuleReport::of(wasm)?, digest: Digest::of(wasm), bytes: wasm.len() })
     }

@@ -40,16 +40,16 @@ pub mod media {
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
     /// It is not JSON, or something is missing or of the wrong type.
-    #[error("its manifest cannot be read: {0}")]
+    #[error("invalid image manifest: {0}")]
     Malformed(String),
     /// Docker's first format, which names no configuration.
-    #[error("its manifest has the old format \"schema 1\": push the image again with a current tool")]
+    #[error("unsupported image manifest format \"schema 1\"; push the image again with a current tool")]
     SchemaOne,
     /// It could be read as an image or as an index, so other tools might interpret it differently.
-    #[error("its manifest claims to be an image and an index at once")]
+    #[error("ambiguous image manifest: found fields of both an image and an index")]
     Ambiguous,
     /// It has too many layers or manifests.
-    #[error("its manifest lists {count} {what}, more than {max}")]
+    #[error("the image manifest lists {count} {what}, exceeding the limit of {max}")]
     TooMany {
         /// What was counted.
         what: &'static str,

@@ -9,7 +9,7 @@ const LISTED_MAX: usize = 10;
 
 /// The command matches no module of the image.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{command:?} is no program of the image; WebAssembly in it: {available}")]
+#[error("command {command:?} not found in the image; available WebAssembly modules: {available}")]
 pub struct NoProgram {
     /// The requested command.
     pub command: String,

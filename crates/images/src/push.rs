@@ -19,10 +19,10 @@ use crate::{Credentials, Digest, DiskError, ReadError, Reference, Store};
 #[derive(Debug, thiserror::Error)]
 pub enum PushError {
     /// The image is not in the store.
-    #[error("no image {0} on this node")]
+    #[error("image {0} not found on this node")]
     NoImage(String),
     /// The target must have a tag, not a digest.
-    #[error("cannot push to the digest {0}: give it a name with a tag")]
+    #[error("cannot push to digest reference {0}: specify a name with a tag")]
     ByDigest(Reference),
     /// Its bytes cannot be read.
     #[error(transparent)]

@@ -9,7 +9,7 @@ use crate::Digest;
 /// Longest name (domain and path), in bytes; longer ones are refused, as by registries.
 const NAME_BYTES_MAX: usize = 255;
 /// The [`InvalidReference::problem`] of a name that exceeds the limit.
-pub(crate) const NAME_TOO_LONG: &str = "it is longer than 255 characters";
+pub(crate) const NAME_TOO_LONG: &str = "name is longer than 255 characters";
 /// Longest tag, in bytes.
 const TAG_BYTES_MAX: usize = 128;
 /// The registry of a name without a domain.
@@ -91,14 +91,14 @@ impl FromStr for Reference {
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) => {
                 let digest = digest.parse();
-                let digest = digest.map_err(|_| invalid("its digest is not sha256 and 64 hex digits"));
+                let digest = digest.map_err(|_| invalid("digest must be sha256: followed by 64 hex digits"));
                 (rest, Some(digest?))
             }
             None => (text, None),
         };
         let (name, tag) = split_tag(rest);
         if tag.is_some_and(|tag| !is_tag(tag)) {
-            return Err(invalid("its tag has characters that tags may not have"));
+            return Err(invalid("invalid tag format"));
         }
         let (domain, path) = split_domain(name);
         check_name(&domain, &path).map_err(invalid)?;
@@ -121,10 +121,12 @@ fn split_tag(text: &str) -> (&str, Option<&str>) {
 /// Checks the syntax and length of a repository name.
 fn check_name(domain: &str, path: &str) -> Result<(), &'static str> {
     if !is_domain(domain) {
-        return Err("its registry is not a host name");
+        return Err("registry is not a valid host name");
     }
     if !path.split('/').all(is_path_component) {
-        return Err("its path may hold lower-case letters, digits, and single . _ - between them");
+        return Err(
+            "repository path must consist of lowercase letters and digits, separated by '.', '_' or '-'",
+        );
     }
     if domain.len() + 1 + path.len() > NAME_BYTES_MAX {
         return Err(NAME_TOO_LONG);

@@ -103,7 +103,7 @@ pub enum LoadError {
     #[error(transparent)]
     Name(#[from] InvalidReference),
     /// A name to load under needs a tag; a digest is computed, not chosen.
-    #[error("cannot load an image under the digest {0}: give it a name with a tag")]
+    #[error("cannot load an image under digest reference {0}: specify a name with a tag")]
     ByDigest(Reference),
     /// It is not WebAssembly.
     #[error("{name} is not a WebAssembly module: {problem}")]
@@ -114,7 +114,7 @@ pub enum LoadError {
         problem: String,
     },
     /// It is too large.
-    #[error("{name} has {size} bytes, more than the {MODULE_BYTES_MAX} that a module may have")]
+    #[error("{name} is too large: {size} bytes exceeds the module size limit of {MODULE_BYTES_MAX}")]
     TooLarge {
         /// The requested image name.
         name: String,
@@ -130,10 +130,10 @@ pub enum LoadError {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// No image has it.
-    #[error("no module {0} in the store")]
+    #[error("module {0} not found in the image store")]
     Absent(Digest),
     /// The stored file is corrupt.
-    #[error("module {0} is damaged on disk: remove the image and load it again")]
+    #[error("module {0} is corrupt on disk; remove the image and load it again")]
     Damaged(Digest),
     /// It could not be read.
     #[error(transparent)]
@@ -187,7 +187,7 @@ impl Store {
             disk::create_dir(&dir.join("blobs/sha256"))?;
         }
         let code = CodeCache::open(code).or_else(|error| {
-            tracing::debug!(%error, "compiled code is not kept");
+            tracing::debug!(%error, "failed to open code cache; compiled code will not be persisted");
             CodeCache::open(None)
         });
         Self::with_code(dir, code?)
@@ -429,7 +429,7 @@ impl Store {
     fn loaded_images(&self) -> Arc<Images> {
         let mut loaded = self.inner.loaded.lock();
         if let Err(error) = self.inner.refresh(&mut loaded) {
-            tracing::warn!(%error, "the image index cannot be read; using the last known one");
+            tracing::warn!(%error, "failed to read image index; using the last known index");
         }
         Arc::clone(&loaded.images)
     }
@@ -495,7 +495,7 @@ pub(crate) fn check_module(module: &[u8], name: &str) -> Result<(), LoadError> {
     }
     let not_wasm = |problem| LoadError::NotWasm { name: name.to_owned(), problem };
     if !module.starts_with(b"\0asm") {
-        return Err(not_wasm("it does not begin with \\0asm".to_owned()));
+        return Err(not_wasm("missing \\0asm magic number".to_owned()));
     }
     wasmparser::Validator::new_with_features(wasmparser::WasmFeatures::all())
         .validate_all(module)

@@ -11,7 +11,7 @@ pub(crate) enum ApiError {
     #[error("{}", api_message(.0))]
     Request(#[from] kube::Error),
     /// The request timed out.
-    #[error("no answer within {limit_s} s")]
+    #[error("request timed out after {limit_s}s")]
     Timeout { limit_s: u64 },
 }
 

@@ -120,7 +120,7 @@ pub struct Reserved {
 
 /// An entry of a reservation list that is not a valid `resource=quantity` pair.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no reservation such as memory=200Mi")]
+#[error("invalid resource reservation {0:?}: expected a value such as memory=200Mi")]
 pub struct InvalidReservation(String);
 
 impl FromStr for Reserved {
@@ -276,7 +276,7 @@ fn without_certificate() -> ServerConfig {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .expect("ring's suites serve the default protocol versions")
+        .expect("ring supports the default TLS protocol versions")
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()))
 }

@@ -38,10 +38,10 @@ pub(crate) enum CallError {
     #[error("{message}")]
     Rpc { code: Code, message: String },
     /// The call timed out.
-    #[error("the container runtime did not answer {call} within {limit_s} s")]
+    #[error("container runtime call {call} timed out after {limit_s}s")]
     Timeout { call: &'static str, limit_s: u64 },
     /// The response lacks a required field.
-    #[error("the container runtime answered {call} without {what}")]
+    #[error("container runtime response to {call} is missing {what}")]
     Incomplete { call: &'static str, what: &'static str },
 }
 

@@ -35,7 +35,7 @@ pub struct Device {
 
 /// A malformed device specification.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("expected NAME=/PATH[,readonly][,shares=N], with a name of letters, digits and dashes")]
+#[error("expected NAME=/PATH[,readonly][,shares=N], where NAME consists of letters, digits and dashes")]
 pub struct InvalidDevice;
 
 impl FromStr for Device {

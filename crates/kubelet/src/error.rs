@@ -9,7 +9,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A required directory cannot be created.
-    #[error("cannot make the directory {path}")]
+    #[error("failed to create directory {path}")]
     Directory {
         /// The directory.
         path: PathBuf,
@@ -18,7 +18,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The node API's address is in use or not local.
-    #[error("the node API cannot listen on {address}")]
+    #[error("kubelet API failed to listen on {address}")]
     Listen {
         /// The address.
         address: SocketAddr,
@@ -27,6 +27,6 @@ pub enum Error {
         source: io::Error,
     },
     /// The node has no name.
-    #[error("a node must have a name")]
+    #[error("node name must not be empty")]
     NoName,
 }

@@ -120,7 +120,7 @@ impl EvictionManager {
             .pressures
             .send_if_modified(|current| std::mem::replace(current, pressures) != pressures);
         if changed {
-            tracing::info!(?pressures, "the node's pressures have changed");
+            tracing::info!(?pressures, "node pressure conditions changed");
         }
     }
 
@@ -150,7 +150,7 @@ impl EvictionManager {
             candidates.push(candidate(entry, &observed.pod, signal, usage));
         }
         let Some(victim) = select_victim(&candidates) else {
-            tracing::warn!(?shortage, "no pod can be ended to make room");
+            tracing::warn!(?shortage, "eviction threshold met, but no pod can be evicted");
             return;
         };
         if let Some(entry) = entries.iter().find(|entry| entry.id.uid == victim.uid) {

@@ -52,15 +52,16 @@ pub enum InvalidSpec {
     #[error(transparent)]
     Stage(#[from] StartTooSlow),
     /// A group's pod limit is too high.
-    #[error("a fake node has addresses for at most {PODS_MAX} pods")]
+    #[error("a fake node supports at most {PODS_MAX} pods")]
     Pods,
     /// A capacity has an unknown resource name or an invalid quantity.
     #[error(
-        "capacity {0} is neither cpu, memory, ephemeral-storage nor an extended resource, or has no valid amount"
+        "invalid capacity {0}: expected cpu, memory, ephemeral-storage or an extended resource with a \
+         valid quantity"
     )]
     Capacity(String),
     /// A taint has an unknown effect.
-    #[error("the effect of a taint is NoSchedule, PreferNoSchedule or NoExecute, not {0:?}")]
+    #[error("invalid taint effect {0:?}: expected NoSchedule, PreferNoSchedule or NoExecute")]
     Effect(String),
 }
 
@@ -136,7 +137,7 @@ mod tests {
             ("nodes: [{pods: 254}]", "at most 253 pods"),
             ("nodes: [{capacity: {gpu: 1}}]", "capacity gpu"),
             ("nodes: [{capacity: {cpu: lots}}]", "capacity cpu"),
-            ("nodes: [{taints: [{key: a, effect: Nope}]}]", "effect of a taint"),
+            ("nodes: [{taints: [{key: a, effect: Nope}]}]", "invalid taint effect"),
             ("stages: [{startAfter: 5m}]", "at most 100 s"),
         ] {
             let error = text.parse::<FakeSpec>().unwrap_err().to_string();

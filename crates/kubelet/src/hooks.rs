@@ -13,9 +13,9 @@ const OUTPUT_BYTES_MAX: usize = 1024;
 /// A hook that failed or timed out.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HookError {
-    #[error("it says neither exec nor httpGet nor sleep")]
+    #[error("missing hook handler: expected exec, httpGet or sleep")]
     NoHandler,
-    #[error("it did not end within {limit_s} s")]
+    #[error("hook timed out after {limit_s}s")]
     Timeout { limit_s: u64 },
     #[error("{command:?}: {source}")]
     Exec { command: String, source: CallError },

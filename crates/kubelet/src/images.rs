@@ -43,7 +43,7 @@ impl ImageGc {
         loop {
             tokio::time::sleep(PERIOD.min(self.shortest_age())).await;
             if let Err(error) = self.collect_once(self.config.settings.image_gc).await {
-                tracing::warn!(%error, "unused images cannot be looked for");
+                tracing::warn!(%error, "image garbage collection failed");
             }
         }
     }
@@ -103,10 +103,10 @@ impl ImageGc {
         for image in images {
             match runtime.remove_image(&image).await {
                 Ok(()) => {
-                    tracing::info!(%image, "an unused image was removed");
+                    tracing::info!(%image, "removed unused image");
                     removed += 1;
                 }
-                Err(error) => tracing::warn!(%image, %error, "an unused image cannot be removed"),
+                Err(error) => tracing::warn!(%image, %error, "failed to remove unused image"),
             }
         }
         if let Some((wanted, found)) = shortfall.filter(|_| policy == self.config.settings.image_gc) {

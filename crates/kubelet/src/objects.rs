@@ -38,7 +38,7 @@ pub(crate) enum FetchError {
     #[error("failed to get {what}: {message}")]
     Api { what: String, message: String },
     /// The API server is unreachable or overloaded.
-    #[error("failed to get {what}: no answer from the API server: {message}")]
+    #[error("failed to get {what}: the API server is unavailable: {message}")]
     Outage { what: String, message: String },
 }
 
@@ -139,13 +139,13 @@ impl ObjectFetcher {
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &pod.namespace);
         let found = fetch_with_timeout(what.clone(), claims.get(claim)).await?;
         if !is_bound(&found) {
-            return Err(unusable("it is not bound to a volume yet"));
+            return Err(unusable("the claim is not bound to a volume yet"));
         }
         let name = volume_of(&found);
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
         let volume = fetch_with_timeout(format!("persistentvolume \"{name}\""), volumes.get(name)).await?;
         if !is_prebound(&volume, &found) {
-            return Err(unusable(&format!("volume {name:?} is another claim's")));
+            return Err(unusable(&format!("volume {name:?} is bound to another claim")));
         }
         Ok(volume)
     }
@@ -169,7 +169,7 @@ impl ObjectFetcher {
         let response = api.create_token_request(service_account, &params, &request);
         let status = fetch_with_timeout(what.clone(), response).await?.status.unwrap_or_default();
         let Some(text) = status.token else {
-            return Err(FetchError::Api { what, message: "the answer holds no token".to_owned() });
+            return Err(FetchError::Api { what, message: "the response contains no token".to_owned() });
         };
         let expires = status.expiration_timestamp.map_or(now, |t| t.0);
         let renew_at = renewal_time(now, expires);
@@ -222,7 +222,7 @@ async fn fetch_with_timeout<T>(
             })
         }
         Err(_) => {
-            let message = format!("none within {} s", REQUEST_TIMEOUT.as_secs());
+            let message = format!("timed out after {}s", REQUEST_TIMEOUT.as_secs());
             Err(FetchError::Outage { what, message })
         }
     }

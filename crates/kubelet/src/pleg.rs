@@ -58,7 +58,7 @@ impl Pleg {
             match self.watch_events().await {
                 Ok(()) => backoff = BACKOFF.0,
                 Err(error) => {
-                    tracing::warn!(%error, "the container runtime's events broke off");
+                    tracing::warn!(%error, "container runtime event stream failed");
                     tokio::time::sleep(backoff).await;
                     backoff = (backoff * 2).min(BACKOFF.1);
                 }
@@ -80,7 +80,7 @@ impl Pleg {
             tokio::select! {
                 event = events.next() => match event {
                     Some(event) => self.handle(&event?),
-                    None => return Err(Status::unavailable("the stream of events ended").into()),
+                    None => return Err(Status::unavailable("event stream closed").into()),
                 },
                 _ = timer.tick() => Box::pin(self.relist()).await?,
             }
@@ -89,7 +89,7 @@ impl Pleg {
 
     /// Relists in a loop until a call fails.
     async fn poll(&self) -> Result<(), CallError> {
-        tracing::info!("the container runtime tells no events, and is asked for its containers instead");
+        tracing::info!("container runtime does not support events; polling instead");
         loop {
             self.relist().await?;
             tokio::time::sleep(POLL_PERIOD).await;
@@ -128,7 +128,7 @@ impl Pleg {
             found.iter().map(|(uid, found)| (uid.clone(), found.sandboxes.clone())).collect();
         for uid in self.pods.handle_relist(found) {
             for (id, _) in sandboxes.get(&uid).into_iter().flatten() {
-                tracing::info!(%uid, sandbox = %id, "removing a sandbox whose pod is gone");
+                tracing::info!(%uid, sandbox = %id, "removing orphaned pod sandbox");
                 self.runtime.stop_sandbox(id).await?;
                 self.runtime.remove_sandbox(id).await?;
             }

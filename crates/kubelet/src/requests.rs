@@ -42,7 +42,7 @@ pub(crate) async fn poll_failed_requests(runtime: &Runtime, events: &EventRecord
                 let spec = pod.pod.spec.as_ref();
                 let kind = spec.and_then(|spec| containers(spec).find(|(_, one)| one.name == name));
                 let path = Some(field_path(kind.map_or(ContainerKind::Regular, |(kind, _)| kind), &name));
-                let message = "The container keeps failing to answer requests: its log says why";
+                let message = "Container is repeatedly failing to handle requests; check its logs";
                 events.pod_event(&entry.id, path, Type::Warning, REQUESTS_FAILED, message);
             }
         }

@@ -52,7 +52,7 @@ async fn terminate(pods: &PodManager, entries: &[Arc<PodEntry>], grace: Duration
         }
     };
     if tokio::time::timeout(grace + MARGIN, ended).await.is_err() {
-        tracing::warn!("some pods did not end in time for the node's shutdown");
+        tracing::warn!("timed out waiting for pods to terminate during node shutdown");
     }
 }
 

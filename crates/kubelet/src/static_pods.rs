@@ -110,7 +110,7 @@ impl MirrorPods {
             && let Err(error) = self.delete(&mirror).await
         {
             // The next start deletes it as an orphan.
-            tracing::warn!(name = ?mirror.metadata.name, %error, "a mirror pod stays");
+            tracing::warn!(name = ?mirror.metadata.name, %error, "failed to delete mirror pod");
         }
     }
 
@@ -121,7 +121,7 @@ impl MirrorPods {
         if self.pods.find(&namespace, &name).is_none()
             && let Err(error) = self.delete(mirror).await
         {
-            tracing::warn!(%name, %error, "a mirror pod without a static pod stays");
+            tracing::warn!(%name, %error, "failed to delete orphaned mirror pod");
         }
     }
 
@@ -165,11 +165,11 @@ pub(crate) async fn watch(config: &Config, pods: &PodManager, mirrors: &MirrorPo
             .collect();
         previous = by_path;
         for (file, problem) in problems.iter().filter(|(file, problem)| logged.get(*file) != Some(*problem)) {
-            tracing::warn!(%file, %problem, "a file is no static pod");
+            tracing::warn!(%file, %problem, "failed to load static pod manifest");
         }
         logged = problems;
         for (uid, pod) in running.iter().filter(|(uid, _)| !desired.contains_key(*uid)) {
-            tracing::info!(%uid, "the file of a static pod is gone");
+            tracing::info!(%uid, "static pod manifest was removed");
             pods.handle_change(&Delta::Deleted(Arc::clone(pod)), &mut HashMap::new());
         }
         running.retain(|uid, _| desired.contains_key(uid));
@@ -246,7 +246,7 @@ fn is_unreadable(error: &io::Error) -> bool {
 /// A failure to load a static pod manifest.
 #[derive(Debug, thiserror::Error)]
 enum FileError {
-    #[error("it has {size} bytes; {FILE_BYTES_MAX} are read")]
+    #[error("file size of {size} bytes exceeds the limit of {FILE_BYTES_MAX}")]
     TooLarge { size: u64 },
     #[error(transparent)]
     Io(#[from] io::Error),

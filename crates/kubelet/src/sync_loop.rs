@@ -79,7 +79,7 @@ impl SyncLoop {
             // Check shutdown first: pods that stopped informers never listed would count as deleted.
             biased;
             () = shutdown.cancelled() => {}
-            () = feed => tracing::error!("the informers have ended before the kubelet, which hears of no pod now"),
+            () = feed => tracing::error!("informers stopped; the kubelet no longer receives pod updates"),
             () = follow => {}
         }
     }
@@ -109,7 +109,7 @@ impl SyncLoop {
         let config = Arc::clone(&self.config);
         let last =
             tokio::task::spawn_blocking(move || checkpoint::load_pods(&config)).await.unwrap_or_default();
-        tracing::warn!(pods = last.len(), "no API server: the pods of the last run go on");
+        tracing::warn!(pods = last.len(), "API server is unavailable; resuming pods from checkpoint");
         self.node.standalone.store(true, Ordering::Relaxed);
         for pod in &last {
             self.pods.handle_change(&Delta::Added(Arc::clone(pod)), initial_list);
@@ -129,11 +129,11 @@ impl SyncLoop {
                     continue;
                 }
                 if let Err(error) = volumes::tear_down(&config, &uid) {
-                    tracing::warn!(%uid, %error, "volumes of a pod that is gone cannot be removed");
+                    tracing::warn!(%uid, %error, "failed to remove orphaned pod volumes");
                 }
             }
             if let Err(error) = files::remove_orphaned(&config.log_dir, &known) {
-                tracing::warn!(%error, "logs of pods that are gone cannot be removed");
+                tracing::warn!(%error, "failed to remove orphaned pod logs");
             }
         });
         // Fails only on a panic or at shutdown.

@@ -1,7 +1,7 @@
 //! Compares cross-node pod traffic, direct and relayed by a server, with plain TLS: single-connection
 //! throughput and round-trip time. Everything runs in this process; the three variants are interleaved over
 //! five runs.
-#![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "benchmarks panic on errors")]
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -35,7 +35,7 @@ impl Egress {
         }
         match self {
             Self::Allow => Ok(()),
-            Self::Deny => denied("egress from the cluster is off"),
+            Self::Deny => denied("cluster egress is disabled"),
         }
     }
 
@@ -50,7 +50,7 @@ pub fn forbidden_reason(address: IpAddr) -> Option<&'static str> {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
             if v4.is_loopback() || v4.octets()[0] == 0 {
-                Some("the host's loopback")
+                Some("host loopback address")
             } else if v4.is_link_local() {
                 Some("link-local")
             } else if v4.is_multicast() || v4.is_broadcast() {
@@ -66,7 +66,7 @@ pub fn forbidden_reason(address: IpAddr) -> Option<&'static str> {
 fn forbidden_reason_v6(v6: Ipv6Addr) -> Option<&'static str> {
     // ::/96 holds the unspecified address, loopback and the IPv4-compatible forms.
     if v6.segments()[..6] == [0; 6] {
-        Some("the host's loopback")
+        Some("host loopback address")
     } else if v6.is_unicast_link_local() {
         Some("link-local")
     } else if v6.is_multicast() {

@@ -52,7 +52,7 @@ pub enum Error {
         cidr: IpNet,
     },
     /// The node has no pod range yet; it comes with the runtime configuration.
-    #[error("the node has no pod address range yet")]
+    #[error("the node has no pod CIDR yet")]
     NoPodCidr,
     /// A sandbox with this id is attached already.
     #[error("sandbox {0} is already attached")]
@@ -67,7 +67,7 @@ pub enum Error {
     #[error("{0}: no such host")]
     NameNotFound(String),
     /// A sync request is older than the applied one.
-    #[error("generation {offered} is older than {current}, which is in force")]
+    #[error("generation {offered} is older than the current generation {current}")]
     StaleGeneration {
         /// Generation of the rejected request.
         offered: u64,
@@ -78,7 +78,7 @@ pub enum Error {
     #[error("invalid sync request: {0}")]
     InvalidRequest(String),
     /// A pod's host port could not be bound.
-    #[error("host port {address} cannot be opened: {reason}")]
+    #[error("failed to open host port {address}: {reason}")]
     HostPort {
         /// The host address to bind.
         address: SocketAddr,
@@ -87,11 +87,12 @@ pub enum Error {
     },
     /// The node does not allow `hostNetwork` pods.
     #[error(
-        "this node does not let pods have the host's network: its administrator must start it with --allow-host-network"
+        "hostNetwork is not allowed on this node: an administrator must start the node with \
+         --allow-host-network"
     )]
     HostNetwork,
     /// A host socket could not be bound at startup.
-    #[error("cannot listen on {address}")]
+    #[error("failed to listen on {address}")]
     Listen {
         /// The host address to bind.
         address: SocketAddr,
@@ -99,7 +100,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The fabric was created outside of a Tokio runtime, or its runtime is gone.
-    #[error("the fabric has no running Tokio runtime")]
+    #[error("the node network requires a running Tokio runtime")]
     NoRuntime,
 }
 

@@ -70,7 +70,7 @@ impl NodeNetwork for NodeNetworkService {
     ) -> Result<Response<SyncEndpointsResponse>, Status> {
         match self.fabric.sync_endpoints(request.get_ref()).map_err(|error| status(&error))? {
             true => Ok(Response::new(SyncEndpointsResponse {})),
-            false => Err(Status::not_found("no such service scales to zero")),
+            false => Err(Status::not_found("scale-to-zero service not found")),
         }
     }
 
@@ -91,9 +91,9 @@ impl NodeNetwork for NodeNetworkService {
         let mut requests = request.into_inner();
         let first = tokio::time::timeout(OPEN_TIMEOUT, requests.message())
             .await
-            .map_err(|_| Status::deadline_exceeded("no open frame"))??;
+            .map_err(|_| Status::deadline_exceeded("timed out waiting for the open frame"))??;
         let Some(RequestFrame::Open(open)) = first.and_then(|request| request.frame) else {
-            return Err(Status::invalid_argument("the first frame must be open"));
+            return Err(Status::invalid_argument("the first frame must be an open frame"));
         };
         let stream = self.open(open).await?;
         let (frames, responses) = mpsc::channel(FRAMES_MAX);
@@ -103,7 +103,7 @@ impl NodeNetwork for NodeNetworkService {
 
     async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskResponse>, Status> {
         let AskRequest { open, data } = request.into_inner();
-        let open = open.ok_or_else(|| Status::invalid_argument("it does not say where to"))?;
+        let open = open.ok_or_else(|| Status::invalid_argument("missing destination"))?;
         let mut stream = self.open(open).await?;
         stream.write_all(&data).await.map_err(|error| io_status(&error))?;
         let mut line = BytesMut::new();
@@ -123,18 +123,18 @@ impl NodeNetworkService {
         let port = u16::try_from(open.port)
             .ok()
             .filter(|port| *port != 0)
-            .ok_or_else(|| Status::invalid_argument(format!("port {}", open.port)))?;
+            .ok_or_else(|| Status::invalid_argument(format!("invalid port {}", open.port)))?;
         let dialled = if !open.client.is_empty() {
             let client = open
                 .client
                 .parse()
-                .map_err(|_| Status::invalid_argument(format!("client {:?}", open.client)))?;
+                .map_err(|_| Status::invalid_argument(format!("invalid client address {:?}", open.client)))?;
             self.fabric.dial_for_client(client, &open.address, port).await
         } else if open.pod_sandbox_id.is_empty() {
             let address: IpAddr = open
                 .address
                 .parse()
-                .map_err(|_| Status::invalid_argument(format!("address {:?}", open.address)))?;
+                .map_err(|_| Status::invalid_argument(format!("invalid address {:?}", open.address)))?;
             self.fabric.dial(address, port).await
         } else {
             self.fabric.dial_sandbox(&open.pod_sandbox_id, port).await
@@ -155,7 +155,7 @@ async fn relay(stream: Stream, requests: Streaming<DialRequest>, frames: Frames)
             tokio::try_join!(copy_to_client(&mut reader, &frames), copy_from_client(requests, &mut writer))
         };
         tokio::select! {
-            () = frames.closed() => Err(Status::cancelled("the client has gone")),
+            () = frames.closed() => Err(Status::cancelled("the client disconnected")),
             result = both => result.map(|_| ()),
         }
     };
@@ -175,7 +175,7 @@ async fn copy_to_client(reader: &mut ReadHalf<Stream>, frames: &Frames) -> Resul
             count => ResponseFrame::Data(Bytes::copy_from_slice(&buffer[..count])),
         };
         let response = DialResponse { frame: Some(frame) };
-        frames.send(Ok(response)).await.map_err(|_| Status::cancelled("the client has gone"))?;
+        frames.send(Ok(response)).await.map_err(|_| Status::cancelled("the client disconnected"))?;
         if count == 0 {
             return Ok(());
         }
@@ -194,7 +194,7 @@ async fn copy_from_client(
             }
             Some(RequestFrame::HalfClose(_)) => break,
             Some(RequestFrame::Open(_)) | None => {
-                return Err(Status::invalid_argument("only the first frame is open"));
+                return Err(Status::invalid_argument("only the first frame may be an open frame"));
             }
         }
     }

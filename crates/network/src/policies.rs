@@ -170,7 +170,7 @@ fn parse_peers(set: &wire::Peers) -> Result<Peers, Error> {
 
 fn parse_rules(isolation: &wire::Isolation, peers: &[Arc<Peers>]) -> Result<Vec<Rule>, Error> {
     let rule = |rule: &wire::PolicyRule| -> Result<Rule, Error> {
-        let unknown = || Error::InvalidRequest(format!("there are no peers {}", rule.peers));
+        let unknown = || Error::InvalidRequest(format!("unknown peer set {}", rule.peers));
         let position = usize::try_from(rule.peers).map_err(|_| unknown())?;
         let peers = peers.get(position).cloned().ok_or_else(unknown)?;
         Ok(Rule { peers, ports: rule.ports.iter().map(parse_ports).collect::<Result<_, Error>>()? })
@@ -179,13 +179,13 @@ fn parse_rules(isolation: &wire::Isolation, peers: &[Arc<Peers>]) -> Result<Vec<
 }
 
 fn parse_ports(range: &wire::PortRange) -> Result<(Protocol, RangeInclusive<u16>), Error> {
-    let invalid = || Error::InvalidRequest(format!("ports {} to {}", range.first, range.last));
+    let invalid = || Error::InvalidRequest(format!("invalid port range {} to {}", range.first, range.last));
     let number = |port: u32| u16::try_from(port).map_err(|_| invalid());
     Ok((range.protocol(), number(range.first)?..=number(range.last)?))
 }
 
 fn parse<T: FromStr>(text: &str) -> Result<T, Error> {
-    text.parse().map_err(|_| Error::InvalidRequest(format!("address or range {text:?}")))
+    text.parse().map_err(|_| Error::InvalidRequest(format!("invalid IP address or CIDR {text:?}")))
 }
 
 fn parse_all<T: FromStr>(texts: &[String]) -> Result<Vec<T>, Error> {

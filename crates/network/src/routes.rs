@@ -94,10 +94,9 @@ impl Routes {
         }
         for route in &request.host_routes {
             let from = SocketAddr::new(ip(&route.address)?, port(route.port)?);
-            let to = route
-                .host_address
-                .parse()
-                .map_err(|_| Error::InvalidRequest(format!("host address {:?}", route.host_address)))?;
+            let to = route.host_address.parse().map_err(|_| {
+                Error::InvalidRequest(format!("invalid host address {:?}", route.host_address))
+            })?;
             routes.host_routes.insert(from, to);
         }
         for service in &request.services {
@@ -235,7 +234,7 @@ impl Routes {
                 }
                 Ok(Protocol::Unspecified) | Err(_) => {
                     let number = wire_port.protocol;
-                    return Err(Error::InvalidRequest(format!("protocol {number}")));
+                    return Err(Error::InvalidRequest(format!("unknown protocol {number}")));
                 }
             }
             if cluster_ips.is_empty() && wire_port.node_port == 0 {
@@ -429,13 +428,13 @@ fn unsupported_node_port(
         service: service.name.clone(),
         protocol: wire_port.protocol,
         node_port: wire_port.node_port,
-        message: "node ports of this node are for TCP and UDP only".to_owned(),
+        message: "node ports support only TCP and UDP".to_owned(),
         ..wire::PortProblem::default()
     })
 }
 
 fn ip(text: &str) -> Result<IpAddr, Error> {
-    text.parse().map_err(|_| Error::InvalidRequest(format!("address {text:?}")))
+    text.parse().map_err(|_| Error::InvalidRequest(format!("invalid IP address {text:?}")))
 }
 
 fn ips(texts: &[String]) -> Result<Vec<IpAddr>, Error> {
@@ -443,19 +442,19 @@ fn ips(texts: &[String]) -> Result<Vec<IpAddr>, Error> {
 }
 
 fn parse_cidr(text: &str) -> Result<IpNet, Error> {
-    text.parse().map_err(|_| Error::InvalidRequest(format!("range {text:?}")))
+    text.parse().map_err(|_| Error::InvalidRequest(format!("invalid CIDR {text:?}")))
 }
 
 fn port(number: u32) -> Result<u16, Error> {
     match port_or_zero(number)? {
-        0 => Err(Error::InvalidRequest("port 0".to_owned())),
+        0 => Err(Error::InvalidRequest("invalid port 0".to_owned())),
         port => Ok(port),
     }
 }
 
 /// Converts a port number, allowing 0 for no port.
 fn port_or_zero(number: u32) -> Result<u16, Error> {
-    u16::try_from(number).map_err(|_| Error::InvalidRequest(format!("port {number}")))
+    u16::try_from(number).map_err(|_| Error::InvalidRequest(format!("invalid port {number}")))
 }
 
 #[cfg(test)]

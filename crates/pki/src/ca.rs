@@ -221,7 +221,7 @@ impl Pki {
     /// Signs a message with the cluster CA's key. The message must not be a valid X.509 structure.
     pub(crate) fn sign_message(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         rcgen::SigningKey::sign(self.ca.issuer.key(), message)
-            .map_err(|source| certificate_error("a signature", source))
+            .map_err(|source| certificate_error("CA signature", source))
     }
 
     /// Loads another server's keys without writing them to disk.
@@ -349,7 +349,7 @@ impl Pki {
         lifetime_s: i64,
         uid: Option<&str>,
     ) -> Result<String, Error> {
-        let failed = |source| certificate_error("a request", source);
+        let failed = |source| certificate_error("signing request", source);
         nodes::reject_multiple_common_names(request_pem)?;
         let mut request = CertificateSigningRequestParams::from_pem(request_pem).map_err(failed)?;
         let params = &mut request.params;
@@ -386,7 +386,7 @@ impl Pki {
 
 impl Authority {
     fn new(pem: String, key_pem: String) -> Result<Self, Error> {
-        let failed = |source| certificate_error("the authority", source);
+        let failed = |source| certificate_error("CA", source);
         let key = KeyPair::from_pem(&key_pem).map_err(failed)?;
         let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(failed)?;
         Ok(Self { pem, key_pem, issuer })

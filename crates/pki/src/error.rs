@@ -6,7 +6,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// An unknown cipher suite.
-    #[error("cipher suite {name:?} is unknown: there are {known}")]
+    #[error("unknown cipher suite {name:?}: expected one of {known}")]
     CipherSuite {
         /// The requested name.
         name: String,
@@ -14,7 +14,7 @@ pub enum Error {
         known: String,
     },
     /// A file of the PKI directory cannot be read or written.
-    #[error("cannot {action} {}", path.display())]
+    #[error("failed to {action} {}", path.display())]
     Io {
         /// What was tried: `read`, `write`, `create`.
         action: &'static str,
@@ -25,7 +25,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// Only one file of a certificate and key pair exists.
-    #[error("{} is missing although {} exists; restore it or remove both to start with a new authority", missing.display(), present.display())]
+    #[error("{} is missing although {} exists; restore the missing file, or remove both to generate a new CA", missing.display(), present.display())]
     HalfPair {
         /// The existing file.
         present: PathBuf,
@@ -33,7 +33,7 @@ pub enum Error {
         missing: PathBuf,
     },
     /// A certificate or key could not be generated, parsed or signed.
-    #[error("certificate of {subject}: {source}")]
+    #[error("certificate error ({subject}): {source}")]
     Certificate {
         /// Common name, or the file that was read.
         subject: String,
@@ -42,22 +42,22 @@ pub enum Error {
         source: rcgen::Error,
     },
     /// PEM text holds no usable item.
-    #[error("no {what} in PEM text")]
+    #[error("failed to find a valid {what}")]
     Pem {
         /// The expected item.
         what: &'static str,
     },
     /// A certificate signing request was rejected.
-    #[error("the request is refused: {0}")]
+    #[error("certificate signing request rejected: {0}")]
     Refused(&'static str),
     /// An error from rustls.
-    #[error("TLS settings: {0}")]
+    #[error("invalid TLS configuration: {0}")]
     Tls(#[from] rustls::Error),
     /// The client CA bundle is unusable.
-    #[error("client certificate authority: {0}")]
+    #[error("invalid client CA: {0}")]
     ClientCa(#[from] rustls::server::VerifierBuilderError),
     /// A token could not be signed.
-    #[error("signing a token: {0}")]
+    #[error("failed to sign token: {0}")]
     Sign(#[source] jsonwebtoken::errors::Error),
     /// A token is untrusted, malformed or expired. The message is safe to show to the client.
     #[error("invalid bearer token: {0}")]

@@ -133,7 +133,7 @@ impl PublicKey {
                     jwk,
                 })
             }
-            _ => Err(unusable("only RSA and P-256 are known")),
+            _ => Err(unusable("only RSA and P-256 keys are supported")),
         }
     }
 }

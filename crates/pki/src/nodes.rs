@@ -34,14 +34,14 @@ pub fn validate_renewal(ca_pem: &str, cert_pem: &str, request_pem: &str) -> Resu
     with_request(request_pem, |request| {
         let info = &request.certification_request_info;
         if info.subject_pki.raw != certificate.public_key().raw {
-            return Err(Error::Refused("it is for another key than the certificate"));
+            return Err(Error::Refused("the public key does not match the existing certificate"));
         }
         let names = info.subject.iter_common_name().map(|one| one.as_str().ok());
         let organisations = info.subject.iter_organization().map(|one| one.as_str().ok());
         let is_same =
             names.eq([Some(user.as_str())]) && organisations.eq(groups.iter().map(|one| Some(one.as_str())));
         if !is_same || request.requested_extensions().is_some_and(|mut all| all.next().is_some()) {
-            return Err(Error::Refused("it asks for other names than the certificate has"));
+            return Err(Error::Refused("the requested names do not match the existing certificate"));
         }
         Ok(())
     })?;
@@ -54,7 +54,7 @@ pub(crate) fn reject_multiple_common_names(request_pem: &str) -> Result<(), Erro
     with_request(request_pem, |request| {
         match request.certification_request_info.subject.iter_common_name().count() {
             0 | 1 => Ok(()),
-            _ => Err(Error::Refused("its subject has several common names")),
+            _ => Err(Error::Refused("the subject has multiple common names")),
         }
     })
 }
@@ -66,7 +66,7 @@ fn with_request(
     let unreadable = || Error::Pem { what: "certificate request" };
     // Parsers differ in which of several blocks they take.
     if request_pem.matches("-----BEGIN").count() > 1 {
-        return Err(Error::Refused("it has several PEM blocks"));
+        return Err(Error::Refused("the request contains multiple PEM blocks"));
     }
     let der =
         CertificateSigningRequestDer::from_pem_slice(request_pem.as_bytes()).map_err(|_| unreadable())?;

@@ -235,7 +235,7 @@ pub fn public_client_with_ca(identity: Option<&Arc<Identity>>, ca_pem: &str) -> 
     let mut roots = system_roots();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).filter_map(Result::ok));
     if roots.is_empty() {
-        return Err(Error::Pem { what: "authority of this machine" });
+        return Err(Error::Pem { what: "CA certificate in the system trust store" });
     }
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
     Ok(with_client_auth(builder.with_root_certificates(roots), identity))

@@ -255,7 +255,7 @@ impl Verifier {
         if named.iter().any(|claim| claim.is_empty())
             || claims.sub != subject(&claims.namespace, &claims.account)
         {
-            return Err(Error::Token("the claims contradict each other".into()));
+            return Err(Error::Token("the subject does not match the service account claims".into()));
         }
         Ok(claims)
     }
@@ -303,7 +303,9 @@ impl OidcKeys {
     /// If `json` is not a valid key set.
     pub fn parse(json: &Value) -> Result<Self, Error> {
         jwt::install_crypto_provider();
-        JwkSet::deserialize(json).map(Self).map_err(|e| Error::Token(format!("no key set: {e}")))
+        JwkSet::deserialize(json)
+            .map(Self)
+            .map_err(|e| Error::Token(format!("invalid JSON Web Key Set: {e}")))
     }
 
     /// Verifies an ID token (OpenID Connect Core): signed by `issuer`, valid at `now_s` (Unix seconds), and
@@ -340,7 +342,7 @@ impl OidcKeys {
                 | (AlgorithmParameters::OctetKeyPair(_), Algorithm::EdDSA)
         );
         if !fits {
-            return Err(Error::Token(format!("the key does not sign with {:?}", header.alg)));
+            return Err(Error::Token(format!("the key does not support algorithm {:?}", header.alg)));
         }
         let mut validation = Validation::new(header.alg);
         validation.set_issuer(&[issuer]);

@@ -70,7 +70,7 @@ impl Checkpoint {
                 return 0;
             }
             if let Err(error) = replace(&path, &bytes) {
-                tracing::warn!(path = %path.display(), %error, "the routing is not kept for the next start");
+                tracing::warn!(path = %path.display(), %error, "failed to save routing checkpoint");
             }
             bytes.len() as u64
         });

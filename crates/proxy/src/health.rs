@@ -82,7 +82,7 @@ impl HealthServers {
                     if self.failed.insert(address, cause.clone()).as_ref() != Some(&cause)
                         && let Some(service) = services.get(Some(&check.namespace), &check.service)
                     {
-                        let message = format!("the health check cannot listen on {address}: {cause}");
+                        let message = format!("health check server failed to listen on {address}: {cause}");
                         self.recorder.event(&reference(&service), Type::Warning, REASON, &message);
                     }
                 }

@@ -90,7 +90,7 @@ pub struct Config {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The informers stopped, so changes would go unnoticed.
-    #[error("the informers ended before the proxy; they must live at least as long")]
+    #[error("informers stopped while the proxy was running")]
     InformersEnded,
 }
 
@@ -339,7 +339,7 @@ impl Proxy {
                 Err(status) => {
                     self.sent = None;
                     failures += 1;
-                    debug!(%status, failures, "the node network was not programmed");
+                    debug!(%status, failures, "failed to sync routes to node network");
                     tokio::time::sleep(retry_delay(failures)).await;
                     continue;
                 }
@@ -373,7 +373,7 @@ impl Proxy {
                 },
                 change = self.policies.next() => change.map(|()| earliest).ok_or(InformersEnded)?,
                 () = self.restart_detector.disconnected() => {
-                    info!("the node network has restarted");
+                    info!("node network restarted");
                     self.sent = None;
                     earliest
                 }
@@ -437,7 +437,7 @@ impl Proxy {
         }
         let result = tokio::time::timeout(SYNC_TIMEOUT, self.network.sync(request))
             .await
-            .map_err(|_| tonic::Status::deadline_exceeded("no answer to the sync"))?;
+            .map_err(|_| tonic::Status::deadline_exceeded("route sync timed out"))?;
         let response = result.inspect_err(log_rejection)?.into_inner();
         self.problems.update(&self.cluster.services, response.problems);
         self.sent = Some(state);
@@ -448,7 +448,7 @@ impl Proxy {
 /// Logs a rejection, which means a bug or a second proxy. An absent network is not logged.
 fn log_rejection(status: &tonic::Status) {
     if !matches!(status.code(), Code::Unavailable | Code::Unimplemented) {
-        warn!(%status, "the node network refused the routing");
+        warn!(%status, "node network rejected routes");
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) async fn report(mut network: NodeNetworkClient<Channel>, reporter: Re
     let mut gauges = Gauges { reporter, active: HashMap::new() };
     loop {
         if let Err(status) = watch_load(&mut network, &mut gauges).await {
-            debug!(%status, "the load of the node network is not known");
+            debug!(%status, "failed to watch node network load");
         }
         gauges.set(Load::default());
         tokio::time::sleep(RETRY_DELAY).await;

@@ -52,7 +52,7 @@ impl Policies {
         let timeout = if self.timed_out { Duration::ZERO } else { SYNC_TIMEOUT };
         let is_late = tokio::time::timeout(timeout, self.synced()).await.is_err();
         if is_late && !self.timed_out {
-            warn!("NetworkPolicies, or pods and namespaces, cannot be read: new policies do not hold yet");
+            warn!("timed out syncing NetworkPolicies, pods or namespaces; new policies are not enforced yet");
         }
         self.timed_out = is_late;
     }

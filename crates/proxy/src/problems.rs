@@ -32,7 +32,7 @@ impl PortProblems {
                 service = problem.service,
                 port = problem.node_port,
                 message = problem.message,
-                "port not opened"
+                "failed to open Service port"
             );
             let Some(service) = services.get(Some(&problem.namespace), &problem.service) else {
                 continue;
@@ -51,7 +51,8 @@ fn describe(problem: &PortProblem) -> (&'static str, String) {
         (false, _) => ("NodePortUnavailable", format!("node port {port}: {message}")),
         (true, 0) => ("LoadBalancerPortUnavailable", format!("port {port}: {message}")),
         (true, _) => {
-            let advice = "`sudo sysctl net.ipv4.ip_unprivileged_port_start=80` on the node grants it from its next start";
+            let advice = "to allow it, run `sudo sysctl net.ipv4.ip_unprivileged_port_start=80` on the node and \
+                 restart Coracle";
             (
                 "LoadBalancerPortFallback",
                 format!("port {port} is served at {fallback_port}: {message}; {advice}"),

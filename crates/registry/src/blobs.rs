@@ -36,13 +36,9 @@ pub(crate) struct Blobs {
 
 fn disk_error(error: io::Error) -> RegistryError {
     if error.kind() == io::ErrorKind::StorageFull {
-        return RegistryError::new(
-            StatusCode::INSUFFICIENT_STORAGE,
-            "DENIED",
-            "the disk of the registry is full",
-        );
+        return RegistryError::new(StatusCode::INSUFFICIENT_STORAGE, "DENIED", "the registry disk is full");
     }
-    RegistryError::internal("use its disk")(error.into())
+    RegistryError::internal("access blob storage")(error.into())
 }
 
 impl Blobs {
@@ -88,7 +84,7 @@ impl Blobs {
         let path = self.dir.join("uploads").join(id);
         match path.metadata() {
             Ok(meta) => Ok((path, meta.len())),
-            Err(_) => Err(RegistryError::not_found("BLOB_UPLOAD_UNKNOWN", "this upload")),
+            Err(_) => Err(RegistryError::not_found("BLOB_UPLOAD_UNKNOWN", "upload")),
         }
     }
 
@@ -96,7 +92,7 @@ impl Blobs {
     pub(crate) async fn append(&self, path: &Path, body: Body) -> Result<u64, RegistryError> {
         let file = OpenOptions::new().append(true).open(path).map_err(disk_error)?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-            let message = "another request writes to this upload";
+            let message = "another request is writing to this upload";
             return Err(RegistryError::new(StatusCode::CONFLICT, "BLOB_UPLOAD_INVALID", message));
         }
         let mut length = file.metadata().map_err(disk_error)?.len();
@@ -109,13 +105,16 @@ impl Blobs {
                 // Keep what was received, so that the client can resume.
                 Ok(Some(Err(_))) | Err(_) => {
                     file.flush().await.map_err(disk_error)?;
-                    return Err(RegistryError::bad_request("BLOB_UPLOAD_INVALID", "the upload broke off"));
+                    return Err(RegistryError::bad_request(
+                        "BLOB_UPLOAD_INVALID",
+                        "the upload was interrupted",
+                    ));
                 }
             };
             let more = bytes.len() as u64;
             length += more;
             if length > BLOB_BYTES_MAX {
-                let message = format!("a blob may have {BLOB_BYTES_MAX} bytes");
+                let message = format!("blob exceeds the size limit of {BLOB_BYTES_MAX} bytes");
                 return Err(RegistryError::new(StatusCode::PAYLOAD_TOO_LARGE, "SIZE_INVALID", message));
             }
             if self.used().fetch_add(more, Ordering::Relaxed) + more > self.quota {
@@ -129,7 +128,7 @@ impl Blobs {
     }
 
     pub(crate) fn quota_exceeded(&self) -> RegistryError {
-        let message = format!("the registry holds as much as it may: {} bytes; delete some tags", self.quota);
+        let message = format!("registry storage quota of {} bytes exceeded; delete unused tags", self.quota);
         RegistryError::new(StatusCode::INSUFFICIENT_STORAGE, "DENIED", message)
     }
 
@@ -146,7 +145,7 @@ impl Blobs {
             if actual != expected {
                 return Err(RegistryError::bad_request(
                     "DIGEST_INVALID",
-                    format!("the blob is {actual}, not {expected}"),
+                    format!("digest mismatch: expected {expected}, got {actual}"),
                 ));
             }
             if durable {
@@ -161,7 +160,7 @@ impl Blobs {
             Ok((size, duplicate_bytes))
         };
         let done = tokio::task::spawn_blocking(commit).await;
-        let committed = done.map_err(|error| RegistryError::internal("check a blob")(error.into()))?;
+        let committed = done.map_err(|error| RegistryError::internal("verify blob")(error.into()))?;
         if committed.is_err() {
             let _ = self.cancel_upload(&path);
         }
@@ -195,7 +194,7 @@ impl Blobs {
         });
         for entry in blobs.chain(entries("uploads").filter(|entry| old(entry, UPLOAD_AGE_MAX))) {
             if let Err(error) = fs::remove_file(entry.path()) {
-                tracing::warn!(path = %entry.path().display(), %error, "a blob cannot be removed");
+                tracing::warn!(path = %entry.path().display(), %error, "failed to remove blob");
             }
         }
         self.used().store(self.size(), Ordering::Relaxed);

@@ -42,14 +42,18 @@ impl Service {
     ) -> HandlerResult {
         let invalid = |message: String| RegistryError::bad_request("MANIFEST_INVALID", message);
         let read = Limited::new(body, MANIFEST_BYTES_MAX).collect().await;
-        let body = read.map_err(|error| invalid(format!("the manifest cannot be read: {error}")))?.to_bytes();
+        let body = read.map_err(|error| invalid(format!("failed to read manifest: {error}")))?.to_bytes();
         let digest = Digest::of(&body);
         if matches!(reference, ManifestReference::Digest(reference) if *reference != digest) {
-            return Err(RegistryError::bad_request("DIGEST_INVALID", format!("the manifest is {digest}")));
+            return Err(RegistryError::bad_request(
+                "DIGEST_INVALID",
+                format!("digest mismatch: the manifest has digest {digest}"),
+            ));
         }
         let document = Document::parse(&body).map_err(|error| invalid(error.to_string()))?;
         self.check_references(repository, &document).await?;
-        let text = String::from_utf8(body.to_vec()).map_err(|_| invalid("it is not UTF-8".to_owned()))?;
+        let text = String::from_utf8(body.to_vec())
+            .map_err(|_| invalid("manifest is not valid UTF-8".to_owned()))?;
         let content_type = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let stored = StoredManifest { media_type: media_type(&document, content_type), text, at: now_s() };
         let tag = match reference {

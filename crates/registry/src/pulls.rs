@@ -49,7 +49,7 @@ impl Service {
             self.fetch_from_peers(repository, digest, size).await?;
         }
         let path = self.0.blobs.find(digest).ok_or_else(unknown)?;
-        let disk = |error: std::io::Error| RegistryError::internal("read a blob")(error.into());
+        let disk = |error: std::io::Error| RegistryError::internal("read blob")(error.into());
         let mut file = tokio::fs::File::open(path).await.map_err(disk)?;
         let size = file.metadata().await.map_err(disk)?.len();
         let range = parts.headers.get(RANGE).and_then(|value| value.to_str().ok());
@@ -61,7 +61,7 @@ impl Service {
                 (from, to, StatusCode::PARTIAL_CONTENT)
             }
             Some(_) => {
-                let message = format!("the blob has {size} bytes");
+                let message = format!("range not satisfiable: blob size is {size} bytes");
                 return Err(RegistryError::new(StatusCode::RANGE_NOT_SATISFIABLE, "SIZE_INVALID", message));
             }
         };
@@ -90,12 +90,13 @@ impl Service {
                     return self.0.blobs.commit_upload(upload, *digest).await.map(drop);
                 }
                 Err(error) => {
-                    tracing::debug!(%digest, server = server.url, %error, "another server is asked")
+                    tracing::debug!(%digest, server = server.url, %error, "failed to fetch blob from peer server")
                 }
             }
         }
         let _ = std::fs::remove_file(upload);
-        let message = format!("no server that can be reached has the blob {digest}: try again when all run");
+        let message =
+            format!("blob {digest} not found on any reachable server; retry when all servers are running");
         Err(RegistryError::new(StatusCode::SERVICE_UNAVAILABLE, "BLOB_UNKNOWN", message))
     }
 

@@ -25,7 +25,7 @@ impl RegistryError {
     }
 
     pub(crate) fn not_found(error_code: &'static str, what: impl std::fmt::Display) -> Self {
-        Self::new(StatusCode::NOT_FOUND, error_code, format!("{what} is not known to this registry"))
+        Self::new(StatusCode::NOT_FOUND, error_code, format!("{what} not found in this registry"))
     }
 
     pub(crate) fn bad_request(error_code: &'static str, message: impl Into<String>) -> Self {
@@ -35,12 +35,8 @@ impl RegistryError {
     /// Returns a function that logs a disk or store failure and maps it to a 500.
     pub(crate) fn internal(what: &'static str) -> impl Fn(Box<dyn std::error::Error + Send + Sync>) -> Self {
         move |error| {
-            tracing::error!(%error, "the registry cannot {what}");
-            Self::new(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "UNKNOWN",
-                format!("the registry cannot {what}: {error}"),
-            )
+            tracing::error!(%error, "registry failed to {what}");
+            Self::new(StatusCode::INTERNAL_SERVER_ERROR, "UNKNOWN", format!("failed to {what}: {error}"))
         }
     }
 
@@ -49,7 +45,7 @@ impl RegistryError {
         let mut error = Self::new(
             StatusCode::UNAUTHORIZED,
             "UNAUTHORIZED",
-            "authentication required: a token of the cluster as password, or a client certificate",
+            "authentication required: use a cluster bearer token as the password, or a client certificate",
         );
         let challenge = HeaderValue::from_static("Basic realm=\"coracle\"");
         error.headers.insert(WWW_AUTHENTICATE, challenge);
@@ -68,7 +64,7 @@ impl RegistryError {
 
 impl From<coracle_store::Error> for RegistryError {
     fn from(error: coracle_store::Error) -> Self {
-        Self::internal("reach the cluster's store")(error.into())
+        Self::internal("access the datastore")(error.into())
     }
 }
 

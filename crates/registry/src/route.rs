@@ -15,10 +15,7 @@ impl Repository {
         let parsed: Result<Reference, _> = format!("coracle.local/{name}").parse();
         match parsed {
             Ok(reference) if reference.path() == name => Ok(Self(name.to_owned())),
-            _ => Err(RegistryError::bad_request(
-                "NAME_INVALID",
-                format!("{name:?} is no name of a repository"),
-            )),
+            _ => Err(RegistryError::bad_request("NAME_INVALID", format!("invalid repository name {name:?}"))),
         }
     }
 
@@ -86,14 +83,14 @@ impl Route {
             Rest::Upload(id) if id.len() == 32 && id.bytes().all(|b| b.is_ascii_hexdigit()) => {
                 Self::Upload(repository, id.to_owned())
             }
-            Rest::Upload(_) => return Err(RegistryError::not_found("BLOB_UPLOAD_UNKNOWN", "this upload")),
+            Rest::Upload(_) => return Err(RegistryError::not_found("BLOB_UPLOAD_UNKNOWN", "upload")),
             Rest::Blob(text) => Self::Blob(repository, digest(text)?),
             Rest::Manifest(text) if text.contains(':') => {
                 Self::Manifest(repository, ManifestReference::Digest(digest(text)?))
             }
             Rest::Manifest(tag) => {
                 if format!("x:{tag}").parse::<Reference>().is_err() {
-                    return Err(RegistryError::bad_request("TAG_INVALID", format!("{tag:?} is no tag")));
+                    return Err(RegistryError::bad_request("TAG_INVALID", format!("invalid tag {tag:?}")));
                 }
                 Self::Manifest(repository, ManifestReference::Tag(tag.to_owned()))
             }

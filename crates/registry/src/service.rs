@@ -156,7 +156,7 @@ impl Service {
         let service = self.clone();
         tokio::spawn(async move {
             if let Err(error) = service.remove_unreferenced(garbage::UNTAGGED_S).await {
-                tracing::warn!(why = error.message, "the registry's garbage is not collected");
+                tracing::warn!(why = error.message, "registry garbage collection failed");
             }
         });
     }
@@ -166,7 +166,7 @@ impl Service {
         let all = self.0.metadata.inventory().await?;
         let garbage_keys = garbage::find(&all, untagged_s, now_s());
         if !garbage_keys.is_empty() {
-            tracing::info!(count = garbage_keys.len(), "names of unused images are removed");
+            tracing::info!(count = garbage_keys.len(), "removing metadata of unused images");
             self.0.metadata.delete_keys(garbage_keys).await?;
         }
         let linked = self.0.metadata.inventory().await?;
@@ -197,7 +197,7 @@ pub(crate) async fn check_access(
 }
 
 fn unsupported() -> RegistryError {
-    RegistryError::new(StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED", "this cannot be done here")
+    RegistryError::new(StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED", "method not allowed")
 }
 
 fn finish_response(result: HandlerResult) -> Response<Body> {

@@ -163,7 +163,7 @@ async fn what_is_deleted_makes_room_when_the_disk_is_full() {
     assert_eq!(String::from_utf8(tags).unwrap(), r#"{"name":"a","tags":["v1","v2"]}"#);
     let more = format!("/v2/a/blobs/uploads/?digest={}", Digest::of(&[3; 60]));
     let (code, _, why) = registry.ask("POST", &more, vec![3; 60]).await;
-    assert!(code == 507 && String::from_utf8_lossy(&why).contains("as much as it may"), "{code}");
+    assert!(code == 507 && String::from_utf8_lossy(&why).contains("storage quota"), "{code}");
 
     assert_eq!(registry.ask("DELETE", "/v2/a/manifests/v1", "").await.0, 202);
     assert_eq!(registry.ask("GET", "/v2/a/manifests/v1", "").await.0, 404);

@@ -99,7 +99,7 @@ impl Service {
                 return Err(RegistryError::new(
                     StatusCode::METHOD_NOT_ALLOWED,
                     "UNSUPPORTED",
-                    "send PATCH or PUT",
+                    "method not allowed: expected PATCH or PUT",
                 ));
             }
         }
@@ -107,7 +107,7 @@ impl Service {
         let start =
             range.and_then(|range| range.trim_start_matches("bytes ").split('-').next()?.parse().ok());
         if start.is_some_and(|start: u64| start != length) {
-            let message = format!("the upload has {length} bytes, and goes on there");
+            let message = format!("invalid Content-Range: expected the chunk to start at offset {length}");
             let mut error =
                 RegistryError::new(StatusCode::RANGE_NOT_SATISFIABLE, "BLOB_UPLOAD_INVALID", message);
             error.headers = upload_status(StatusCode::OK, repository, id, length).headers().clone();
@@ -121,8 +121,8 @@ impl Service {
             return Ok(upload_status(StatusCode::ACCEPTED, repository, id, length));
         }
         let expected = parameter(parts, "digest");
-        let expected =
-            expected.ok_or_else(|| RegistryError::bad_request("DIGEST_INVALID", "the digest is missing"))?;
+        let expected = expected
+            .ok_or_else(|| RegistryError::bad_request("DIGEST_INVALID", "missing digest parameter"))?;
         let expected = digest(&expected)?;
         let size = self.0.blobs.commit_upload(path, expected).await?;
         self.link_blob(repository, &expected, size).await

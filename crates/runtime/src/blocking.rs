@@ -28,7 +28,7 @@ impl<T: 'static> Future for BlockingTask<T> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
         let mut job = ready!(Pin::new(&mut self.task).poll(cx));
         let output = job.output().downcast_mut::<Option<T>>().and_then(Option::take);
-        Poll::Ready(output.expect("a job that has run holds its output"))
+        Poll::Ready(output.expect("a completed job has an output"))
     }
 }
 

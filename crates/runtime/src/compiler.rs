@@ -95,7 +95,7 @@ fn compile_input() -> wasmtime::Result<()> {
 /// # Errors
 /// The compiler's error message, or a message that it exceeded its limits.
 pub(crate) async fn compile(wasm: &[u8], processor: Option<&str>) -> Result<Vec<u8>, String> {
-    let text = |error: io::Error| format!("cannot start a compiler: {error}");
+    let text = |error: io::Error| format!("failed to start compiler process: {error}");
     let mut child = Command::new(current_exe().map_err(text)?)
         .arg0(ARG0)
         .args(processor)
@@ -108,7 +108,7 @@ pub(crate) async fn compile(wasm: &[u8], processor: Option<&str>) -> Result<Vec<
     let (Some(mut input), Some(mut output), Some(stderr)) =
         (child.stdin.take(), child.stdout.take(), child.stderr.take())
     else {
-        return Err("cannot talk to the compiler".to_owned());
+        return Err("failed to open pipes to the compiler process".to_owned());
     };
     let id = child.id().unwrap_or_default();
     let memory_max = MEMORY_BASE_BYTES + wasm.len() as u64 * MEMORY_PER_BYTE;
@@ -127,14 +127,14 @@ pub(crate) async fn compile(wasm: &[u8], processor: Option<&str>) -> Result<Vec<
         drop(input);
         match status.success() {
             true => Ok(code),
-            false if message.is_empty() => Err(format!("the compiler ended early ({status})")),
+            false if message.is_empty() => Err(format!("the compiler exited unexpectedly ({status})")),
             false => Err(message),
         }
     };
     tokio::select! {
         done = compilation => done,
         () = memory_exceeded(id, memory_max) => {
-            Err(format!("compiling it takes more than {} MiB of memory", memory_max >> 20))
+            Err(format!("compilation exceeded the limit of {} MiB of memory", memory_max >> 20))
         }
     }
 }

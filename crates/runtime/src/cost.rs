@@ -23,11 +23,11 @@ pub(crate) enum CostError {
     #[error("not valid WebAssembly: {0}")]
     Invalid(#[from] BinaryReaderError),
     #[error(
-        "its function {0} has too many branches for its {1} local variables: compiling it could take all \
-         memory of the node"
+        "function {0} has too many branches for its {1} local variables; compiling it could exhaust \
+         node memory"
     )]
     Function(u32, u64),
-    #[error("it has too many functions with very many branches and local variables")]
+    #[error("too many functions with large numbers of branches and local variables")]
     Module,
 }
 

@@ -63,16 +63,17 @@ pub(crate) fn new() -> wasmtime::Result<Engine> {
                     tracing::warn!(
                         slots,
                         wanted = SLOTS,
-                        "address space or memory maps (vm.max_map_count) are limited: fewer containers can run at a time"
+                        "reduced the maximum number of concurrent instances because address space or \
+                         vm.max_map_count is limited"
                     );
                 }
                 return Ok(engine);
             }
-            Err(error) => tracing::debug!(slots, %error, "pool refused"),
+            Err(error) => tracing::debug!(slots, %error, "failed to reserve instance pool"),
         }
         slots /= 2;
     }
-    tracing::warn!("address space is very limited: instances are mapped one by one");
+    tracing::warn!("not enough address space for an instance pool; allocating instances on demand");
     Engine::new(&config(None))
 }
 
@@ -154,12 +155,12 @@ pub(crate) fn cross_compile_config(processor: &str) -> wasmtime::Result<Config> 
             ("x86_64", "avx" | "avx2" | "fma" | "bmi1" | "bmi2" | "lzcnt" | "popcnt")
             | ("aarch64", "lse" | "fp16") => &[feature],
             ("aarch64", "paca") => &["pauth"],
-            _ => wasmtime::bail!("{architecture} has no feature {feature:?}"),
+            _ => wasmtime::bail!("unknown {architecture} CPU feature {feature:?}"),
         };
         for flag in flags {
             #[expect(
                 unsafe_code,
-                reason = "wasmtime has no safe way to name the features of another processor"
+                reason = "wasmtime has no safe API to enable CPU features for another target"
             )]
             // SAFETY: these flags only allow instructions, and wasmtime loads no code whose flags the processor lacks.
             unsafe {

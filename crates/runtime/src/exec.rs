@@ -29,21 +29,19 @@ const OUTPUT_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (64 << 10);
 /// Why a command cannot be executed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExecError {
-    #[error("no command was given")]
+    #[error("no command specified")]
     NoCommand,
     #[error(transparent)]
     NotFound(#[from] NoProgram),
-    #[error("cannot execute {command:?}: {source}")]
+    #[error("failed to execute {command:?}: {source}")]
     Unusable { command: String, source: Arc<ProgramError> },
-    #[error(
-        "cannot execute {0:?}: the image has no program that can be executed, it only answers HTTP requests"
-    )]
+    #[error("failed to execute {0:?}: the image has no executable module and only serves HTTP requests")]
     NoProgram(String),
-    #[error("cannot execute {0:?}: its path is masked")]
+    #[error("failed to execute {0:?}: the path is masked")]
     Masked(String),
-    #[error("{PROCESSES_MAX} commands are being executed in the container already")]
+    #[error("too many processes in the container: the limit is {PROCESSES_MAX}")]
     TooMany,
-    #[error("the command did not end within {0:?}")]
+    #[error("command timed out after {0:?}")]
     TimedOut(Duration),
 }
 

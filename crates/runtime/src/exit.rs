@@ -56,11 +56,11 @@ impl Exit {
 
     /// The runtime restarted while the container was running.
     pub(crate) fn lost() -> Self {
-        Self::new(UNKNOWN, "Unknown", "the container runtime was restarted while it ran")
+        Self::new(UNKNOWN, "Unknown", "the container runtime was restarted while the container was running")
     }
 
     pub(crate) fn detached() -> Self {
-        Self::new(KILLED, "Error", "the pod left the network")
+        Self::new(KILLED, "Error", "the pod was detached from the network")
     }
 
     /// Converts the result of calling a command's entry point.

@@ -37,7 +37,7 @@ pub struct Limits {
 #[derive(Debug, thiserror::Error)]
 pub enum FunctionError {
     /// There is no such image.
-    #[error("there is no image {0}")]
+    #[error("image {0} not found")]
     NoImage(String),
     /// The image cannot be run as a function.
     #[error("image {image}: {reason}")]
@@ -48,10 +48,10 @@ pub enum FunctionError {
         reason: String,
     },
     /// The call exceeded its time limit.
-    #[error("it did not end within {0:?}")]
+    #[error("the module timed out after {0:?}")]
     TimedOut(Duration),
     /// The function exited with a non-zero code or trapped.
-    #[error("it ended with code {code}: {message}")]
+    #[error("the module exited with code {code}: {message}")]
     Failed {
         /// The exit code; 139 for traps.
         code: i32,
@@ -106,7 +106,7 @@ impl Functions {
             .await
             .map_err(|e| unusable(e.to_string()))?;
         if program.command.is_none() {
-            return Err(unusable("it is no command".to_owned()));
+            return Err(unusable("the module is not a WASI command".to_owned()));
         }
         let work = run(self.host.clone(), program, self.net.clone(), input, limits);
         let running = AbortOnDropHandle::new(
@@ -149,7 +149,7 @@ async fn run(
     }
     let stderr_text = String::from_utf8_lossy(&stderr.contents()).trim().to_owned();
     let message = match (store.data().memory_limiter().was_denied_memory(), stderr_text.is_empty()) {
-        (true, _) => format!("it needs more than {} bytes of memory", limits.memory_bytes),
+        (true, _) => format!("memory limit of {} bytes exceeded", limits.memory_bytes),
         (false, true) => exit.message,
         (false, false) => stderr_text,
     };

@@ -42,10 +42,10 @@ const IDLE_PROGRAMS_MAX: usize = 64;
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
     /// The wasmtime engine could not be created.
-    #[error("cannot set up the WebAssembly engine: {0}")]
+    #[error("failed to set up the WebAssembly engine: {0}")]
     Engine(String),
     /// A thread could not be spawned.
-    #[error("cannot start the threads that guests run on")]
+    #[error("failed to start guest threads")]
     Threads(#[from] std::io::Error),
 }
 
@@ -81,7 +81,7 @@ impl Entry {
 }
 
 /// Keeps this process's engine alive for a runtime that starts later.
-pub struct WarmEngine(#[expect(dead_code, reason = "it is only kept")] Arc<Host>);
+pub struct WarmEngine(#[expect(dead_code, reason = "held only to keep the engine alive")] Arc<Host>);
 
 /// Creates the engine ahead of the first runtime. Blocks for tens of milliseconds to map the pool.
 ///
@@ -219,7 +219,9 @@ impl Host {
         if let Some(compiler) = remote::compiler() {
             match self.compile_remotely(compiler, images, module).await {
                 Ok(code) => return Ok((code, false)),
-                Err(error) => tracing::warn!(%module, %error, "no server has compiled this; compiling here"),
+                Err(error) => {
+                    tracing::warn!(%module, %error, "failed to get compiled code from a server; compiling locally")
+                }
             }
         }
         Ok((self.compile(images, module).await?, false))

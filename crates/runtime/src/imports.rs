@@ -54,7 +54,7 @@ const DRAFTS: [&str; 4] = [
 
 /// A guest has an import that this runtime does not provide.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("it imports {import}, which this runtime does not offer: {advice}")]
+#[error("unsupported import {import}: {advice}")]
 pub(crate) struct UnsupportedImport {
     import: String,
     advice: &'static str,
@@ -69,18 +69,19 @@ pub(crate) fn check_core(module: &str, name: &str) -> Result<(), UnsupportedImpo
         | preview1::MODULE_PROCESS
         | preview1::MODULE_PERMISSIONS => return Ok(()),
         _ if module.contains(':') || module == "$root" || module == "[export]$root" => {
-            "that is for components; make one of the module (`wasm-tools component new`), or build it for \
+            "only components can use this import; convert the module with `wasm-tools component new`, \
+             or build it for wasm32-wasip2"
+        }
+        "gojs" | "go" => "the module was built for browsers; build it with GOOS=wasip1",
+        "wbg" | "__wbindgen_placeholder__" | "__wbindgen_externref_xform__" => {
+            "the module was built with wasm-bindgen for browsers; build it for wasm32-wasip1 or \
              wasm32-wasip2"
         }
-        "gojs" | "go" => "it was built for browsers; build it with GOOS=wasip1",
-        "wbg" | "__wbindgen_placeholder__" | "__wbindgen_externref_xform__" => {
-            "it was built with wasm-bindgen for browsers; build it for wasm32-wasip1 or wasm32-wasip2"
-        }
         "env" => {
-            "a library was not linked in, or it was built for browsers; \
-             link everything statically and build for wasm32-wasip1"
+            "a library was not linked in, or the module was built for browsers; link everything \
+             statically and build for wasm32-wasip1"
         }
-        _ => "a module gets WASI 0.1, and a component WASI 0.2; link the rest in",
+        _ => "modules can import WASI 0.1 and components WASI 0.2; link other dependencies statically",
     };
     Err(UnsupportedImport { import: format!("{module}#{name}"), advice })
 }
@@ -102,14 +103,14 @@ fn check_interface(import: &str) -> Result<(), UnsupportedImport> {
         return Ok(());
     }
     let advice = match name.split('/').next().unwrap_or_default() {
-        _ if is_wasi && version.starts_with("0.3") => "WASI 0.3 is not supported; build it for WASI 0.2",
-        _ if known => "this version of WASI is not supported; build it for WASI 0.2",
-        "wasi:keyvalue" => "store, atomics and batch are there in version 0.2.0-draft",
-        "wasi:config" => "store is there in version 0.2.0-rc.1; or use environment variables",
+        _ if is_wasi && version.starts_with("0.3") => "WASI 0.3 is not supported; build for WASI 0.2",
+        _ if known => "this version of WASI is not supported; build for WASI 0.2",
+        "wasi:keyvalue" => "use version 0.2.0-draft of the store, atomics and batch interfaces",
+        "wasi:config" => "use version 0.2.0-rc.1 of the store interface, or environment variables",
         "wasi:logging" => "write to standard output or standard error",
         "wasi:nn" | "wasi:webgpu" => "accelerators are not available to guests",
         "wasi:tls" => "link a TLS library into the guest",
-        _ => "compose the component with one that exports it",
+        _ => "compose the component with one that exports this interface",
     };
     Err(UnsupportedImport { import: import.to_owned(), advice })
 }
@@ -137,7 +138,7 @@ mod tests {
             "rows",
         ] {
             let error = check_interface(bad).unwrap_err().to_string();
-            assert!(error.starts_with(&format!("it imports {bad}, which")), "{error}");
+            assert!(error.starts_with(&format!("unsupported import {bad}: ")), "{error}");
         }
     }
 
@@ -146,7 +147,7 @@ mod tests {
         assert_eq!(check_core("wasi_snapshot_preview1", "fd_write"), Ok(()));
         assert_eq!(check_core("wasi_unstable", "fd_write"), Ok(()));
         let error = check_core("wasi:http/types@0.2.0", "x").unwrap_err().to_string();
-        assert!(error.contains("make one of the module"), "{error}");
+        assert!(error.contains("convert the module"), "{error}");
         let error = check_core("env", "emscripten_sleep").unwrap_err().to_string();
         assert!(error.contains("env#emscripten_sleep"), "{error}");
     }

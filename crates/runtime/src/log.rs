@@ -141,12 +141,12 @@ impl Inner {
         if let Err(error) = open.rotate_if_full(bytes_max).and_then(|()| open.reopen_if_rotated())
             && !was_rotated
         {
-            tracing::warn!(path = %open.path.display(), %error, "container log not rotated");
+            tracing::warn!(path = %open.path.display(), %error, "failed to rotate container log");
         }
         match open.file.write_all(records) {
             Ok(()) => open.bytes += records.len() as u64,
             Err(error) => {
-                tracing::warn!(path = %open.path.display(), %error, "container log not written");
+                tracing::warn!(path = %open.path.display(), %error, "failed to write container log");
             }
         }
     }

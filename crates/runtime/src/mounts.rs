@@ -114,7 +114,7 @@ impl MountResolver<'_> {
         match files::hard_link(&path, &link) {
             Ok(()) => Ok(MountSource::File(link)),
             Err(error) => {
-                tracing::debug!(path = %path.display(), %error, "mounted where it is");
+                tracing::debug!(path = %path.display(), %error, "failed to hard-link file; mounting the original path");
                 Ok(MountSource::File(path))
             }
         }
@@ -197,7 +197,10 @@ fn real_path(path: &Path, is_guest_writable: &dyn Fn(&Path) -> bool) -> io::Resu
                 };
                 links += 1;
                 if links > LINKS_MAX || is_guest_writable(&real) {
-                    let message = format!("{} is a link, which is not followed there", next.display());
+                    let message = format!(
+                        "{} is a symbolic link in a guest-writable directory, or has too many levels of links",
+                        next.display()
+                    );
                     return Err(io::Error::other(message));
                 }
                 if target.is_absolute() {

@@ -12,7 +12,7 @@ pub enum CompileError {
     #[error(transparent)]
     Host(#[from] HostError),
     /// There is no such image.
-    #[error("there is no image {0}")]
+    #[error("image {0} not found")]
     NoImage(String),
     /// The image cannot be read.
     #[error(transparent)]

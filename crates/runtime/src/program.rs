@@ -111,19 +111,19 @@ impl ProgramSource {
 pub(crate) enum ProgramError {
     #[error("not valid WebAssembly: {0}")]
     Invalid(String),
-    #[error("{0:?} cannot start the module: {1}")]
+    #[error("invalid entry point {0:?}: {1}")]
     Function(String, &'static str),
-    #[error("the module cannot be run: {0}")]
+    #[error("failed to link module: {0}")]
     UnsupportedImport(#[from] UnsupportedImport),
-    #[error("the module cannot be run: {0}")]
+    #[error("failed to link module: {0}")]
     Link(String),
-    #[error("the module does not compile: {0}")]
+    #[error("failed to compile module: {0}")]
     Compile(String),
-    #[error("the module is not compiled: {0}")]
+    #[error("the module is too complex to compile: {0}")]
     TooExpensive(#[from] CostError),
     #[error(
-        "the module exports neither wasi:cli/run nor wasi:http/incoming-handler of WASI 0.2, \
-         nor _start of preview 1: there is nothing to start"
+        "no entry point: the module must export wasi:cli/run or wasi:http/incoming-handler (WASI \
+         0.2), or _start (WASI 0.1)"
     )]
     NoEntryPoint,
     #[error(transparent)]
@@ -149,7 +149,7 @@ impl Program {
     ) -> Result<Self, ProgramError> {
         match (code, &source.function) {
             (Code::Component(_), Some(function)) => {
-                Err(ProgramError::Function(function.clone(), "a component says itself how it is started"))
+                Err(ProgramError::Function(function.clone(), "components do not support custom entry points"))
             }
             (Code::Component(component), None) => Self::from_component(linkers, &component, origin),
             (Code::Module(module), function) => {
@@ -197,7 +197,7 @@ impl Program {
             (Some(ExternType::Func(_)), Some(name)) => {
                 return Err(ProgramError::Function(
                     name.to_owned(),
-                    "it takes parameters or answers something",
+                    "the function must have no parameters or results",
                 ));
             }
             (_, Some(name)) => {
@@ -241,7 +241,7 @@ impl Code {
         let loaded = Self::load(engine, code).map_err(|error| ProgramError::Compile(format!("{error:#}")))?;
         // A failed cache write only costs a recompilation later.
         if let Err(error) = cache.put(module, target, code) {
-            tracing::warn!(%module, %error, "compiled code not kept");
+            tracing::warn!(%module, %error, "failed to cache compiled code");
         }
         Ok(loaded)
     }
@@ -254,19 +254,20 @@ impl Code {
         target: &CompilationTarget,
     ) -> Option<Self> {
         let code = Self::load(engine, &cache.get(module, target)?);
-        code.inspect_err(|error| tracing::warn!(%module, %error, "cached code not usable; compiling")).ok()
+        code.inspect_err(|error| tracing::warn!(%module, %error, "failed to load cached code; recompiling"))
+            .ok()
     }
 
     fn load(engine: &Engine, code: &[u8]) -> wasmtime::Result<Self> {
         let kind = Engine::detect_precompiled(code);
-        #[expect(unsafe_code, reason = "only code that this program has compiled comes here")]
+        #[expect(unsafe_code, reason = "only code compiled by Coracle is deserialized")]
         // SAFETY: the bytes come from an engine of this identity, by way of a child process, of the cache, which
         // gives out only what this node's key signed, or of a remote compiler, which checks the cluster's signature.
         unsafe {
             match kind {
                 Some(Precompiled::Component) => Component::deserialize(engine, code).map(Self::Component),
                 Some(Precompiled::Module) => Module::deserialize(engine, code).map(Self::Module),
-                None => Err(wasmtime::Error::msg("no compiled code")),
+                None => Err(wasmtime::Error::msg("not a precompiled module or component")),
             }
         }
     }

@@ -58,7 +58,7 @@ pub enum StateError {
     #[error("{0} was written by a newer version; use that version, or another directory")]
     Newer(PathBuf),
     /// It cannot be read or written.
-    #[error("cannot use {path}")]
+    #[error("failed to access {path}")]
     Io {
         /// The file or directory.
         path: PathBuf,
@@ -235,7 +235,7 @@ impl Records {
 
     fn remove(&self, kind: RecordType, id: &str) {
         if let Err(error) = self.append(kind.tombstone(), |out| out.extend_from_slice(id.as_bytes())) {
-            tracing::warn!(%id, %error, "that it is gone is not recorded; the next runtime will look for it");
+            tracing::warn!(%id, %error, "failed to record removal in the runtime journal");
         }
     }
 
@@ -253,7 +253,7 @@ impl Records {
             }
             let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
             if let Err(error) = removed {
-                tracing::warn!(path = %path.display(), %error, "left behind by the last runtime");
+                tracing::warn!(path = %path.display(), %error, "failed to remove stale runtime files");
             }
         }
     }
@@ -303,7 +303,7 @@ impl Journal {
             match written {
                 Ok(journal) => *self = journal,
                 Err(error) => {
-                    tracing::warn!(%error, "the runtime's journal cannot be written anew; it goes on growing");
+                    tracing::warn!(%error, "failed to compact runtime journal");
                     self.bytes_max *= 2;
                 }
             }

@@ -52,7 +52,7 @@ impl ForeignTarget {
     /// If this build cannot compile for that processor, or has a different code format.
     pub fn parse(name: &str) -> Result<Self, String> {
         let Some((engine::FORMAT, processor)) = name.split_once('+') else {
-            return Err(format!("this server makes {}, not {name}", engine::FORMAT));
+            return Err(format!("this server compiles to format {}, not {name}", engine::FORMAT));
         };
         let engine = engine::cross_compile_config(processor).and_then(|config| Engine::new(&config));
         let engine = engine.map_err(|error| format!("no compiler for {processor}: {error:#}"))?;
@@ -71,7 +71,7 @@ impl ForeignTarget {
     /// The compiler's error message, or a message that it exceeded its limits.
     pub async fn compile(&self, wasm: &[u8]) -> Result<Vec<u8>, String> {
         if !compiler::is_available() {
-            return Err("this program starts no compilers".to_owned());
+            return Err("this binary cannot start compiler processes".to_owned());
         }
         compiler::compile(wasm, Some(&self.0.processor)).await
     }

@@ -57,7 +57,7 @@ pub enum Error {
     #[error(transparent)]
     Bind(#[from] coracle_cri::BindError),
     /// The gRPC server failed.
-    #[error("the runtime's server failed")]
+    #[error("CRI server failed")]
     Serve(#[from] tonic::transport::Error),
 }
 

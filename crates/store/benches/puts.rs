@@ -3,7 +3,7 @@
 //!
 //! `cargo bench -p coracle-store [-- --dir DIR --seconds N --value BYTES]`; without `--dir`
 //! it uses the temporary directory, so set it to measure the disk that matters.
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a program for people who measure")]
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "benchmarks print results and panic on errors")]
 
 use std::{
     fs::File,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 /// A record that cannot be decoded: damaged, or written by a newer version.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{what} cannot be decoded ({reason})")]
+#[error("failed to decode {what}: {reason}")]
 pub(crate) struct DecodeError {
     /// Kind of record or field.
     pub(crate) what: &'static str,
@@ -55,7 +55,7 @@ impl Reader {
     }
 
     pub(crate) fn u8(&mut self) -> Result<u8, DecodeError> {
-        let byte = *self.buffer.get(self.offset).ok_or_else(|| self.error("too short"))?;
+        let byte = *self.buffer.get(self.offset).ok_or_else(|| self.error("unexpected end of input"))?;
         self.offset += 1;
         Ok(byte)
     }
@@ -84,14 +84,14 @@ impl Reader {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(self.error("neither true nor false")),
+            _ => Err(self.error("invalid boolean")),
         }
     }
 
     pub(crate) fn bytes(&mut self) -> Result<Bytes, DecodeError> {
         let length = usize::try_from(self.varint()?).map_err(|_| self.error("length too large"))?;
         let end = self.offset.checked_add(length).filter(|end| *end <= self.buffer.len());
-        let end = end.ok_or_else(|| self.error("too short"))?;
+        let end = end.ok_or_else(|| self.error("unexpected end of input"))?;
         let bytes = self.buffer.slice(self.offset..end);
         self.offset = end;
         Ok(bytes)
@@ -102,7 +102,7 @@ impl Reader {
     pub(crate) fn count(&mut self) -> Result<usize, DecodeError> {
         let n = usize::try_from(self.varint()?).map_err(|_| self.error("count too large"))?;
         if n > self.buffer.len() - self.offset {
-            return Err(self.error("count beyond the end"));
+            return Err(self.error("count exceeds remaining input"));
         }
         Ok(n)
     }
@@ -121,7 +121,7 @@ impl Reader {
 
     /// Fails if there are trailing bytes.
     pub(crate) fn expect_end(&self) -> Result<(), DecodeError> {
-        if self.offset == self.buffer.len() { Ok(()) } else { Err(self.error("bytes after the end")) }
+        if self.offset == self.buffer.len() { Ok(()) } else { Err(self.error("trailing bytes")) }
     }
 }
 

@@ -30,7 +30,7 @@ const FILE_BYTES_MAX: u64 = 4_096;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The directory cannot be created or written.
-    #[error("the store's directory {} is not writable: {source}", path.display())]
+    #[error("datastore directory {} is not writable: {source}", path.display())]
     NotWritable {
         /// The directory or the file in it.
         path: PathBuf,
@@ -38,7 +38,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// The directory is locked by another instance.
-    #[error("the store in {} is in use by {holder}; stop it, or choose another data directory", path.display())]
+    #[error("the datastore in {} is in use by {holder}; stop that process, or choose another data directory", path.display())]
     Locked {
         /// The directory.
         path: PathBuf,
@@ -47,8 +47,8 @@ pub enum OpenError {
     },
     /// The directory was written by a newer, incompatible version.
     #[error(
-        "the store in {} has format {found} (readable from format {oldest_reader} on), this version knows up to {FORMAT}; \
-         use a newer version",
+        "the datastore in {} has format {found} and requires support for format {oldest_reader}, but \
+         this version supports up to {FORMAT}; use a newer version",
         path.display()
     )]
     TooNew {
@@ -60,7 +60,7 @@ pub enum OpenError {
         oldest_reader: u32,
     },
     /// The directory's contents are corrupt.
-    #[error("the store in {} is damaged: {reason}", path.display())]
+    #[error("the datastore in {} is corrupt: {reason}", path.display())]
     Damaged {
         /// The directory or the file in it.
         path: PathBuf,
@@ -68,7 +68,7 @@ pub enum OpenError {
         reason: String,
     },
     /// Raft failed to start.
-    #[error("the store does not start: {0}")]
+    #[error("failed to start the datastore: {0}")]
     Raft(String),
 }
 
@@ -103,7 +103,7 @@ fn read(path: &Path) -> Result<Option<String>, OpenError> {
         Ok(_) => Ok(Some(text)),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(e) if e.kind() == io::ErrorKind::InvalidData => {
-            Err(OpenError::Damaged { path: path.to_owned(), reason: "not text".into() })
+            Err(OpenError::Damaged { path: path.to_owned(), reason: "invalid UTF-8".into() })
         }
         Err(e) => Err(not_writable(path, e)),
     }
@@ -147,7 +147,7 @@ fn check_version(dir: &Path, text: &str) -> Result<u32, OpenError> {
     let field =
         |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u32>().ok());
     let (Some(found), Some(oldest_reader)) = (field("format "), field("oldest-reader ")) else {
-        let reason = "it does not say \"format N\" and \"oldest-reader N\"".into();
+        let reason = "expected the lines \"format N\" and \"oldest-reader N\"".into();
         return Err(OpenError::Damaged { path: dir.join(VERSION), reason });
     };
     if oldest_reader > FORMAT {

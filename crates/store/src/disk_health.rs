@@ -83,7 +83,10 @@ impl DiskHealth {
             let e = match write() {
                 Ok(done) => {
                     if logged {
-                        tracing::warn!(description = file.description(), "the disk takes writes again");
+                        tracing::warn!(
+                            description = file.description(),
+                            "disk recovered; accepting writes again"
+                        );
                         self.set_error(file, None);
                     }
                     return Ok(done);
@@ -95,7 +98,7 @@ impl DiskHealth {
             }
             if !logged {
                 let description = file.description();
-                tracing::error!(description, error = %e, "the disk takes no writes; they are refused until it does");
+                tracing::error!(description, error = %e, "failed to write to disk; rejecting writes until it recovers");
                 logged = true;
             }
             self.set_error(file, Some(client_error(file, &e)));
@@ -139,7 +142,7 @@ fn transient_error(file: DiskFile, fault: &Fault) -> Option<Error> {
         redb::Error::Io(e) if e.kind() == io::ErrorKind::InvalidData => None,
         redb::Error::Io(e) => Some(client_error(file, e)),
         redb::Error::PreviousIo => {
-            Some(Error::Io(format!("{}: it does not open again yet", file.description())))
+            Some(Error::Io(format!("{}: not reopened yet after an I/O error", file.description())))
         }
         _ => None,
     }

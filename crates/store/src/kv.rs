@@ -532,10 +532,10 @@ pub enum Error {
     #[error("etcdserver: too many learner members in cluster")]
     TooManyLearners,
     /// A key longer than [`KEY_BYTES_MAX`].
-    #[error("key of {0} bytes is longer than {KEY_BYTES_MAX}")]
+    #[error("key length of {0} bytes exceeds the limit of {KEY_BYTES_MAX}")]
     KeyTooLong(usize),
     /// An external etcd is unreachable; the request was not executed.
-    #[error("etcd cannot be reached: {0}")]
+    #[error("failed to reach etcd: {0}")]
     Unavailable(String),
     /// The watcher did not keep up and its queue is full; watch again from the last revision seen.
     #[error("watcher fell behind and was dropped")]
@@ -544,7 +544,7 @@ pub enum Error {
     #[error("store is closed")]
     Closed,
     /// An I/O or internal error. For disk errors, the message names the file and the cause.
-    #[error("store I/O: {0}")]
+    #[error("datastore I/O error: {0}")]
     Io(String),
     /// This member is not part of the cluster any more.
     #[error("etcdserver: the member has been permanently removed from the cluster")]

@@ -66,7 +66,7 @@ pub struct SnapshotInfo {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The file cannot be read or written.
-    #[error("the snapshot {}: {source}", path.display())]
+    #[error("failed to access snapshot {}: {source}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
@@ -74,7 +74,7 @@ pub enum SnapshotError {
         source: io::Error,
     },
     /// The file is corrupt or not a snapshot.
-    #[error("the snapshot {} cannot be used: {reason}", path.display())]
+    #[error("invalid snapshot {}: {reason}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -82,7 +82,7 @@ pub enum SnapshotError {
         reason: String,
     },
     /// The target directory already holds a store.
-    #[error("{} holds a store already; restore into a new directory", path.display())]
+    #[error("{} already contains a datastore; restore into a new directory", path.display())]
     Exists {
         /// The directory.
         path: PathBuf,
@@ -91,7 +91,7 @@ pub enum SnapshotError {
     #[error(transparent)]
     Directory(#[from] OpenError),
     /// The store failed to produce the snapshot.
-    #[error("the store gave no snapshot: {0}")]
+    #[error("failed to create snapshot: {0}")]
     Store(Error),
 }
 
@@ -206,8 +206,7 @@ pub async fn save(
 pub fn status(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     let mut summary = Summary::default();
     let (checksum, bytes) = read(path, |section, key, value| summary.add_row(section, key, value))?;
-    let lacking =
-        || SnapshotError::Damaged { path: path.to_owned(), reason: "it lacks its state record".into() };
+    let lacking = || SnapshotError::Damaged { path: path.to_owned(), reason: "missing state record".into() };
     let revision = summary.meta.ok_or_else(lacking)?.revision;
     Ok(SnapshotInfo { hash: short_hash(checksum), revision, keys: summary.keys, bytes })
 }
@@ -264,7 +263,7 @@ fn snapshot_error(path: &Path, e: ReadError) -> SnapshotError {
     let path = path.to_owned();
     match e {
         ReadError::Io(source) if source.kind() == io::ErrorKind::UnexpectedEof => {
-            SnapshotError::Damaged { path, reason: "it is cut short".into() }
+            SnapshotError::Damaged { path, reason: "the file is truncated".into() }
         }
         ReadError::Io(source) => SnapshotError::Io { path, source },
         other => SnapshotError::Damaged { path, reason: other.to_string() },

@@ -154,7 +154,7 @@ impl Watcher {
         let free = self.update_queued();
         let shared_full = self.budget.as_ref().is_some_and(|budget| budget.is_full());
         if free <= 1 || self.queued_bytes > self.bytes_max || shared_full {
-            tracing::debug!(range = ?self.range, "a watcher fell behind");
+            tracing::debug!(range = ?self.range, "watcher fell behind");
             self.end(Error::WatchLagging);
             return false;
         }

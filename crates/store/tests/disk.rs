@@ -104,7 +104,10 @@ async fn a_log_that_cannot_be_written_refuses_and_goes_on() {
         log.set(fault);
         // The write that hits the fault is already in flight, so it may still be applied.
         let first = put(&kv, &format!("/doubt/{round}"), "").await;
-        assert!(matches!(&first, Err(Error::Io(reason)) if reason.contains("may yet be done")), "{first:?}");
+        assert!(
+            matches!(&first, Err(Error::Io(reason)) if reason.contains("may still be applied")),
+            "{first:?}"
+        );
         let started_at = std::time::Instant::now();
         for _ in 0..20 {
             let refused = put(&kv, "/refused", "").await;
@@ -163,7 +166,7 @@ async fn a_state_file_that_cannot_be_written_refuses_and_goes_on() {
         // The memtable absorbs some writes; the fault shows at the next flush.
         let refused = fill(2_000, &value).await.unwrap();
         match fault {
-            FULL => assert!(refused == Error::NoSpace || refused.to_string().contains("yet be done")),
+            FULL => assert!(refused == Error::NoSpace || refused.to_string().contains("still be applied")),
             _ => assert!(matches!(refused, Error::Io(_))),
         }
         let found =

@@ -10,22 +10,22 @@ pub enum Error {
         reason: String,
     },
     /// The server is an older Coracle, or another Kubernetes.
-    #[error("the server does not take uplinks")]
+    #[error("the server does not support uplink connections")]
     Unsupported,
     /// No server has the uplink of that node.
-    #[error("node {node} is connected to no server")]
+    #[error("node {node} is not connected to any server")]
     NotConnected {
         /// Its name.
         node: String,
     },
     /// The node has an uplink, but did not accept the stream in time.
-    #[error("node {node} does not answer")]
+    #[error("node {node} is not responding")]
     NoAnswer {
         /// Its name.
         node: String,
     },
     /// The caller may not open this stream, or has too many.
-    #[error("the server refuses: {reason}")]
+    #[error("the server rejected the request: {reason}")]
     Refused {
         /// The reason that the server gave.
         reason: String,

@@ -168,12 +168,15 @@ async fn a_node_opens_only_networks_and_only_so_many() {
     let (a, b) = (cluster.node("a", &[&server]).await, cluster.node("b", &[&server]).await);
     let _listeners = (b.listen(Port::Kubelet), b.listen(Port::Network));
     let refusal = |why: &str| Some(Error::Refused { reason: why.into() });
-    assert_eq!(a.open("b", Port::Kubelet).await.err(), refusal("this caller may not open that stream"));
+    assert_eq!(
+        a.open("b", Port::Kubelet).await.err(),
+        refusal("the caller is not allowed to open this stream")
+    );
     let mut open = Vec::new();
     for _ in 0..4 {
         open.push(a.open("b", Port::Network).await.unwrap());
     }
-    assert_eq!(a.open("b", Port::Network).await.err(), refusal("this node has too many relays to that one"));
+    assert_eq!(a.open("b", Port::Network).await.err(), refusal("too many relays between these nodes"));
 
     let thief = cluster.dial("thief", &[&server]);
     assert!(thief.open_api().await.err().unwrap().to_string().ends_with("revoked"));

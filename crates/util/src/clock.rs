@@ -33,10 +33,10 @@ pub enum AdvanceError {
     #[error("only the clock of an ephemeral cluster can be advanced")]
     Fixed,
     /// It would be too far ahead.
-    #[error("a clock can be at most five years ahead")]
+    #[error("the clock can be advanced by at most five years")]
     TooFar,
     /// It was advanced too often.
-    #[error("a clock can be advanced at most {JUMPS_MAX} times")]
+    #[error("the clock can be advanced at most {JUMPS_MAX} times")]
     TooOften,
 }
 

@@ -99,7 +99,7 @@ function cannotPull(image: string | undefined, message: string): Text {
       field: "imagePullSecrets",
     };
   }
-  const host = /cannot reach (\S+?):? /.exec(words)?.[1];
+  const host = /failed to reach (\S+?):? /.exec(words)?.[1];
   return {
     title: host ? "Registry unreachable" : "Image cannot be pulled",
     cause: host ? `The node cannot reach ${host} to pull ${image}.` : `The node cannot pull or use ${image}.`,
@@ -146,7 +146,7 @@ function missingSource(container: Container, message: string): Text | undefined 
 }
 
 function cannotCreate(container: Container, message: string): Text {
-  const missing = /it imports (\S+), which this runtime does not offer: (.*)/s.exec(message);
+  const missing = /unsupported import (\S+): (.*)/s.exec(message);
   if (missing) {
     return {
       title: "Missing import",

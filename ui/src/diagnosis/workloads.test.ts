@@ -26,7 +26,7 @@ describe("containers", () => {
     [
       "no image",
       {},
-      waiting("ErrImagePull", "shop/web:v1 is not found at 127.0.0.1:6443"),
+      waiting("ErrImagePull", "shop/web:v1 not found at 127.0.0.1:6443"),
       [],
       /^Image not found .*shop\/web:v1.*\| containers\[0\].image$/,
     ],
@@ -40,7 +40,7 @@ describe("containers", () => {
     [
       "no registry",
       {},
-      waiting("ErrImagePull", "RegistryUnavailable: cannot reach r.example: failed to lookup"),
+      waiting("ErrImagePull", "RegistryUnavailable: failed to reach r.example: failed to lookup"),
       [],
       /cannot reach r.example to/,
     ],
@@ -50,10 +50,7 @@ describe("containers", () => {
     [
       "import",
       {},
-      waiting(
-        "CreateContainerError",
-        "the module cannot be run: it imports env#f, which this runtime does not offer: link it",
-      ),
+      waiting("CreateContainerError", "failed to link module: unsupported import env#f: link it"),
       [],
       /^Missing import .* env#f, .*image$/,
     ],

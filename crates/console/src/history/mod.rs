@@ -71,8 +71,13 @@ impl History {
         let first = stream::iter([view.encode_header()]);
         let lines = match number(parts, "range")? {
             Some(range_s) => {
-                let absent =
-                    || Status::failure(404, "NotFound", "no Prometheus: see --console-prometheus-url");
+                let absent = || {
+                    Status::failure(
+                        404,
+                        "NotFound",
+                        "Prometheus is not configured; set --console-prometheus-url",
+                    )
+                };
                 let samples = self.prometheus.as_ref().ok_or_else(absent)?.samples(&view, range_s).await?;
                 let lines = stream::iter(samples).map(move |sample| view.encode_sample(&sample));
                 lines.chain(stream::iter([SYNCED.to_owned()])).boxed()
@@ -106,7 +111,7 @@ impl History {
             ring
         });
         if ring.receiver_count() >= STREAMS_MAX {
-            return Err(Status::too_many_requests("too many streams of the history", 10));
+            return Err(Status::too_many_requests("too many open metrics history streams", 10));
         }
         Ok(ring.subscribe())
     }
@@ -117,7 +122,7 @@ impl History {
             let started_at = Instant::now();
             match sampler.sample(&*api).await {
                 Ok(sample) => ring.send_modify(|ring| ring.push(sample)),
-                Err(status) => tracing::debug!(why = status.message, "the history misses a sample"),
+                Err(status) => tracing::debug!(why = status.message, "failed to collect metrics sample"),
             }
             let period = ring.borrow().sampling_interval().max(sampler.interval_min());
             tokio::time::sleep_until(started_at + period).await;

@@ -69,7 +69,7 @@ impl Client {
     /// The last `range_s` seconds, oldest first.
     pub(super) async fn samples(&self, view: &View, range_s: i64) -> Result<Vec<Sample>, Status> {
         if !(1..=RANGE_S_MAX).contains(&range_s) {
-            return Err(Status::bad_request(format!("range must be 1 to {RANGE_S_MAX} seconds")));
+            return Err(Status::bad_request(format!("range must be between 1 and {RANGE_S_MAX} seconds")));
         }
         let _permit = self.permits.acquire().await;
         let (end, step_s) = (now_s(), (range_s / SAMPLES).max(1));

@@ -135,7 +135,7 @@ async fn scrape_node(
     };
     let result = tokio::time::timeout(NODE_TIMEOUT, both).await.ok()?;
     let (summary, metrics) = result
-        .inspect_err(|status| tracing::debug!(node, why = status.message, "a node is not sampled"))
+        .inspect_err(|status| tracing::debug!(node, why = status.message, "failed to scrape node metrics"))
         .ok()?;
     let routes = routes::parse(&String::from_utf8_lossy(&metrics)).into_iter().take(SERIES_PER_NODE_MAX);
     Some((node, serde_json::from_slice(&summary).ok()?, routes.collect()))

@@ -52,7 +52,7 @@ impl View {
                 "namespace" => (SeriesKind::Namespace, &pods),
                 "pod" => (SeriesKind::Pod, &pods),
                 "route" => (SeriesKind::Route, &pods),
-                _ => return Err(Status::bad_request(format!("there is no kind {word:?} of series"))),
+                _ => return Err(Status::bad_request(format!("unknown series kind {word:?}"))),
             };
             if !kinds.contains(&kind) {
                 match api.authorize(user, Method::GET, path).await {

@@ -209,5 +209,5 @@ fn a_snapshot_is_restored_to_a_new_cluster() {
     drop(restored);
 
     std::fs::write(file, "no snapshot").unwrap();
-    assert!(failure(&old, &["store", "snapshot", "status", file]).contains("cannot be used"));
+    assert!(failure(&old, &["store", "snapshot", "status", file]).contains("invalid snapshot"));
 }

@@ -256,7 +256,7 @@ impl Body for ResponseBody {
         exchange.connection.activity.mark_progress();
         match &frame {
             Some(Ok(frame)) => exchange.bytes_sent += frame.data_ref().map_or(0, |data| data.len() as u64),
-            Some(Err(error)) => exchange.failure = Some(format!("the answer broke off: {error}")),
+            Some(Err(error)) => exchange.failure = Some(format!("response interrupted: {error}")),
             None => {}
         }
         Poll::Ready(frame)

@@ -101,7 +101,7 @@ impl<'a> Forwarder<'a> {
                     return Ok(UpstreamResponse { response, lease });
                 }
                 Err(mut failure) => {
-                    debug!(endpoint = lease.endpoint.host, error = ?failure.error(), "a request has no answer");
+                    debug!(endpoint = lease.endpoint.host, error = ?failure.error(), "upstream request failed");
                     attempts.failures.broken.push(lease.endpoint);
                     next = failure
                         .take_message()
@@ -111,10 +111,10 @@ impl<'a> Forwarder<'a> {
         }
         Err(match self.upload.as_ref().map(|upload| upload.state()) {
             Some(UploadState::TooLarge) => {
-                Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large")
+                Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "request body too large")
             }
-            Some(UploadState::Broken) => Refusal::bad_request("the body broke off"),
-            _ => Refusal::new(StatusCode::BAD_GATEWAY, "the endpoint did not answer with HTTP"),
+            Some(UploadState::Broken) => Refusal::bad_request("failed to read request body"),
+            _ => Refusal::new(StatusCode::BAD_GATEWAY, "no valid HTTP response from the endpoint"),
         })
     }
 
@@ -135,7 +135,7 @@ impl<'a> Forwarder<'a> {
                 Err(_)
                     if self.upload.as_ref().is_some_and(|it| it.state() == UploadState::AwaitingClient) =>
                 {
-                    return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body did not come in time"));
+                    return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, "timed out reading request body"));
                 }
                 Err(_) => return Err(timed_out()),
             }
@@ -182,10 +182,9 @@ impl<'a> Forwarder<'a> {
         let refused = attempts.failures.refused.len();
         match self.upstream.pick(&endpoints, affinity, &attempts.failures) {
             Some(endpoint) if refused < CONNECTS_MAX => Ok((endpoint, endpoints)),
-            None if refused == 0 => Err(Refusal::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "the Service has no endpoint that is ready",
-            )),
+            None if refused == 0 => {
+                Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoints"))
+            }
             _ => Err(unreachable()),
         }
     }
@@ -220,9 +219,9 @@ impl<'a> Forwarder<'a> {
                     .gateway
                     .reporter
                     .is_failing()
-                    .then_some("the API server takes no writes from this node");
+                    .then_some("this node cannot write to the API server");
                 let known = endpoints.activation.as_ref().and_then(|activation| activation.reason.as_deref());
-                let reason = unreported.or(known).unwrap_or("none is known to have failed");
+                let reason = unreported.or(known).unwrap_or("no pod failure was reported");
                 return Err(unavailable(format!("no pod became ready in time: {reason}")));
             }
             if permit.is_none() {
@@ -230,7 +229,7 @@ impl<'a> Forwarder<'a> {
                     self.upstream
                         .waiting
                         .try_acquire()
-                        .map_err(|_| unavailable("too many requests wait for a pod".to_owned()))?,
+                        .map_err(|_| unavailable("too many requests are waiting for a pod".to_owned()))?,
                 );
                 self.connection.activity.extend_idle_timeout(wait_max);
             }
@@ -261,7 +260,7 @@ impl<'a> Forwarder<'a> {
             Ok(Err(error)) => error,
             Err(elapsed) => elapsed.into(),
         };
-        debug!(endpoint = endpoint.host, port = endpoint.port, %error, "an endpoint was not reached");
+        debug!(endpoint = endpoint.host, port = endpoint.port, %error, "failed to connect to endpoint");
         endpoint.record_failure(started_at.elapsed());
         Ok(None)
     }
@@ -321,9 +320,9 @@ pub(super) fn mirror(connection: &Arc<Connection>, upstream: Arc<Upstream>, requ
 }
 
 fn unreachable() -> Refusal {
-    Refusal::new(StatusCode::BAD_GATEWAY, "no endpoint accepts the connection")
+    Refusal::new(StatusCode::BAD_GATEWAY, "failed to connect to any endpoint")
 }
 
 fn timed_out() -> Refusal {
-    Refusal::new(StatusCode::GATEWAY_TIMEOUT, "the endpoint did not answer in time")
+    Refusal::new(StatusCode::GATEWAY_TIMEOUT, "timed out waiting for the endpoint to respond")
 }

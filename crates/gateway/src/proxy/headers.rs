@@ -27,12 +27,12 @@ pub(super) fn check_framing(head: &Parts, connection: &Connection) -> Result<(),
     let mut codings = head.headers.get_all(TRANSFER_ENCODING).iter();
     let coding = codings.next();
     if connection.activity.take_head(|raw| coding.is_some() && has_content_length(raw)) {
-        return Err(Refusal::bad_request("there is both a Content-Length and a Transfer-Encoding"));
+        return Err(Refusal::bad_request("request has both Content-Length and Transfer-Encoding headers"));
     }
     if coding.is_some_and(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"chunked"))
         || codings.next().is_some()
     {
-        return Err(Refusal::bad_request("the only Transfer-Encoding is chunked"));
+        return Err(Refusal::bad_request("unsupported Transfer-Encoding: expected chunked"));
     }
     Ok(())
 }

@@ -59,11 +59,11 @@ async fn serve(
     let router = connection.port.router.load_full();
     let listener = find_listener(&router, &connection, target.host())?;
     let route = router.route(listener, target.host(), &head);
-    let route = route.ok_or(Refusal::new(StatusCode::NOT_FOUND, "no route has this host and path"))?;
+    let route = route.ok_or(Refusal::new(StatusCode::NOT_FOUND, "no route matches this host and path"))?;
     let rule = Arc::clone(&route.rule);
     exchange.set_rule(&rule, &head);
     if body.size_hint().lower() > rule.body_bytes_max {
-        return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large"));
+        return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "request body too large"));
     }
     let upgrade = headers::prepare_request(&mut head, &connection, &target);
     let original_uri = head.uri.clone();
@@ -107,8 +107,10 @@ async fn serve(
     let version = response.version();
     headers::prepare_response(&mut response);
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let client = upgrade
-            .ok_or(Refusal::new(StatusCode::BAD_GATEWAY, "the endpoint switched protocols unasked"))?;
+        let client = upgrade.ok_or(Refusal::new(
+            StatusCode::BAD_GATEWAY,
+            "the endpoint switched protocols without an upgrade request",
+        ))?;
         let upgrades = (client, hyper::upgrade::on(&mut response));
         return Ok(response.map(|_| Content::Tunnel(upgrades)));
     }
@@ -134,7 +136,10 @@ fn find_listener<'a>(
     if matches_sni && verifying.is_none_or(|tls| tls.client_authorities == session.client_authorities) {
         Ok(Some(listener))
     } else {
-        Err(Refusal::new(StatusCode::MISDIRECTED_REQUEST, "this connection was made for another host"))
+        Err(Refusal::new(
+            StatusCode::MISDIRECTED_REQUEST,
+            "this connection was established for a different host",
+        ))
     }
 }
 
@@ -179,7 +184,7 @@ fn upstream_request(
         let scheme = if upstream.port.tls.is_some() { "https" } else { "http" };
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let uri = http::Uri::builder().scheme(scheme).authority(host).path_and_query(path).build();
-        head.uri = uri.map_err(|_| Refusal::bad_request("the host is not valid"))?;
+        head.uri = uri.map_err(|_| Refusal::bad_request("invalid host"))?;
         head.version = http::Version::HTTP_2;
     } else {
         let needs_chunks = !body.is_end_stream() && !head.headers.contains_key(CONTENT_LENGTH);

@@ -28,16 +28,16 @@ impl RequestHost {
     /// Validates the request target, and rewrites it to origin form with a normalised path and one `Host`.
     pub(super) fn from_request(head: &mut Parts) -> Result<Self, Refusal> {
         if head.method == Method::CONNECT {
-            return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "this is no forward proxy"));
+            return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "the CONNECT method is not supported"));
         }
         let authority = authority(head)?;
         let text = authority.to_str().unwrap_or(" ");
-        let (host, port) = split_host_port(text).ok_or(Refusal::bad_request("the host is not valid"))?;
+        let (host, port) = split_host_port(text).ok_or(Refusal::bad_request("invalid host"))?;
         let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
-        let path = normalize(head.uri.path()).ok_or(Refusal::bad_request("the path is not valid"))?;
+        let path = normalize(head.uri.path()).ok_or(Refusal::bad_request("invalid path"))?;
         if matches!(path, Cow::Owned(_)) || head.uri.authority().is_some() {
             let target = head.uri.query().map_or_else(|| path.to_string(), |query| format!("{path}?{query}"));
-            head.uri = Uri::try_from(target).map_err(|_| Refusal::bad_request("the path is not valid"))?;
+            head.uri = Uri::try_from(target).map_err(|_| Refusal::bad_request("invalid path"))?;
         }
         Ok(Self { authority, host, port })
     }
@@ -55,21 +55,21 @@ impl RequestHost {
 fn authority(head: &mut Parts) -> Result<HeaderValue, Refusal> {
     let mut hosts = head.headers.get_all(HOST).iter();
     match (hosts.next(), hosts.next(), head.uri.authority().map(Authority::as_str)) {
-        (_, Some(_), _) => Err(Refusal::bad_request("there are several Host headers")),
+        (_, Some(_), _) => Err(Refusal::bad_request("multiple Host headers")),
         (Some(host), _, Some(uri_authority))
             if !host.as_bytes().eq_ignore_ascii_case(uri_authority.as_bytes()) =>
         {
-            Err(Refusal::bad_request("the Host header contradicts the request's target"))
+            Err(Refusal::bad_request("Host header does not match the request target"))
         }
         (Some(host), ..) => Ok(host.clone()),
         (None, _, Some(uri_authority)) if head.version != Version::HTTP_11 => {
             let host: HeaderValue =
-                uri_authority.parse().map_err(|_| Refusal::bad_request("the host is not valid"))?;
+                uri_authority.parse().map_err(|_| Refusal::bad_request("invalid host"))?;
             head.headers.insert(HOST, host.clone());
             Ok(host)
         }
         (None, ..) if head.version == Version::HTTP_10 => Ok(HeaderValue::from_static("")),
-        (None, ..) => Err(Refusal::bad_request("there is no Host header")),
+        (None, ..) => Err(Refusal::bad_request("missing Host header")),
     }
 }
 

@@ -158,7 +158,7 @@ impl HeaderChanges {
 fn rewrite_uri(uri: &Uri, matcher: &Matcher, change: &PathChange) -> Result<Uri, Refusal> {
     let target = with_query(matcher.change_path(uri.path(), change), uri);
     let uri = Uri::try_from(target).ok().filter(|uri| !uri.path().split('/').any(is_path_traversal));
-    uri.ok_or(Refusal::bad_request("the path cannot be rewritten"))
+    uri.ok_or(Refusal::bad_request("invalid path after rewrite"))
 }
 
 /// Whether a segment of a path is `..` for some servers: alone, or beside an encoded slash, a backslash or a `;`.
@@ -196,7 +196,7 @@ fn location(redirect: &Redirect, request: &Parts, matcher: &Matcher, origin: &Or
 fn redirect_to(location: &str, status: u16) -> Result<Verdict<'static>, Refusal> {
     let mut response = Response::new(Bytes::new());
     *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::FOUND);
-    let location = location.parse().map_err(|_| Refusal::bad_request("the path cannot be redirected"))?;
+    let location = location.parse().map_err(|_| Refusal::bad_request("invalid redirect location"))?;
     response.headers_mut().insert(LOCATION, location);
     Ok(Verdict::Respond(response))
 }

@@ -74,7 +74,7 @@ impl Rule {
 impl Backend {
     pub(crate) fn upstream(&self) -> Result<&Arc<Upstream>, Refusal> {
         let refusal = |status: &StatusCode| {
-            Refusal::new(*status, "the route cannot be served as written; its events or its status say why")
+            Refusal::new(*status, "the route is misconfigured; check its events or status")
         };
         self.target.as_ref().map_err(refusal)
     }

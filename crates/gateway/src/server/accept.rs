@@ -53,7 +53,7 @@ impl Acceptor {
                     ));
                 }
                 Some(Err(error)) => {
-                    warn!(port = self.port.bound_port, %error, "the gateway cannot accept a connection");
+                    warn!(port = self.port.bound_port, %error, "failed to accept gateway connection");
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
@@ -76,7 +76,7 @@ impl Acceptor {
             }
             Ok((connection, Handshake::Stream(io, rule))) => Box::pin(relay(io, &connection, &rule)).await,
             Ok((_, Handshake::Challenge)) => {}
-            Err(error) => debug!(%peer, %error, "a connection to the gateway did not begin"),
+            Err(error) => debug!(%peer, %error, "gateway handshake failed"),
         }
     }
 
@@ -106,6 +106,6 @@ async fn relay(client: BoxIo, connection: &Connection, rule: &Rule) {
     let connect = async { connect_stream(connection, rule.backends[rule.pick_backend()?].upstream()?).await };
     match connect.await {
         Ok((endpoint, _load)) => splice(client, endpoint, TUNNEL_IDLE_TIMEOUT).await,
-        Err(refusal) => debug!(route = rule.source.name, why = %refusal.message, "a stream leads nowhere"),
+        Err(refusal) => debug!(route = rule.source.name, why = %refusal.message, "failed to forward stream"),
     }
 }

@@ -110,7 +110,7 @@ impl Server {
                 Err(error) => {
                     // Do not report a Gateway address that belongs to another node.
                     if bind.0.is_none() || error.kind() != io::ErrorKind::AddrNotAvailable {
-                        let message = format!("the gateway cannot serve port {}: {error}", bind.1);
+                        let message = format!("gateway failed to listen on port {}: {error}", bind.1);
                         problems.push(PortProblem { reason: "GatewayPortUnavailable", message });
                     }
                     self.closed.insert(bind, router);
@@ -169,7 +169,8 @@ impl Server {
                 }
                 let listener = bind(fallback)?;
                 let message = format!(
-                    "port {fallback} of the gateway serves port {number}, which cannot be opened: {error}"
+                    "gateway is using fallback port {fallback}: failed to listen on port {number}: \
+                     {error}"
                 );
                 problems.push(PortProblem { reason: "GatewayPortReplaced", message });
                 Ok(listener)

@@ -22,7 +22,7 @@ pub(super) async fn read(io: &mut BoxIo) -> io::Result<(Option<IpAddr>, Bytes)> 
             return Ok((source.map(|address| address.to_canonical()), buffer.freeze()));
         }
     }
-    Err(io::Error::other("the PROXY header does not end"))
+    Err(io::Error::other("incomplete PROXY protocol header"))
 }
 
 /// The source and the header's length; `None` while it is incomplete.
@@ -47,7 +47,7 @@ fn parse(bytes: &[u8]) -> io::Result<Option<(Option<IpAddr>, usize)>> {
             _ => (None, header.len()),
         },
         partial @ HeaderResult::V2(_) if partial.is_incomplete() => return Ok(None),
-        _ => return Err(io::Error::other("the connection does not begin with a PROXY header")),
+        _ => return Err(io::Error::other("missing or invalid PROXY protocol header")),
     }))
 }
 

@@ -62,14 +62,14 @@ impl Terminator {
         match (&stream, tls) {
             (Some(rule), None) => return Ok(Handshake::Stream(rewind(io, raw.freeze()), Arc::clone(rule))),
             (None, None) if !router.has_ingresses() => {
-                return Err(io::Error::other("no listener has the server name"));
+                return Err(io::Error::other("no listener matches the TLS server name"));
             }
             _ => {}
         }
         let certificates = &connection.gateway.certificates;
         let key = self
             .select_certificate(&router, tls, &server_name, certificates)
-            .ok_or_else(|| io::Error::other("no certificate"))?;
+            .ok_or_else(|| io::Error::other("no TLS certificate available"))?;
         let mut config = self.config(key, tls, certificates).map_err(io::Error::other)?;
         if stream.is_none() {
             config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()];

@@ -38,7 +38,7 @@ impl Workers {
             std::thread::Builder::new().name("gateway".to_owned()).spawn(move || {
                 #[cfg(target_os = "linux")]
                 if let Err(error) = super::time_slice::shorten() {
-                    tracing::debug!(%error, "the gateway's thread keeps the usual time slice");
+                    tracing::debug!(%error, "failed to shorten gateway thread time slice");
                 }
                 runtime.block_on(stop.cancelled());
             })?;

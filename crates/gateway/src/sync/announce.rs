@@ -24,7 +24,7 @@ pub(super) async fn run(node_name: &str, clients: &Clients, mut ports: watch::Re
         if node.is_some_and(|node| object::annotation(&node.metadata, PORTS) != desired.as_deref())
             && let Err(error) = patch(&clients.node, node_name, desired).await
         {
-            tracing::debug!(%error, "the Node was not annotated");
+            tracing::debug!(%error, "failed to annotate Node");
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
         }

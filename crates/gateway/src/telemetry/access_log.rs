@@ -65,7 +65,7 @@ fn write_lines(lines: &Receiver<String>, mut output: Box<dyn Write + Send>) {
         batch.extend(lines.try_iter().take(BATCH_LINES_MAX));
         let written = output.write_all(batch.as_bytes()).and_then(|()| output.flush());
         if let (Err(error), false) = (&written, is_failing) {
-            tracing::warn!(%error, "the access log cannot be written; its lines are lost until it can");
+            tracing::warn!(%error, "failed to write access log; dropping entries until writes succeed");
         }
         is_failing = written.is_err();
     }

@@ -161,7 +161,7 @@ impl Collector {
             let posted = tokio::time::timeout(EXPORT_TIMEOUT, self.post(spans)).await;
             let posted = posted.unwrap_or_else(|elapsed| Err(elapsed.into()));
             if let (Err(error), false) = (&posted, is_failing) {
-                tracing::warn!(%error, url = %self.url, "spans cannot be exported, and are lost until they can");
+                tracing::warn!(%error, url = %self.url, "failed to export spans; dropping spans until exports succeed");
             }
             is_failing = posted.is_err();
         }
@@ -183,7 +183,7 @@ impl Collector {
         if status.is_success() {
             Ok(())
         } else {
-            Err(io::Error::other(format!("the collector answers {status}")))
+            Err(io::Error::other(format!("the collector returned {status}")))
         }
     }
 

@@ -58,7 +58,7 @@ fn config(tls: &BackendTls, is_http2: bool, certificates: &Certificates) -> io::
         Some(reference) => {
             let key = certificates
                 .certified_key(reference)
-                .ok_or_else(|| io::Error::other(format!("{reference} is missing")))?;
+                .ok_or_else(|| io::Error::other(format!("client certificate {reference} not found")))?;
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
         }
         None => builder.with_no_client_auth(),

@@ -80,7 +80,7 @@ fn check_sizes(manifest: &Manifest) -> Result<u64, PullError> {
         return too_large("layers", bytes, IMAGE_BYTES_MAX);
     }
     if manifest.config.size > DOCUMENT_BYTES_MAX as u64 {
-        return too_large("configuration's text", manifest.config.size, DOCUMENT_BYTES_MAX as u64);
+        return too_large("configuration", manifest.config.size, DOCUMENT_BYTES_MAX as u64);
     }
     Ok(bytes)
 }
@@ -181,7 +181,7 @@ impl Assembly<'_> {
             if let Some(diff_id) = diff_id.filter(|_| config.rootfs.diff_ids.len() == layers.len())
                 && *diff_id != tar.to_string()
             {
-                let problem = format!("its content is {tar}, and the configuration says {diff_id}");
+                let problem = format!("diff ID mismatch: expected {diff_id}, got {tar}");
                 return Err(UnpackError::Archive(problem).into());
             }
         }

@@ -121,7 +121,7 @@ impl Fetcher<'_> {
             if attempts >= ATTEMPTS_MAX {
                 return Err(failed.into());
             }
-            tracing::debug!(digest = %descriptor.digest, have = received, error = %failed, "a download goes on");
+            tracing::debug!(digest = %descriptor.digest, have = received, error = %failed, "resuming blob download");
             tokio::time::sleep(RETRY_DELAY * 2_u32.pow(attempts - 1)).await;
         }
         file.flush().await.map_err(DiskError::new("write", path))?;
@@ -165,11 +165,11 @@ async fn receive(
         let frame = match tokio::time::timeout(STALL_TIMEOUT, body.frame()).await {
             Ok(Some(Ok(frame))) => frame,
             Ok(None) if *received < descriptor.size => {
-                return Err(broken("the blob ends too early".to_owned()).into());
+                return Err(broken("unexpected end of blob".to_owned()).into());
             }
             Ok(None) => return Ok(()),
             Ok(Some(Err(error))) => return Err(broken(error.to_string()).into()),
-            Err(_) => return Err(broken("it stopped sending".to_owned()).into()),
+            Err(_) => return Err(broken("download stalled".to_owned()).into()),
         };
         let Ok(data) = frame.into_data() else { continue };
         *received += data.len() as u64;
@@ -252,7 +252,7 @@ pub(crate) fn remove_stale_downloads(ingest: &Path) {
         let path = entry.path();
         let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
         if let Err(error) = removed {
-            tracing::debug!(path = %path.display(), %error, "left behind");
+            tracing::debug!(path = %path.display(), %error, "failed to remove stale download");
         }
     }
 }

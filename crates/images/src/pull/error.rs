@@ -19,7 +19,7 @@ pub enum PullError {
     #[error(transparent)]
     Hosts(#[from] HostsError),
     /// No configured server has the required capability.
-    #[error("no server is configured for images of {0}")]
+    #[error("no endpoint is configured for registry {0}")]
     NoServer(String),
     /// A registry request failed.
     #[error(transparent)]
@@ -31,13 +31,13 @@ pub enum PullError {
     #[error(transparent)]
     Format(#[from] FormatError),
     /// It has files, and no module among them.
-    #[error("none of its files is a WebAssembly module")]
+    #[error("the image contains no WebAssembly module")]
     NoModule,
     /// A module layer is not valid WebAssembly.
-    #[error("a layer is not a WebAssembly module that can run: {0}")]
+    #[error("invalid WebAssembly layer: {0}")]
     NotWasm(String),
     /// The image exceeds a size limit.
-    #[error("its {what} have {bytes} bytes, more than {max}")]
+    #[error("image {what} too large: {bytes} bytes exceeds the limit of {max}")]
     TooLarge {
         /// The part that is too large.
         what: &'static str,
@@ -47,7 +47,7 @@ pub enum PullError {
         max: u64,
     },
     /// Content does not match its digest.
-    #[error("what {from} gives for {expected} is something else: {found}")]
+    #[error("corrupt blob from {from}: expected {expected}, got {found}")]
     Corrupt {
         /// Where the content came from.
         from: String,
@@ -66,10 +66,10 @@ pub enum PullError {
     #[error(transparent)]
     Store(#[from] OpenError),
     /// It was removed while it was pulled.
-    #[error("parts of it were removed meanwhile; pull it again")]
+    #[error("image content was removed during the pull; pull the image again")]
     Removed,
     /// The pull's task was cancelled at shutdown, or panicked.
-    #[error("the pull was given up: {0}")]
+    #[error("image pull aborted: {0}")]
     Aborted(String),
 }
 

@@ -310,7 +310,7 @@ async fn run_pull(
         match pull_from(&inner, session, &reference, purpose, &progress).await {
             // On a registry error or corrupt data, try the next server.
             Err(error @ (PullError::Registry(_) | PullError::Corrupt { .. })) if index < last => {
-                tracing::info!(%name, %error, "a mirror does not give the image");
+                tracing::info!(%name, %error, "failed to pull image from mirror");
             }
             outcome => return outcome,
         }

@@ -206,10 +206,12 @@ fn endpoint(
     mirror_of: Option<&str>,
 ) -> Result<Endpoint, String> {
     let url = if url.contains("://") { url.to_owned() } else { format!("https://{url}") };
-    let uri: Uri = url.parse().map_err(|error| format!("{url:?} is no URL: {error}"))?;
-    let authority = uri.authority().ok_or_else(|| format!("{url:?} names no host"))?;
+    let uri: Uri = url.parse().map_err(|error| format!("invalid URL {url:?}: {error}"))?;
+    let authority = uri.authority().ok_or_else(|| format!("invalid URL {url:?}: missing host"))?;
     if !matches!(uri.scheme_str(), Some("http" | "https")) || uri.query().is_some() {
-        return Err(format!("{url:?} is neither an http:// nor an https:// URL of a registry"));
+        return Err(format!(
+            "invalid registry URL {url:?}: expected an http:// or https:// URL without a query"
+        ));
     }
     let own = mirror_of.is_none_or(|registry| registry == authority.as_str());
     let path = uri.path().trim_end_matches('/');
@@ -218,15 +220,16 @@ fn endpoint(
     let known = ["pull", "resolve", "push"];
     let capabilities = settings.capabilities.unwrap_or_else(|| known.map(str::to_owned).to_vec());
     if let Some(unknown) = capabilities.iter().find(|name| !known.contains(&name.as_str())) {
-        return Err(format!("unknown capability {unknown:?}; there are pull, resolve and push"));
+        return Err(format!("unknown capability {unknown:?}: expected pull, resolve or push"));
     }
     let can = |name: &str| capabilities.iter().any(|capability| capability == name);
     let mut headers = HeaderMap::new();
     for (name, values) in &settings.header {
         for value in values.all() {
-            let name = HeaderName::try_from(name.as_str()).map_err(|_| format!("{name:?} is no header"))?;
+            let name =
+                HeaderName::try_from(name.as_str()).map_err(|_| format!("invalid header name {name:?}"))?;
             let value =
-                HeaderValue::try_from(value).map_err(|_| format!("the value of {name} is invalid"))?;
+                HeaderValue::try_from(value).map_err(|_| format!("invalid value for header {name}"))?;
             headers.append(name, value);
         }
     }
@@ -271,9 +274,10 @@ fn certificate_and_key(client: &ClientFiles) -> Result<(&str, &str), String> {
             [pair] => match pair.all() {
                 [both] => Ok((both.as_str(), both.as_str())),
                 [certificate, key] => Ok((certificate.as_str(), key.as_str())),
-                _ => Err("client: a certificate and its key are two files, or one".to_owned()),
+                _ => Err("client: expected a certificate file and a key file, or one file containing both"
+                    .to_owned()),
             },
-            _ => Err("client: one certificate can be shown".to_owned()),
+            _ => Err("client: expected exactly one certificate".to_owned()),
         },
     }
 }

@@ -118,14 +118,14 @@ impl HttpClient {
             };
             let next = resolve_location(&uri, location)?;
             if uri.scheme_str() == Some("https") && next.scheme_str() != Some("https") {
-                return Err(format!("{uri} redirects to {next}, which is not encrypted"));
+                return Err(format!("insecure redirect from {uri} to {next}"));
             }
             if next.authority() != uri.authority() {
                 headers.remove(AUTHORIZATION);
             }
             uri = next;
         }
-        Err(format!("{uri} redirects again and again"))
+        Err(format!("too many redirects at {uri}"))
     }
 
     async fn send_once(
@@ -153,7 +153,7 @@ impl HttpClient {
         let timeout = RESPONSE_TIMEOUT + Duration::from_secs(length >> 16);
         match tokio::time::timeout(timeout, sending).await {
             Ok(response) => response.map_err(|error| root_cause(&error)),
-            Err(_) => Err(format!("no answer within {} s", timeout.as_secs())),
+            Err(_) => Err(format!("timed out after {}s", timeout.as_secs())),
         }
     }
 }
@@ -173,10 +173,10 @@ pub(crate) fn resolve_location(base: &Uri, location: &str) -> Result<Uri, String
     } else {
         location.to_owned()
     };
-    let uri: Uri = text.parse().map_err(|error| format!("the location {location:?} is invalid: {error}"))?;
+    let uri: Uri = text.parse().map_err(|error| format!("invalid Location header {location:?}: {error}"))?;
     match uri.scheme_str() {
         Some("http" | "https") if uri.host().is_some() => Ok(uri),
-        _ => Err(format!("the location {location:?} is no URL")),
+        _ => Err(format!("invalid Location header {location:?}: expected an http:// or https:// URL")),
     }
 }
 

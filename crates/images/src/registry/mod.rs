@@ -36,7 +36,7 @@ const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     /// The connection failed or was interrupted.
-    #[error("cannot reach {host}: {reason}")]
+    #[error("failed to reach {host}: {reason}")]
     Unreachable {
         /// The server.
         host: String,
@@ -44,7 +44,7 @@ pub enum RegistryError {
         reason: String,
     },
     /// Credentials are missing or insufficient.
-    #[error("{host} refuses access to {repository}: {reason}")]
+    #[error("{host} denied access to {repository}: {reason}")]
     Unauthorized {
         /// The server.
         host: String,
@@ -54,7 +54,7 @@ pub enum RegistryError {
         reason: String,
     },
     /// The server returned 404.
-    #[error("{what} is not found at {host}")]
+    #[error("{what} not found at {host}")]
     NotFound {
         /// The server.
         host: String,
@@ -62,7 +62,7 @@ pub enum RegistryError {
         what: String,
     },
     /// The server returned another unexpected status.
-    #[error("{host} answered {code}: {reason}")]
+    #[error("{host} returned {code}: {reason}")]
     Refused {
         /// The server.
         host: String,
@@ -72,7 +72,7 @@ pub enum RegistryError {
         reason: String,
     },
     /// The response is invalid.
-    #[error("the answer of {host} cannot be used: {problem}")]
+    #[error("invalid response from {host}: {problem}")]
     Invalid {
         /// The server.
         host: String,
@@ -139,7 +139,7 @@ impl Session {
         let digest = Digest::of(&body);
         let expected = reference.parse::<Digest>().ok().or(reported);
         if expected.is_some_and(|expected| expected != digest) {
-            return Err(self.invalid(format!("the manifest of {reference} has the digest {digest}")));
+            return Err(self.invalid(format!("digest mismatch for manifest {reference}: got {digest}")));
         }
         Ok((body, digest))
     }
@@ -185,7 +185,11 @@ impl Session {
         let response = self.blob(digest, 0).await?;
         let body = self.read_body(response, RESPONSE_BYTES_MAX).await?;
         let found = Digest::of(&body);
-        if found == *digest { Ok(body) } else { Err(self.invalid(format!("{digest} is {found}"))) }
+        if found == *digest {
+            Ok(body)
+        } else {
+            Err(self.invalid(format!("digest mismatch: expected {digest}, got {found}")))
+        }
     }
 
     /// Whether the server has a blob.
@@ -195,7 +199,7 @@ impl Session {
         if response.status() == StatusCode::NOT_FOUND {
             return Ok(false);
         }
-        self.expect_status(response, &[StatusCode::OK], "the blob").await.map(|_| true)
+        self.expect_status(response, &[StatusCode::OK], "blob").await.map(|_| true)
     }
 
     /// Sends a blob.
@@ -204,7 +208,7 @@ impl Session {
         let response = self.send(&Method::POST, &begin, HeaderMap::new(), &Payload::Empty).await?;
         let response = self.expect_status(response, &[StatusCode::ACCEPTED], &self.repository).await?;
         let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
-        let location = location.ok_or_else(|| self.invalid("it does not say where to send the blob"))?;
+        let location = location.ok_or_else(|| self.invalid("missing Location header for blob upload"))?;
         let separator = if location.contains('?') { '&' } else { '?' };
         let digest = utf8_percent_encode(&digest.to_string(), NON_ALPHANUMERIC).to_string();
         let uri = resolve_location(&begin, &format!("{location}{separator}digest={digest}"));
@@ -235,7 +239,7 @@ impl Session {
         let Self { endpoint: Endpoint { base, mirror_of, .. }, repository, .. } = self;
         let namespace = mirror_of.as_ref().map(|registry| format!("?ns={registry}")).unwrap_or_default();
         let uri = format!("{base}/{repository}/{rest}{namespace}");
-        uri.parse().map_err(|error| self.invalid(format!("{uri:?} is no URL: {error}")))
+        uri.parse().map_err(|error| self.invalid(format!("invalid URL {uri:?}: {error}")))
     }
 
     /// Sends a request. On a 401 challenge, authenticates and retries once.
@@ -277,9 +281,10 @@ impl Session {
             Challenge::Token { realm, service, .. } => (realm, service),
         };
         let (method, url, headers, payload) = self.token_request(&realm, &service);
-        let uri: Uri = url.parse().map_err(|_| self.invalid(format!("its token server is {realm:?}")))?;
+        let uri: Uri =
+            url.parse().map_err(|_| self.invalid(format!("invalid token server URL {realm:?}")))?;
         if !matches!(uri.scheme_str(), Some("http" | "https")) {
-            return Err(self.invalid(format!("its token server is {realm:?}")));
+            return Err(self.invalid(format!("invalid token server URL {realm:?}")));
         }
         let host = uri.host().unwrap_or_default().to_owned();
         let response = self.http.send(&method, &uri, &headers, &payload).await;
@@ -287,11 +292,11 @@ impl Session {
         if response.status().is_client_error() {
             return Err(self.unauthorized(response).await);
         }
-        let response = self.expect_status(response, &[StatusCode::OK], "a token").await?;
+        let response = self.expect_status(response, &[StatusCode::OK], "token endpoint").await?;
         let body = self.read_body(response, RESPONSE_BYTES_MAX).await?;
         let token: TokenResponse =
-            serde_json::from_slice(&body).map_err(|_| self.invalid("its token server gives no token"))?;
-        token.header().map(Some).ok_or_else(|| self.invalid("its token server gives no token"))
+            serde_json::from_slice(&body).map_err(|_| self.invalid("the token server returned no token"))?;
+        token.header().map(Some).ok_or_else(|| self.invalid("the token server returned no token"))
     }
 
     /// The request to a token server: an OAuth 2 refresh if there is an identity token, otherwise a GET.
@@ -339,9 +344,9 @@ impl Session {
     async fn unauthorized(&self, response: Response<Incoming>) -> RegistryError {
         let message = self.error_message(response).await;
         let reason = if self.credentials.is_empty() {
-            format!("{message} (no credentials were given)")
+            format!("{message} (no credentials provided)")
         } else {
-            format!("{message} (with the credentials given)")
+            format!("{message} (credentials were provided)")
         };
         RegistryError::Unauthorized { host: self.host(), repository: self.repository.clone(), reason }
     }
@@ -359,7 +364,7 @@ impl Session {
             #[serde(default)]
             message: String,
         }
-        let reason = response.status().canonical_reason().unwrap_or("an error").to_owned();
+        let reason = response.status().canonical_reason().unwrap_or("unknown error").to_owned();
         let Ok(body) = self.read_body(response, RESPONSE_BYTES_MAX).await else { return reason };
         match serde_json::from_slice::<Errors>(&body) {
             Ok(Errors { errors }) if !errors.is_empty() => {
@@ -378,13 +383,13 @@ impl Session {
         match tokio::time::timeout(DOCUMENT_TIMEOUT, reading).await {
             Ok(Ok(body)) => Ok(body.to_bytes()),
             Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => {
-                Err(self.invalid(format!("it is longer than {max} bytes")))
+                Err(self.invalid(format!("body is longer than {max} bytes")))
             }
             Ok(Err(error)) => {
                 Err(RegistryError::Unreachable { host: self.host(), reason: error.to_string() })
             }
             Err(_) => {
-                let reason = format!("an answer took longer than {} s", DOCUMENT_TIMEOUT.as_secs());
+                let reason = format!("timed out after {}s reading the response", DOCUMENT_TIMEOUT.as_secs());
                 Err(RegistryError::Unreachable { host: self.host(), reason })
             }
         }

@@ -171,5 +171,5 @@ async fn what_is_too_long_or_other_than_said_is_refused() {
     let html = pull(&host, &Credentials::default()).await.unwrap_err();
     assert!(matches!(*html, PullError::Manifest(_)), "{html}");
     let nobody = pull("127.0.0.1:1", &Credentials::default()).await.unwrap_err();
-    assert!(nobody.to_string().starts_with("cannot reach 127.0.0.1:1"), "{nobody}");
+    assert!(nobody.to_string().starts_with("failed to reach 127.0.0.1:1"), "{nobody}");
 }

@@ -104,7 +104,7 @@ pub(crate) struct NewImage {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommitError {
     /// A blob was removed during the pull, which must be retried.
-    #[error("{0} was removed meanwhile")]
+    #[error("blob {0} was removed concurrently")]
     MissingBlob(Digest),
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -311,7 +311,7 @@ fn sweep_roots(dir: &Path) {
         let free = File::open(&path)
             .is_ok_and(|root| flock(&root, FlockOperation::NonBlockingLockExclusive).is_ok());
         if free && let Err(error) = fs::remove_dir_all(&path) {
-            tracing::warn!(path = %path.display(), %error, "files of a removed image are left");
+            tracing::warn!(path = %path.display(), %error, "failed to delete files of removed image");
         }
     }
 }

@@ -55,7 +55,7 @@ pub(crate) fn for_each_member(
                 // Only files of 8 GiB or more need a pax size. A mismatch would make tar readers disagree on
                 // the contents.
                 if size.is_some_and(|size| size != entry.size()) {
-                    return Err(UnpackError::Archive("a member has two sizes".to_owned()));
+                    return Err(UnpackError::Archive("tar entry has conflicting sizes".to_owned()));
                 }
                 let header = entry.header();
                 let member = Member {
@@ -90,7 +90,7 @@ fn read_bounded(entry: &mut impl Read) -> Result<Vec<u8>, UnpackError> {
     let mut bytes = Vec::new();
     entry.take(EXTENSION_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(damaged)?;
     if bytes.len() as u64 > EXTENSION_BYTES_MAX {
-        return Err(UnpackError::Archive("the attributes of a member are too large".to_owned()));
+        return Err(UnpackError::Archive("tar extended header is too large".to_owned()));
     }
     Ok(bytes)
 }
@@ -98,7 +98,7 @@ fn read_bounded(entry: &mut impl Read) -> Result<Vec<u8>, UnpackError> {
 impl Extension {
     /// Records `<length> <key>=<value>\n`, the length counting all of it; a value may hold anything.
     fn read_pax(&mut self, mut records: &[u8]) -> Result<(), UnpackError> {
-        let malformed = || UnpackError::Archive("the attributes of a member are malformed".to_owned());
+        let malformed = || UnpackError::Archive("tar extended header is malformed".to_owned());
         while !records.is_empty() {
             let space = records.iter().position(|b| *b == b' ').ok_or_else(malformed)?;
             let length = std::str::from_utf8(&records[..space]).ok().and_then(|text| text.parse().ok());
@@ -117,7 +117,7 @@ impl Extension {
                     self.size = Some(size.ok_or_else(malformed)?);
                 }
                 key if key.starts_with(b"GNU.sparse.") => {
-                    return Err(UnpackError::Archive("it holds sparse files".to_owned()));
+                    return Err(UnpackError::Archive("sparse files are not supported".to_owned()));
                 }
                 _ => {}
             }

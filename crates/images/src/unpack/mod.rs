@@ -63,7 +63,7 @@ impl Default for Limits {
 #[derive(Debug, thiserror::Error)]
 pub enum UnpackError {
     /// A member has an invalid path.
-    #[error("a layer holds {name:?}: {problem}")]
+    #[error("invalid layer entry {name:?}: {problem}")]
     Name {
         /// The file, as the layer names it.
         name: String,
@@ -71,7 +71,7 @@ pub enum UnpackError {
         problem: String,
     },
     /// The image exceeds a size limit.
-    #[error("its files are more than {max} {unit}")]
+    #[error("the unpacked image exceeds the limit of {max} {unit}")]
     TooLarge {
         /// The limit.
         max: u64,
@@ -79,7 +79,7 @@ pub enum UnpackError {
         unit: &'static str,
     },
     /// A layer is not a valid archive.
-    #[error("a layer is damaged: {0}")]
+    #[error("corrupt layer: {0}")]
     Archive(String),
     /// A disk operation failed.
     #[error(transparent)]
@@ -182,8 +182,7 @@ impl Unpacker {
                 // Devices and pipes: a guest has no use for them.
                 EntryType::Char | EntryType::Block | EntryType::Fifo => Ok(()),
                 other => {
-                    let message =
-                        format!("it holds a file of the unknown type {:?}", other.as_byte() as char);
+                    let message = format!("unsupported tar entry type {:?}", other.as_byte() as char);
                     return Err(UnpackError::Archive(message));
                 }
             }
@@ -268,7 +267,7 @@ impl Unpacker {
 impl Drop for Unpacker {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.scratch) {
-            tracing::debug!(path = %self.scratch.display(), %error, "left behind");
+            tracing::debug!(path = %self.scratch.display(), %error, "failed to remove scratch directory");
         }
     }
 }
@@ -311,7 +310,7 @@ struct Meter<R> {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("more than {0} bytes")]
+#[error("size exceeds {0} bytes")]
 struct Exceeded(u64);
 
 impl<R: Read> Read for Meter<R> {

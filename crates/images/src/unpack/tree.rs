@@ -21,15 +21,15 @@ const DIRECTORY_MODE: u32 = 0o755;
 /// Why a member's path is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PathError {
-    #[error("it leads out of the image")]
+    #[error("path escapes the image root")]
     EscapesRoot,
-    #[error("a file is in the place of one of its directories")]
+    #[error("a parent path component is not a directory")]
     NotADirectory,
-    #[error("it leads through too many links")]
+    #[error("too many levels of symbolic links")]
     TooManyLinks,
-    #[error("it is longer or deeper than any file system allows")]
+    #[error("path is too long or too deeply nested")]
     TooLong,
-    #[error("it links to a file that the image does not have")]
+    #[error("link target does not exist in the image")]
     NoTarget,
 }
 

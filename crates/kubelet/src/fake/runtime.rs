@@ -90,7 +90,8 @@ impl FakeRuntime {
         let mut hosts = (1..=u8::MAX).map(|step| state.last_host.wrapping_add(step));
         let host =
             hosts.find(|it| (2..u8::MAX).contains(it) && state.sandboxes.iter().all(|s| s.host != Some(*it)));
-        state.last_host = host.ok_or_else(|| Status::resource_exhausted("the node has no address left"))?;
+        state.last_host =
+            host.ok_or_else(|| Status::resource_exhausted("no pod IP addresses available on the node"))?;
         let id = format!("{}-{}", metadata.uid, metadata.attempt);
         state.sandboxes.reserve_exact(1);
         state.sandboxes.push(Sandbox { id: id.clone(), metadata, created_at: nanos(Timestamp::now()), host });
@@ -284,7 +285,7 @@ impl FakeRuntime {
         self.0
             .pods
             .get(Some(&metadata.namespace), &metadata.name)
-            .ok_or_else(|| Status::not_found("the pod is gone"))
+            .ok_or_else(|| Status::not_found("pod not found"))
     }
 
     fn stage(&self, pod: &Pod, container: &str, attempt: u32) -> Result<Stage> {

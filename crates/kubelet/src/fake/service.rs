@@ -23,7 +23,7 @@ macro_rules! serve {
         #[tonic::async_trait]
         impl $service for FakeRuntime {
             $(async fn $method(&self, request: Request<cri::$request>) -> Reply<cri::$reply> {
-                #[allow(unused_variables, reason = "not every answer depends on both")]
+                #[allow(unused_variables, reason = "not every handler uses both arguments")]
                 let ($runtime, $asked) = (self, request.into_inner());
                 Ok(Response::new($answer))
             })*
@@ -164,5 +164,5 @@ fn stopped(container_id: String, uid: String) -> cri::ContainerEventResponse {
 }
 
 fn unimplemented() -> Status {
-    Status::unimplemented("the runtime of a fake node runs nothing")
+    Status::unimplemented("not supported on fake nodes")
 }

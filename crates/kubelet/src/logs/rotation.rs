@@ -31,7 +31,7 @@ pub(crate) async fn run(config: &Config, runtime: &Runtime, pods: &PodManager) {
             {
                 let path = entry.id.log_dir(&config.log_dir).join(log_path(&record.name, record.attempt));
                 if let Err(error) = rotate_if_needed(runtime, policy, &record.id, &path).await {
-                    tracing::warn!(path = %path.display(), %error, "a container's log is not rotated");
+                    tracing::warn!(path = %path.display(), %error, "failed to rotate container log");
                 }
             }
         }
@@ -78,7 +78,7 @@ fn rotate(path: &Path, policy: Policy) -> io::Result<PathBuf> {
     for name in cleanup.compress {
         // May fail on a full disk. The file is kept, and the next rotation retries.
         if let Err(error) = compress(&dir.join(name)) {
-            tracing::warn!(name, %error, "a rotated log is not compressed");
+            tracing::warn!(name, %error, "failed to compress rotated log");
         }
     }
     let rotated = dir.join(format!("{prefix}{}", Timestamp::now().strftime("%Y%m%d-%H%M%S")));

@@ -44,11 +44,11 @@ pub(super) async fn renew_loop(client: Client, config: Arc<Config>, mut uid: wat
         });
         let failure = match tokio::time::timeout(REQUEST_TIMEOUT, renewal).await {
             Ok(renewed) => renewed.err().map(|error| api_message(&error)),
-            Err(_) => Some("no answer".to_owned()),
+            Err(_) => Some("request timed out".to_owned()),
         };
         // Log once per outage: a device may be offline for days.
         if let Some(message) = failure.as_ref().filter(|_| !is_failing) {
-            tracing::warn!(%message, "the node's lease cannot be renewed");
+            tracing::warn!(%message, "failed to renew node lease");
         }
         is_failing = failure.is_some();
         let delay = match &config.fake {

@@ -118,7 +118,7 @@ impl NodeReporter {
                     // Log each message once: a device may be offline for weeks, and its log is on flash.
                     let message = api_message(&error);
                     if logged.replace(message.clone()).as_ref() != Some(&message) {
-                        tracing::warn!(%message, "the node cannot be registered yet");
+                        tracing::warn!(%message, "failed to register node; retrying");
                     }
                 }
             }
@@ -196,7 +196,7 @@ impl NodeReporter {
             while let Err(error) = Box::pin(self.check_and_report(&mut state)).await {
                 if state.retry_delay.is_none() {
                     let message = api_message(&error);
-                    tracing::warn!(%message, "the node's status cannot be written; trying again until it can");
+                    tracing::warn!(%message, "failed to update node status; retrying");
                 }
                 tokio::time::sleep(state.back_off()).await;
             }

@@ -55,7 +55,7 @@ impl Health {
 
     /// The health check timed out.
     pub(super) fn runtime_unresponsive(timeout: Duration) -> Self {
-        Self::down(&format!("no answer within {} s", timeout.as_secs()))
+        Self::down(&format!("no response within {}s", timeout.as_secs()))
     }
 
     /// Derives the health from the runtime's `Status` response.

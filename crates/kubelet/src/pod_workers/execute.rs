@@ -75,7 +75,7 @@ pub(super) async fn execute(
             }
             other => {
                 if let Err(error) = clean_up(workers, entry, state, other).await {
-                    tracing::warn!(pod = %entry.id.name, action = %other, %error, "action failed");
+                    tracing::warn!(pod = %entry.id.name, action = %other, %error, "pod sync action failed");
                     return state.delete_is_backing_off();
                 }
                 continue;
@@ -234,7 +234,7 @@ async fn resize(
                 let failure =
                     Failure::after(previous, CREATE, "ResizeError", error.to_string(), state.clock.now());
                 state.memory.resize_failure = Some(failure);
-                (Type::Warning, "ResizeError", format!("Container {name} cannot be resized: {error}"))
+                (Type::Warning, "ResizeError", format!("Failed to resize container {name}: {error}"))
             }
         };
     events.pod_event(&entry.id, state.field_path(name), kind, reason, &message);
@@ -253,7 +253,7 @@ async fn remove_container_files(config: &Config, entry: &PodEntry, container: St
         files::remove_attempt(&dir, &container, attempt)
     });
     if let Ok(Err(error)) = task.await {
-        tracing::debug!(pod = %entry.id.name, %error, "a log cannot be removed yet");
+        tracing::debug!(pod = %entry.id.name, %error, "failed to remove container log");
     }
 }
 

@@ -213,7 +213,9 @@ async fn pull(
                 }
                 return Err(error);
             }
-            Err(error) => tracing::debug!(image = name, %error, "another login is tried"),
+            Err(error) => {
+                tracing::debug!(image = name, %error, "failed to pull image; trying the next credentials")
+            }
         }
     }
 }

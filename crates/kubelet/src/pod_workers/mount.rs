@@ -22,7 +22,7 @@ pub(super) enum VolumesError {
     Fetch(#[from] FetchError),
     #[error(transparent)]
     Mount(#[from] MountError),
-    #[error("setting up volumes was given up: {0}")]
+    #[error("volume setup aborted: {0}")]
     Join(#[from] JoinError),
 }
 

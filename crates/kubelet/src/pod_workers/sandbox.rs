@@ -16,10 +16,11 @@ use crate::pods::PodEntry;
 /// A failure to create a sandbox. The message is shown to users.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SandboxError {
-    #[error("the pod has no specification")]
+    #[error("the pod has no spec")]
     NoSpecification,
     #[error(
-        "hostNetwork is not allowed on this node: its administrator must start it with --allow-host-network"
+        "hostNetwork is not allowed on this node: an administrator must start the node with \
+         --allow-host-network"
     )]
     HostNetwork,
     #[error(

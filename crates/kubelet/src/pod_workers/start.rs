@@ -114,7 +114,7 @@ async fn default_user(runtime: &Runtime, config: &mut ContainerConfig) -> Result
         return Ok(());
     };
     let found = runtime.image_status(&image.image).await.map_err(config_error)?;
-    let found = found.ok_or_else(|| config_error(format!("image {} is gone", image.image)))?;
+    let found = found.ok_or_else(|| config_error(format!("image {} not found", image.image)))?;
     security::set_image_user(context, found);
     Ok(())
 }
@@ -134,7 +134,7 @@ pub(super) async fn start(
     let run_error = |e: &dyn ToString| StartError::new(reason::RUN_CONTAINER_ERROR, e.to_string());
     let sandbox_id = ready_sandbox(state)?.id.clone();
     let Some(id) = sync_context.created.remove(name) else {
-        return Err(run_error(&"the container was not made"));
+        return Err(run_error(&"the container was not created"));
     };
     let started = workers.runtime.start_container(&id).await;
     // The container exists whether or not it started.
@@ -170,7 +170,7 @@ async fn run_post_start(
         return Ok(());
     };
     // The hook's output goes only to the log, not into the event.
-    tracing::warn!(pod = %entry.id.name, container = %name, why = %reason, "a postStart hook failed");
+    tracing::warn!(pod = %entry.id.name, container = %name, why = %reason, "postStart hook failed");
     let event = "FailedPostStartHook";
     workers.events.pod_event(&entry.id, state.field_path(name), Type::Warning, event, "PostStartHook failed");
     let (container, reason) = (name.to_owned(), event.to_owned());
@@ -228,7 +228,7 @@ async fn make_environment(
         sources.env_files = volumes::env_files(config, uid, spec, container);
     }
     if tokio::time::timeout(SERVICE_SYNC_TIMEOUT, workers.services.synced()).await.is_err() {
-        tracing::warn!(pod = %entry.id.name, container = %name, "starts without variables of Services");
+        tracing::warn!(pod = %entry.id.name, container = %name, "Services have not synced; starting container without Service environment variables");
     }
     let namespace = entry.id.namespace.as_str();
     let links = state.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);

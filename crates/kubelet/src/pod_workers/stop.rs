@@ -87,7 +87,7 @@ async fn run_pre_stop(
     if let Err(why) = hooks::run(runtime, &stop.id, container, ip.as_deref(), hook, grace(stop.grace_s)).await
     {
         // As with `postStart`, the hook's output stays out of the event.
-        tracing::warn!(pod = %entry.id.name, container = %stop.container, %why, "a preStop hook failed");
+        tracing::warn!(pod = %entry.id.name, container = %stop.container, %why, "preStop hook failed");
         let path = state.field_path(&stop.container);
         events.pod_event(&entry.id, path, Type::Warning, "FailedPreStopHook", "PreStopHook failed");
     }

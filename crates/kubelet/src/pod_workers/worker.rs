@@ -131,7 +131,7 @@ async fn remove_logs(config: &Config, entry: &PodEntry) {
     let dir = entry.id.log_dir(&config.log_dir);
     let task = tokio::task::spawn_blocking(move || files::remove_pod(&dir));
     if let Ok(Err(error)) = task.await {
-        tracing::warn!(pod = %entry.id.name, %error, "logs stay until the next start");
+        tracing::warn!(pod = %entry.id.name, %error, "failed to remove pod logs; will retry at the next startup");
     }
 }
 
@@ -139,7 +139,7 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
     let Worker { state, written } = worker;
     for _ in 0..ROUNDS_MAX {
         if let Err(error) = refresh::refresh(&workers.config, &workers.runtime, entry, state).await {
-            tracing::debug!(pod = %entry.id.name, %error, "the runtime cannot be asked");
+            tracing::debug!(pod = %entry.id.name, %error, "failed to query container runtime");
             return SyncResult::Idle(Some(add_seconds(state.clock.now(), RETRY_DELAY_S)));
         }
         state.init_probes();
@@ -159,7 +159,7 @@ async fn sync(workers: &PodWorkers, entry: &PodEntry, worker: &mut Worker) -> Sy
             return SyncResult::Idle(None);
         }
     }
-    tracing::warn!(pod = %entry.id.name, "a pod's plan does not come to an end");
+    tracing::warn!(pod = %entry.id.name, "pod sync did not converge");
     SyncResult::Idle(Some(add_seconds(state.clock.now(), RETRY_DELAY_S)))
 }
 
@@ -260,7 +260,7 @@ async fn report_status(
     if let (None, Some(status)) = (hold, next.status)
         && let Err(error) = written.write(workers, entry, &state.pod, status).await
     {
-        tracing::debug!(pod = %entry.id.name, %error, "the status cannot be written");
+        tracing::debug!(pod = %entry.id.name, %error, "failed to update pod status");
         until = earliest(until, written.retry_at());
     }
     SyncResult::Idle(until)

@@ -104,7 +104,7 @@ async fn connect(runtime: &Runtime, target: &HttpTarget) -> Result<Box<dyn Conne
 }
 
 fn invalid(error: http::Error) -> ProbeOutcome {
-    ProbeOutcome::Unknown(format!("the request is invalid: {error}"))
+    ProbeOutcome::Unknown(format!("invalid probe request: {error}"))
 }
 
 fn dial_failure(target: &HttpTarget, error: DialError) -> ProbeOutcome {

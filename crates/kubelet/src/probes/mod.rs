@@ -282,7 +282,7 @@ async fn execute(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timi
                 .await
             {
                 Ok(done) if done.exit_code == 0 => ProbeOutcome::Success,
-                Ok(_) => ProbeOutcome::Failure("as the container's stage says".to_owned()),
+                Ok(_) => ProbeOutcome::Failure("failure simulated by the container's stage".to_owned()),
                 Err(error) => ProbeOutcome::Unknown(error.to_string()),
             };
         }
@@ -324,7 +324,7 @@ async fn execute(prober: &Prober, key: &ProbeKey, target: &Target, timing: &Timi
                 Err(error) => ProbeOutcome::Unknown(error.to_string()),
             };
         }
-        ProbeOutcome::Unknown("it says neither httpGet nor tcpSocket nor grpc nor exec".to_owned())
+        ProbeOutcome::Unknown("missing probe handler: expected httpGet, tcpSocket, grpc or exec".to_owned())
     };
     match tokio::time::timeout(timeout, check).await {
         Ok(outcome) => outcome,
@@ -352,9 +352,9 @@ impl Target {
 /// A failure to resolve the address of a probe or hook.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AddressError {
-    #[error("the port cannot be resolved")]
+    #[error("failed to resolve port")]
     Port,
-    #[error("the pod has no address yet")]
+    #[error("the pod has no IP address yet")]
     Host,
 }
 

@@ -35,10 +35,10 @@ pub(super) async fn serve(
     tokio::spawn(async move {
         let copied = match upgrade.await {
             Ok(client) => tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut stream).await,
-            Err(error) => return tracing::debug!(%error, "a stream was not taken up"),
+            Err(error) => return tracing::debug!(%error, "failed to upgrade connection"),
         };
         if let Err(error) = copied {
-            tracing::debug!(%error, "a stream into the pods' network broke off");
+            tracing::debug!(%error, "pod network stream failed");
         }
     });
     let headers = [(header::CONNECTION, HeaderValue::from_static("upgrade")), (header::UPGRADE, STREAM)];

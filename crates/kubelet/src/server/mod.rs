@@ -115,7 +115,7 @@ impl Server {
                 accepted = self.accept() => match accepted {
                     Ok(stream) => stream,
                     Err(error) => {
-                        tracing::warn!(%error, "the node API cannot accept a connection");
+                        tracing::warn!(%error, "failed to accept kubelet API connection");
                         tokio::time::sleep(Duration::from_millis(50)).await;
                         continue;
                     }
@@ -138,7 +138,7 @@ async fn serve(stream: BoxIo, acceptor: TlsAcceptor, router: Router) {
     let stream = match tokio::time::timeout(HEADER_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
-            tracing::debug!(%error, "a handshake with the node API failed");
+            tracing::debug!(%error, "kubelet API TLS handshake failed");
             return;
         }
         Err(_) => return,
@@ -154,7 +154,7 @@ async fn serve(stream: BoxIo, acceptor: TlsAcceptor, router: Router) {
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     if let Err(error) = connection.await {
-        tracing::debug!(%error, "a connection to the node API broke off");
+        tracing::debug!(%error, "kubelet API connection failed");
     }
 }
 
@@ -185,7 +185,8 @@ fn router(host: Arc<Host>) -> Router {
 async fn authorize(Extension(peer): Extension<Peer>, request: Request, next: Next) -> Response {
     match &peer {
         Peer::Anonymous => {
-            (StatusCode::UNAUTHORIZED, "a client certificate of the cluster is needed\n").into_response()
+            (StatusCode::UNAUTHORIZED, "a client certificate signed by the cluster CA is required\n")
+                .into_response()
         }
         Peer::Authenticated { name, groups }
             if API_SERVERS.contains(&name.as_str()) || groups.iter().any(|g| g == MASTERS) =>

@@ -79,7 +79,7 @@ pub(super) async fn port_forward(
         let observed = entry.observed();
         let ready = observed.sandboxes.iter().filter(|sandbox| sandbox.ready).max_by_key(|s| s.attempt);
         let sandbox = ready.ok_or_else(|| {
-            (StatusCode::INTERNAL_SERVER_ERROR, format!("pod {} has no sandbox that runs", entry.id.name))
+            (StatusCode::INTERNAL_SERVER_ERROR, format!("pod {} has no running sandbox", entry.id.name))
         })?;
         let requested = cri::PortForwardRequest { pod_sandbox_id: sandbox.id.clone(), port };
         host.runtime.port_forward_url(requested).await.map_err(runtime_rejection)
@@ -141,7 +141,7 @@ fn ports(query: &str) -> Result<Vec<i32>, Rejection> {
         given.flat_map(|(_, v)| v.split(',').map(str::to_owned).collect::<Vec<_>>()).collect();
     let bad = |text: &str| (StatusCode::BAD_REQUEST, format!("unable to parse {text:?} as a port"));
     if texts.len() > PORTS_MAX {
-        return Err((StatusCode::BAD_REQUEST, format!("more than {PORTS_MAX} ports")));
+        return Err((StatusCode::BAD_REQUEST, format!("too many ports: the limit is {PORTS_MAX}")));
     }
     let port = |text: &String| text.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(|| bad(text));
     texts.iter().filter(|text| !text.is_empty()).map(|text| port(text).map(i32::from)).collect()
@@ -165,7 +165,7 @@ async fn proxy(url: Result<String, Rejection>, request: Request) -> Response {
     match forward(&url, request).await {
         Ok(response) => response,
         Err(error) => {
-            let text = format!("the container runtime's streaming server cannot be reached: {error}\n");
+            let text = format!("failed to reach the container runtime streaming server: {error}\n");
             (StatusCode::BAD_GATEWAY, text).into_response()
         }
     }
@@ -177,14 +177,15 @@ async fn forward(
 ) -> Result<Response, Box<dyn std::error::Error + Send + Sync>> {
     let url: Uri = url.parse()?;
     let authority = url.authority().filter(|_| url.scheme_str() == Some("http"));
-    let authority = authority.ok_or_else(|| format!("{url} is not a plain HTTP address"))?;
+    let authority =
+        authority.ok_or_else(|| format!("invalid streaming URL {url}: expected an http:// URL"))?;
     let stream = TcpStream::connect((authority.host(), authority.port_u16().unwrap_or(80))).await?;
     // Interactive traffic is small and latency-sensitive.
     stream.set_nodelay(true)?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "a connection to the streaming server ended");
+            tracing::debug!(%error, "streaming server connection failed");
         }
     });
     let client = hyper::upgrade::on(&mut request);
@@ -192,7 +193,8 @@ async fn forward(
     *upstream_request.method_mut() = request.method().clone();
     *upstream_request.headers_mut() = std::mem::take(request.headers_mut());
     upstream_request.headers_mut().insert(HOST, HeaderValue::from_str(authority.as_str())?);
-    *upstream_request.uri_mut() = url.path_and_query().ok_or("the address has no path")?.as_str().parse()?;
+    *upstream_request.uri_mut() =
+        url.path_and_query().ok_or("the streaming URL has no path")?.as_str().parse()?;
     let mut response = sender.send_request(upstream_request).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let server = hyper::upgrade::on(&mut response);
@@ -200,7 +202,7 @@ async fn forward(
             let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
             let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
             if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut server).await {
-                tracing::debug!(%error, "a stream into a container broke off");
+                tracing::debug!(%error, "container stream failed");
             }
         });
     }

@@ -43,7 +43,7 @@ pub(super) async fn save(
     spawn_blocking(move || {
         let mut to = BufWriter::with_capacity(CHUNK_BYTES, BodyWriter(Some(sender.clone())));
         if let Err(error) = archive::save(&directory, &mut to) {
-            tracing::warn!(name, %error, "a volume was not saved");
+            tracing::warn!(name, %error, "failed to archive volume");
             // Abort the response, so that the client cannot mistake a partial archive for a complete one.
             to.get_mut().0 = None;
             let _ = Handle::current().block_on(sender.send_timeout(Err(error), STALL_TIMEOUT));
@@ -79,15 +79,13 @@ pub(super) async fn restore(
     });
     match restored.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
-        Err(error) => {
-            Err((StatusCode::UNPROCESSABLE_ENTITY, format!("the volume was not restored: {error}\n")))
-        }
+        Err(error) => Err((StatusCode::UNPROCESSABLE_ENTITY, format!("failed to restore volume: {error}\n"))),
     }
 }
 
 fn directory(host: &Host, name: &str) -> Result<PathBuf, Rejection> {
     if name.starts_with('.') || name.contains(['/', '\0']) {
-        return Err((StatusCode::BAD_REQUEST, format!("{name:?} is no name of a volume\n")));
+        return Err((StatusCode::BAD_REQUEST, format!("invalid volume name {name:?}\n")));
     }
     Ok(local_path_dir(&host.config).join(name))
 }

@@ -34,7 +34,7 @@ pub(crate) fn save(directory: &Path, to: impl Write) -> io::Result<()> {
 
 fn append_directory(archive: &mut Builder<impl Write>, directory: &File, path: &Path) -> io::Result<()> {
     if path.components().count() > DEPTH_MAX {
-        return Err(io::Error::other(format!("more than {DEPTH_MAX} directories deep")));
+        return Err(io::Error::other(format!("path is more than {DEPTH_MAX} directories deep")));
     }
     for entry in Dir::read_from(directory)? {
         let entry = entry?;

@@ -38,7 +38,7 @@ pub(super) fn prepare(
         (Some(local), _) => (&local.path, None),
         (None, Some(host)) => (&host.path, host.type_.as_deref()),
         (None, None) => {
-            let kind = "persistent volumes that are neither local nor hostPath";
+            let kind = "non-local, non-hostPath persistent";
             return Err(MountError::Unsupported { volume: volume.to_owned(), kind });
         }
     };

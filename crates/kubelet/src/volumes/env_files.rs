@@ -39,7 +39,7 @@ pub(crate) fn env_files(
                 files.insert((name.to_owned(), path.to_owned()), EnvFile::parse(&text));
             }
             Err(error) => {
-                tracing::warn!(volume = %name, %path, %error, "a file of variables cannot be read");
+                tracing::warn!(volume = %name, %path, %error, "failed to read environment file");
             }
         }
     }

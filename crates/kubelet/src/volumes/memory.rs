@@ -40,7 +40,7 @@ pub(super) fn pod_uids(config: &Config) -> Vec<String> {
 pub(super) fn prepare(config: &Config) -> io::Result<()> {
     let is_memory = rustix::fs::statfs(SHARED).is_ok_and(|fs| i128::from(fs.f_type) == TMPFS);
     if !is_memory {
-        return Err(io::Error::other(format!("this machine has no tmpfs at {SHARED}")));
+        return Err(io::Error::other(format!("no tmpfs is mounted at {SHARED}")));
     }
     let dir = own_dir(config);
     match fs::DirBuilder::new().mode(0o700).create(&dir) {
@@ -62,7 +62,7 @@ pub(super) fn remove_abandoned() {
             && is_abandoned
             && let Err(error) = disk::remove_all(&path)
         {
-            tracing::debug!(path = %path.display(), %error, "memory of a cluster that is gone stays");
+            tracing::debug!(path = %path.display(), %error, "failed to remove orphaned memory-backed volumes");
         }
     }
 }

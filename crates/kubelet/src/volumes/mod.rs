@@ -47,7 +47,8 @@ pub(crate) enum MountError {
     #[error("MountVolume.SetUp failed for volume \"{volume}\" : {source}")]
     Io { volume: String, source: io::Error },
     #[error(
-        "MountVolume.SetUp failed for volume \"{volume}\" : hostPath is not allowed on this node: its administrator must start it with --allow-host-path"
+        "MountVolume.SetUp failed for volume \"{volume}\" : hostPath is not allowed on this node: an \
+         administrator must start the node with --allow-host-path"
     )]
     HostPath { volume: String },
     #[error(
@@ -57,10 +58,11 @@ pub(crate) enum MountError {
     #[error("the pod has no volume \"{volume}\"")]
     Unknown { volume: String },
     #[error(
-        "MountVolume.SetUp failed for volume \"{volume}\" : the API server does not answer, and it was never set up"
+        "MountVolume.SetUp failed for volume \"{volume}\" : the API server is unavailable and the \
+         volume has not been set up before"
     )]
     Outage { volume: String },
-    #[error("volumeDevices: containers of this node have no block devices")]
+    #[error("volumeDevices: block devices are not supported on this node")]
     Device,
     #[error("failed to prepare subPath for volumeMount \"{volume}\" of container \"{container}\": {source}")]
     SubPath { volume: String, container: String, source: SubPathError },
@@ -73,7 +75,7 @@ pub(crate) enum SubPathError {
     Expression(#[from] EnvError),
     #[error("{path:?} must be relative and must not contain '..'")]
     NotInside { path: String },
-    #[error("{path:?} leads out of the volume")]
+    #[error("path {path:?} escapes the volume")]
     Escapes { path: String },
     #[error(transparent)]
     Volume(io::Error),
@@ -487,7 +489,7 @@ mod tests {
         let fields = json!({"items": [{"path": "name", "fieldRef": {"fieldPath": "metadata.name"}}]});
         let pod = pod(json!({"name": "v", "downwardAPI": fields}), json!({"name": "v", "mountPath": "/x"}));
         let alone = || set_up(&config, "u", &pod, pod.spec.as_ref().unwrap(), &NodeFacts::default(), None);
-        assert!(alone().unwrap_err().to_string().contains("the API server does not answer"));
+        assert!(alone().unwrap_err().to_string().contains("the API server is unavailable"));
         run(&config, &pod).unwrap();
         alone().unwrap();
     }
@@ -562,7 +564,7 @@ mod tests {
         symlink("/etc", root.join("out")).unwrap();
         fs::create_dir(root.join("in")).unwrap();
         symlink("in", root.join("link")).unwrap();
-        assert!(sub_path(&root, "out/passwd", false).unwrap_err().to_string().contains("leads out"));
+        assert!(sub_path(&root, "out/passwd", false).unwrap_err().to_string().contains("escapes the volume"));
         assert!(sub_path(&root, "../x", true).is_err());
         assert!(sub_path(&root, "/x", true).is_err());
         assert!(sub_path(&root, "link", false).unwrap().ends_with("in"));

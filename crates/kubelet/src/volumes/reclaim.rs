@@ -46,7 +46,7 @@ pub(crate) async fn run(config: &Arc<Config>, client: &Client, informers: &Infor
             };
             if let Err(error) = finalize(config, client, &volume, action).await {
                 let name = volume.metadata.name.as_deref().unwrap_or_default();
-                tracing::warn!(%name, %error, "a deleted volume stays for now");
+                tracing::warn!(%name, %error, "failed to reclaim deleted volume");
                 all_done = false;
             } else {
                 left.insert(version.clone());

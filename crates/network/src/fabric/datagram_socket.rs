@@ -194,7 +194,7 @@ impl DatagramSocket {
             Some(host) => host,
             // Replacing the socket would release the port on the host.
             None if self.pod.spec.host_network => {
-                let reason = "the socket is bound to an address of the other family".to_owned();
+                let reason = "the socket is bound to a different address family".to_owned();
                 return Err(Error::Unreachable { to, reason });
             }
             None => {

@@ -31,7 +31,7 @@ pub(super) async fn serve_peer_stream(fabric: Weak<Inner>, peer: Arc<Identity>, 
     let header = match tokio::time::timeout(HANDSHAKE_TIMEOUT, read_header).await {
         Ok(Ok(Some(header))) => header,
         Ok(Ok(None)) => return receive_datagrams(fabric, &peer, stream).await,
-        _ => return debug!(peer = peer.name, "a stream without a header"),
+        _ => return debug!(peer = peer.name, "failed to read tunnel stream header"),
     };
     let Some(inner) = fabric.upgrade() else { return };
     let outcome = deliver(&Fabric { inner }, &peer, &header).await;
@@ -48,7 +48,7 @@ pub(super) async fn serve_peer_stream(fabric: Weak<Inner>, peer: Arc<Identity>, 
     match outcome {
         Ok(local) => splice(local, stream).await,
         Err(error) => {
-            debug!(peer = peer.name, %error, "a stream was refused");
+            debug!(peer = peer.name, %error, "rejected tunnel stream");
             // The verdict must arrive before the stream is reset.
             let mut end = [0];
             let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.read(&mut end)).await;
@@ -68,7 +68,7 @@ async fn receive_datagrams(fabric: Weak<Inner>, peer: &Identity, mut stream: Lin
                 fabric.deliver_datagram(&pod, Originator::Remote(header.originator()), datagram, at)
             });
         if let Err(error) = delivered {
-            debug!(peer = peer.name, %error, "a datagram is lost");
+            debug!(peer = peer.name, %error, "dropped datagram");
         }
     }
 }
@@ -95,7 +95,7 @@ fn destination_pod(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<
     let Header { source, destination: to, client } = *header;
     let routes = fabric.routes();
     if !peer.is_known_node(&routes) {
-        return Err(Error::AccessDenied { to, reason: "the peer is no node of this cluster" });
+        return Err(Error::AccessDenied { to, reason: "the peer is not a node in this cluster" });
     }
     let is_spoofed = |address: IpAddr| {
         let owner = routes.node_by_pod_ip(&address);
@@ -105,7 +105,7 @@ fn destination_pod(fabric: &Fabric, peer: &Identity, header: &Header) -> Result<
     let is_localhost =
         [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)].contains(&source.ip());
     if is_localhost || is_spoofed(source.ip()) || client.is_some_and(is_spoofed) {
-        return Err(Error::AccessDenied { to, reason: "the source is not the peer's" });
+        return Err(Error::AccessDenied { to, reason: "the source address does not belong to the peer" });
     }
     fabric
         .local_pod(to.ip())

@@ -135,7 +135,7 @@ impl NodePorts {
             problems.push(PortProblem { is_load_balancer, fallback_port, ..problem(route, socket, message) });
         }
         for (&socket, route) in routes.load_balancers.iter().filter(|(socket, _)| !is_balanced(socket)) {
-            let message = format!("{} is a node port", socket.1);
+            let message = format!("{} is already in use as a node port", socket.1);
             problems.push(PortProblem { is_load_balancer: true, ..problem(route, socket, message) });
         }
         self.states.send_replace(states);
@@ -165,11 +165,15 @@ impl NodePorts {
         match (listen(at), fallback) {
             (Ok(guard), _) => Ok(OpenPort { _guard: guard, fallback: None }),
             (Err(error), Some(fallback)) if error.kind() == io::ErrorKind::PermissionDenied => {
-                let failed =
-                    |error| format!("no permission to listen on {at}, and cannot on {fallback}: {error}");
+                let failed = |error| {
+                    format!(
+                        "no permission to listen on {at}, and failed to listen on fallback {fallback}: \
+                         {error}"
+                    )
+                };
                 Ok(OpenPort { _guard: listen(fallback).map_err(failed)?, fallback: Some(fallback.port()) })
             }
-            (Err(error), _) => Err(format!("cannot listen on {at}: {error}")),
+            (Err(error), _) => Err(format!("failed to listen on {at}: {error}")),
         }
     }
 
@@ -231,7 +235,7 @@ impl Acceptor {
                     tokio::spawn(forward_connection(Fabric { inner }, self.target, client, from, permit));
                 }
                 Err(error) => {
-                    warn!(inside = ?self.target, %error, "a port of the host cannot accept");
+                    warn!(inside = ?self.target, %error, "failed to accept connection on host port");
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
@@ -270,7 +274,7 @@ async fn forward_connection(
             relay(client, stream.with_load_guard(load), &stop).await;
         }
         Err(error) => {
-            debug!(?inside, %error, "a connection from the host was refused");
+            debug!(?inside, %error, "failed to forward connection from host");
             // The client should see a reset, not a graceful close.
             let _ = client.set_zero_linger();
         }

@@ -155,7 +155,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Driver<T> {
                 }
                 Some(Event::Closed(reason)) => {
                     if let Some(error) = reason {
-                        debug!(%error, "tunnel broke");
+                        debug!(%error, "tunnel connection failed");
                     }
                     return;
                 }

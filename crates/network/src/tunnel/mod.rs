@@ -167,7 +167,7 @@ impl Tunnels {
                         tokio::spawn(Arc::clone(self).accept_peer(tune_socket(socket), Path::Direct, permit));
                     }
                     Err(error) => {
-                        warn!(%error, "tunnel cannot accept");
+                        warn!(%error, "failed to accept tunnel connection");
                         tokio::time::sleep(ACCEPT_BACKOFF).await;
                     }
                 }
@@ -205,7 +205,7 @@ impl Tunnels {
                 break;
             }
         }
-        let lost = || unreachable(format!("the tunnel to node {} broke", node.name));
+        let lost = || unreachable(format!("lost the tunnel to node {}", node.name));
         let mut stream = stream.ok_or_else(lost)?;
         stream.write_all(&header.encode()).await.map_err(|_| lost())?;
         let overdue = async {
@@ -223,7 +223,7 @@ impl Tunnels {
             Verdict::TimedOut => Err(Error::TimedOut(to)),
             Verdict::Unreachable => Err(unreachable(format!("no such pod on node {}", node.name))),
             Verdict::Denied => {
-                Err(Error::AccessDenied { to, reason: "the other node does not accept the source" })
+                Err(Error::AccessDenied { to, reason: "the remote node rejected the source address" })
             }
         }
     }

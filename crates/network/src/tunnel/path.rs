@@ -100,7 +100,7 @@ impl Tunnels {
         match (state.live_link(), &state.failure) {
             (Some((link, _)), _) => Ok(link.clone()),
             (None, Some(failure)) => Err(failure.reason.clone()),
-            (None, None) => Err(format!("the tunnel to node {} broke", node.name)),
+            (None, None) => Err(format!("lost the tunnel to node {}", node.name)),
         }
     }
 
@@ -117,7 +117,7 @@ impl Tunnels {
         });
         let (identity, socket) = match accepted.await {
             Ok(accepted) => accepted,
-            Err(error) => return warn!(?path, %error, "tunnel refused"),
+            Err(error) => return warn!(?path, %error, "tunnel handshake failed"),
         };
         let name = identity.name.clone();
         self.register_link(identity, Box::new(socket), Mode::Server, path);
@@ -177,7 +177,7 @@ impl Tunnels {
             let dialled = with_handshake_timeout(Path::Direct, async {
                 self.handshake(node, tune_socket(TcpStream::connect(address).await?), Path::Direct).await
             });
-            dialled.await.map_err(|error| format!("cannot reach node {name} at {address}: {error}"))
+            dialled.await.map_err(|error| format!("failed to reach node {name} at {address}: {error}"))
         };
         let relayed = async {
             let uplink = self.uplink.as_ref()?;
@@ -197,7 +197,7 @@ impl Tunnels {
         match tokio::join!(direct, relayed) {
             (Ok(()), _) | (_, Some(Ok(()))) => Ok(()),
             (Err(direct), None) => Err(direct),
-            (Err(direct), Some(Err(relayed))) => Err(format!("{direct}; through the servers: {relayed}")),
+            (Err(direct), Some(Err(relayed))) => Err(format!("{direct}; relay through servers: {relayed}")),
         }
     }
 
@@ -206,7 +206,7 @@ impl Tunnels {
         let socket = self.connector.connect(server_name, socket).await?;
         let identity = Identity::from_certificates(socket.get_ref().1.peer_certificates())?;
         if !identity.matches(node) {
-            let reason = format!("its certificate is that of another node, named {}", identity.name);
+            let reason = format!("the peer certificate belongs to a different node, {}", identity.name);
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }
         self.register_link(identity, Box::new(socket), Mode::Client, path);
@@ -216,7 +216,7 @@ impl Tunnels {
     /// Starts a link and uses it for new streams, unless it is relayed and a direct one exists. The newer
     /// link wins a tie: a peer that redials knows that the older one is dead.
     fn register_link(&self, identity: Identity, socket: BoxIo, mode: Mode, path: Path) {
-        debug!(peer = identity.name, ?path, "a tunnel is open");
+        debug!(peer = identity.name, ?path, "opened tunnel");
         let identity = Arc::new(identity);
         let (receive, from) = (Arc::clone(&self.receive), Arc::clone(&identity));
         let link = Link::start(socket, mode, move |stream| receive(Arc::clone(&from), stream), &self.stop);

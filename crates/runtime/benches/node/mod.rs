@@ -1,5 +1,5 @@
 //! A node in this process, driven over its socket as a kubelet drives it.
-#![allow(dead_code, reason = "each benchmark uses a part")]
+#![allow(dead_code, reason = "each benchmark uses only some of these helpers")]
 
 use std::time::Duration;
 

@@ -516,7 +516,7 @@ impl Drop for File {
                 if let Err(error) = fs::remove_file(path)
                     && error.kind() != io::ErrorKind::NotFound
                 {
-                    tracing::debug!(path = %path.display(), %error, "left behind until the container is removed");
+                    tracing::debug!(path = %path.display(), %error, "failed to delete file; deferring cleanup until the container is removed");
                 }
             }
             Content::Memory { .. } => {}

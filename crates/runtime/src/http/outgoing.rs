@@ -108,7 +108,7 @@ async fn tls_handshake(
 ) -> Result<TlsStream<Stream>, Error> {
     let name = ServerName::try_from(host(authority).to_owned()).map_err(|_| Error::HttpRequestUriInvalid)?;
     let config = trust.client_config().await.map_err(|error| {
-        Error::InternalError(Some(format!("no authorities to verify the server by: {error}")))
+        Error::InternalError(Some(format!("failed to load trusted CA certificates: {error}")))
     })?;
     TlsConnector::from(config).connect(name, stream).await.map_err(Error::Tls)
 }

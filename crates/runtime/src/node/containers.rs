@@ -57,7 +57,7 @@ impl NodeRuntime {
     }
 
     fn check_name(&self, sandbox: &Sandbox, config: &ContainerConfig) -> Result<(), NodeError> {
-        let metadata = config.metadata.as_ref().ok_or(SpecError::Missing("the container's metadata"))?;
+        let metadata = config.metadata.as_ref().ok_or(SpecError::Missing("container metadata"))?;
         if self.containers.read().len() >= OBJECTS_MAX {
             return Err(NodeError::TooMany);
         }
@@ -180,7 +180,7 @@ impl NodeRuntime {
         if exits_within(KILL_TIMEOUT).await {
             return Ok(());
         }
-        Err(NodeError::WrongState(format!("container {} does not end", container.id)))
+        Err(NodeError::WrongState(format!("timed out waiting for container {} to exit", container.id)))
     }
 
     /// Kills and removes a container.
@@ -247,7 +247,9 @@ impl NodeRuntime {
             }
         };
         if tokio::time::timeout(timeout, all).await.is_err() {
-            tracing::warn!("guests are still running; leaving them to the process's end");
+            tracing::warn!(
+                "timed out waiting for guests to stop; they will be terminated when the process exits"
+            );
         }
         self.records.release();
     }
@@ -293,7 +295,7 @@ impl Drop for ExitGuard {
                 record.message.clone_from(&exit.message);
             }
             if let Err(error) = self.node.records.put_container(&record) {
-                tracing::error!(container = %self.container.id, %error, "exit not recorded");
+                tracing::error!(container = %self.container.id, %error, "failed to record container exit");
             }
         }
         self.container.phase.send_replace(exited);

@@ -57,15 +57,15 @@ pub(crate) struct NodeRuntime {
 pub(crate) enum NodeError {
     #[error("{kind} {id:?} does not exist")]
     NotFound { kind: &'static str, id: String },
-    #[error("{kind} {id:?} names more than one: give more of its id")]
+    #[error("ambiguous {kind} ID {id:?}: specify a longer prefix")]
     Ambiguous { kind: &'static str, id: String },
-    #[error("{kind} {name:?} exists already, with id {id}")]
+    #[error("{kind} {name:?} already exists with ID {id}")]
     Exists { kind: &'static str, name: String, id: String },
     #[error("{0}")]
     WrongState(String),
     #[error("image {0:?} is not on this node: load it with `coracle image load`")]
     NoImage(String),
-    #[error("the node has {OBJECTS_MAX} of these already")]
+    #[error("the node has reached the limit of {OBJECTS_MAX} sandboxes or containers")]
     TooMany,
     #[error(transparent)]
     Spec(#[from] SpecError),
@@ -79,7 +79,7 @@ pub(crate) enum NodeError {
     Exec(#[from] ExecError),
     #[error(transparent)]
     Streaming(#[from] StreamingError),
-    #[error("cannot write the container's log: {0}")]
+    #[error("failed to write container log: {0}")]
     Log(std::io::Error),
     #[error(transparent)]
     State(#[from] StateError),

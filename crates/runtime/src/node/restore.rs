@@ -57,7 +57,7 @@ impl NodeRuntime {
         let net = record.ready.then(|| self.attach_network(&record.id, &config, record.ip.parse().ok()));
         let net = net.and_then(|attached| {
             attached
-                .inspect_err(|error| tracing::warn!(sandbox = %record.id, %error, "sandbox lost its address"))
+                .inspect_err(|error| tracing::warn!(sandbox = %record.id, %error, "failed to restore sandbox IP address"))
                 .ok()
         });
         // The limits were validated when the sandbox was created.
@@ -72,7 +72,7 @@ impl NodeRuntime {
             record.reason = exit.reason;
             record.message = exit.message;
             if let Err(error) = self.records.put_container(&record) {
-                tracing::warn!(container = %record.id, %error, "exit not recorded");
+                tracing::warn!(container = %record.id, %error, "failed to record container exit");
             }
         }
         let path = log_path(&sandbox.config, record.config.as_ref());

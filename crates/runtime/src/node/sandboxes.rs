@@ -25,7 +25,7 @@ impl NodeRuntime {
         config: PodSandboxConfig,
         handler: String,
     ) -> Result<Arc<Sandbox>, NodeError> {
-        let metadata = config.metadata.as_ref().ok_or(SpecError::Missing("the sandbox's metadata"))?;
+        let metadata = config.metadata.as_ref().ok_or(SpecError::Missing("sandbox metadata"))?;
         refuse_host_access(&config)?;
         if self.sandboxes.read().len() >= OBJECTS_MAX {
             return Err(NodeError::TooMany);
@@ -184,8 +184,8 @@ fn refuse_host_access(config: &PodSandboxConfig) -> Result<(), SpecError> {
         return Err(SpecError::Unsupported("a kernel parameter (sysctl)"));
     }
     match namespaces(config) {
-        Some(options) if is_host(options.pid) => Err(SpecError::Unsupported("the host's process table")),
-        Some(options) if is_host(options.ipc) => Err(SpecError::Unsupported("the host's IPC")),
+        Some(options) if is_host(options.pid) => Err(SpecError::Unsupported("the host PID namespace")),
+        Some(options) if is_host(options.ipc) => Err(SpecError::Unsupported("the host IPC namespace")),
         _ => Ok(()),
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct Buffer {
 
 fn out_of_bounds(ptr: u32, length: u64) -> Failure {
     Failure::Trap(wasmtime::Error::msg(format!(
-        "{length} bytes at address {ptr:#x} were passed to a system call, which are not in the memory"
+        "out-of-bounds memory access in system call: {length} bytes at address {ptr:#x}"
     )))
 }
 

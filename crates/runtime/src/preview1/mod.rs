@@ -114,9 +114,7 @@ struct Call<'a> {
 impl<'a> Call<'a> {
     fn new<T: View + 'static>(caller: &'a mut Caller<'_, T>, version: Version) -> wasmtime::Result<Self> {
         let Some(Extern::Memory(memory)) = caller.get_export("memory") else {
-            return Err(wasmtime::Error::msg(
-                "the module exports no memory, through which WASI could answer",
-            ));
+            return Err(wasmtime::Error::msg("the module does not export the memory that WASI requires"));
         };
         let (bytes, guest) = memory.data_and_store_mut(caller);
         Ok(Self { memory: Memory(bytes), guest, version })

@@ -1,5 +1,5 @@
 //! The `path_*` functions, which operate relative to an open directory.
-#![expect(clippy::too_many_arguments, reason = "the definition of WASI 0.1 has them")]
+#![expect(clippy::too_many_arguments, reason = "the signatures are defined by WASI 0.1")]
 
 use std::time::{Duration, SystemTime};
 

@@ -68,7 +68,7 @@ fn sink(call: &mut Call<'_>, spawner: &Spawner, fd: u32) -> Result<Sink> {
     }
 }
 
-#[expect(clippy::too_many_arguments, reason = "core modules have no structures to pass")]
+#[expect(clippy::too_many_arguments, reason = "core modules cannot pass structs")]
 pub(super) async fn spawn(
     call: &mut Call<'_>,
     arguments: u32,

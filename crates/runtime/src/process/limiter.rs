@@ -79,7 +79,7 @@ impl ResourceLimiter for MemoryLimiter {
     }
 
     fn memory_grow_failed(&mut self, error: wasmtime::Error) -> wasmtime::Result<()> {
-        tracing::debug!(%error, "a memory could not grow");
+        tracing::debug!(%error, "failed to grow linear memory");
         // This always follows a granted `memory_growing`, as long as custom page sizes are disabled.
         self.refund_last_growth();
         Ok(())

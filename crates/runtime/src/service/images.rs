@@ -181,7 +181,9 @@ fn credentials(auth: cri::AuthConfig, image: &str) -> Result<Credentials, Status
         let decoded = STANDARD.decode(auth.auth.trim()).ok().and_then(|pair| String::from_utf8(pair).ok());
         let pair = decoded.as_deref().and_then(|pair| pair.split_once(':'));
         let (name, secret) = pair.ok_or_else(|| {
-            Status::invalid_argument("the field auth of the credentials is not base64 of name:password")
+            Status::invalid_argument(
+                "invalid auth field in credentials: expected base64-encoded username:password",
+            )
         })?;
         (username, password) = (name.to_owned(), secret.trim_end_matches('\0').to_owned());
     }
@@ -216,7 +218,7 @@ fn pull_status(error: &PullError) -> Status {
 fn image_name(image: Option<cri::ImageSpec>) -> Result<String, Status> {
     let name = image.unwrap_or_default().image;
     if name.is_empty() {
-        return Err(Status::invalid_argument("InvalidImageName: the request names no image"));
+        return Err(Status::invalid_argument("InvalidImageName: no image specified"));
     }
     Ok(name)
 }

@@ -81,7 +81,7 @@ impl RuntimeService for Cri {
         };
         let network = match self.node.network_is_ready() {
             true => condition("NetworkReady", true, "", ""),
-            false => condition("NetworkReady", false, "NoPodCIDR", "the node has no pod address range yet"),
+            false => condition("NetworkReady", false, "NoPodCIDR", "the node has no pod CIDR yet"),
         };
         let handlers = HANDLERS.iter().map(|name| cri::RuntimeHandler {
             name: (*name).to_owned(),
@@ -125,9 +125,8 @@ impl RuntimeService for Cri {
         let cidrs = config.network_config.unwrap_or_default().pod_cidr;
         // A dual-stack node sends two CIDRs; the fabric uses only the first.
         if let Some(cidr) = cidrs.split(',').map(str::trim).find(|cidr| !cidr.is_empty()) {
-            let cidr: IpNet = cidr
-                .parse()
-                .map_err(|_| Status::invalid_argument(format!("{cidr:?} is not an address range")))?;
+            let cidr: IpNet =
+                cidr.parse().map_err(|_| Status::invalid_argument(format!("invalid pod CIDR {cidr:?}")))?;
             self.node.set_pod_cidr(cidr).map_err(|error| Status::internal(super::with_causes(&error)))?;
         }
         Ok(Response::new(cri::UpdateRuntimeConfigResponse {}))
@@ -140,11 +139,10 @@ impl RuntimeService for Cri {
         let cri::RunPodSandboxRequest { config, runtime_handler } = request.into_inner();
         if !HANDLERS.contains(&runtime_handler.as_str()) {
             return Err(Status::invalid_argument(format!(
-                "no runtime handler {runtime_handler:?}; this runtime has coracle, wasm and wasmtime, \
-                 which are the same"
+                "unknown runtime handler {runtime_handler:?}: expected coracle, wasm or wasmtime"
             )));
         }
-        let config = config.ok_or_else(|| Status::invalid_argument("the sandbox has no configuration"))?;
+        let config = config.ok_or_else(|| Status::invalid_argument("missing sandbox config"))?;
         let sandbox = self.node.run_sandbox(config, runtime_handler)?;
         Ok(Response::new(cri::RunPodSandboxResponse { pod_sandbox_id: sandbox.id.clone() }))
     }
@@ -211,7 +209,7 @@ impl RuntimeService for Cri {
     ) -> Reply<cri::CreateContainerResponse> {
         let request = request.into_inner();
         let config = request.config;
-        let config = config.ok_or_else(|| Status::invalid_argument("the container has no configuration"))?;
+        let config = config.ok_or_else(|| Status::invalid_argument("missing container config"))?;
         let container = self.node.create_container(&request.pod_sandbox_id, config).await?;
         Ok(Response::new(cri::CreateContainerResponse { container_id: container.id.clone() }))
     }
@@ -381,7 +379,11 @@ impl RuntimeService for Cri {
             let _all_events = &all_events;
             // The last subscriber takes the event without cloning.
             let event = event.map(Arc::unwrap_or_clone);
-            event.map_err(|_| Status::data_loss("too far behind: list containers and begin again"))
+            event.map_err(|_| {
+                Status::data_loss(
+                    "the client fell behind the event stream; list containers and subscribe again",
+                )
+            })
         });
         let shutdown = self.shutdown.clone().cancelled_owned();
         Ok(Response::new(Box::pin(events.take_until(shutdown))))

@@ -128,20 +128,20 @@ pub(super) fn descriptors() -> Vec<cri::MetricDescriptor> {
         help: help.to_owned(),
         label_keys: LABELS.map(str::to_owned).to_vec(),
     };
-    let mut requests = row(REQUESTS, "HTTP requests by the time until their answer began.");
+    let mut requests = row(REQUESTS, "Number of HTTP requests by time to the start of the response.");
     requests.label_keys.push(BUCKET_LABEL.to_owned());
     vec![
-        row(CPU, "CPU time of the container's guests, in whole seconds."),
-        row(CPU_PERIODS, "Periods of its CPU quota in which the container ran."),
-        row(CPU_THROTTLED_PERIODS, "Those of them in which it had to wait for the next."),
-        row(CPU_THROTTLED_SECONDS, "Time that its guests waited so, in whole seconds."),
-        row(MEMORY, "Bytes that the container's guests hold now."),
-        row(MEMORY_PEAK, "Most bytes that the container's guests held at a time."),
-        row(FS_USAGE, "Bytes that the container has written outside of its volumes."),
-        row(RECEIVED, "Bytes that the container's guests received over the network."),
-        row(SENT, "Bytes that the container's guests sent over the network."),
-        row(INSTANCES, "Instances of the container's programs now."),
-        row(REQUESTS_FAILED, "HTTP requests that the container could not answer."),
+        row(CPU, "Cumulative CPU time consumed by the container, in whole seconds."),
+        row(CPU_PERIODS, "Number of CPU quota periods in which the container ran."),
+        row(CPU_THROTTLED_PERIODS, "Number of CPU quota periods in which the container was throttled."),
+        row(CPU_THROTTLED_SECONDS, "Total time the container was throttled, in whole seconds."),
+        row(MEMORY, "Current memory usage of the container, in bytes."),
+        row(MEMORY_PEAK, "Peak memory usage of the container, in bytes."),
+        row(FS_USAGE, "File system usage of the container excluding volumes, in bytes."),
+        row(RECEIVED, "Total network bytes received by the container."),
+        row(SENT, "Total network bytes sent by the container."),
+        row(INSTANCES, "Current number of WebAssembly instances in the container."),
+        row(REQUESTS_FAILED, "Number of HTTP requests that the container failed to handle."),
         requests,
     ]
 }

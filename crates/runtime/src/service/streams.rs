@@ -16,7 +16,7 @@ impl Cri {
         let workload = container.workload().filter(|_| container.is_running());
         let workload = workload.ok_or_else(|| {
             NodeError::WrongState(format!(
-                "container {} is not running but {}",
+                "container {} is not running (state: {})",
                 container.id,
                 container.state().as_str_name()
             ))
@@ -74,7 +74,9 @@ impl Cri {
         let net = sandbox.net().ok_or_else(not_ready)?;
         let ports = request.port.iter().map(|port| u16::try_from(*port).ok().filter(|port| *port > 0));
         let ports = ports.collect::<Option<Vec<u16>>>();
-        let ports = ports.ok_or_else(|| NodeError::WrongState("a port is not between 1 and 65535".into()))?;
+        let ports = ports.ok_or_else(|| {
+            NodeError::WrongState("invalid port: expected a number between 1 and 65535".into())
+        })?;
         Ok(self.streaming.issue_url(Session::PortForward { net, ports }).await?)
     }
 }

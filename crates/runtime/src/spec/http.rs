@@ -32,7 +32,11 @@ impl HttpSettings {
             let Some(text) = annotations.get(name) else { return Ok(default) };
             let number = text.parse().ok().filter(|number| bounds.contains(number));
             number.ok_or_else(|| {
-                let problem = format!("{text:?} is no number from {} to {}", bounds.start(), bounds.end());
+                let problem = format!(
+                    "invalid value {text:?}: expected a number from {} to {}",
+                    bounds.start(),
+                    bounds.end()
+                );
                 SpecError::Annotation { name, problem }
             })
         };

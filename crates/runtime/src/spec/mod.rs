@@ -26,28 +26,28 @@ pub(crate) const ARGUMENT_BYTES_MAX: usize = 2 << 20;
 pub(crate) enum SpecError {
     #[error("{0} is missing from the request")]
     Missing(&'static str),
-    #[error("arguments and environment have more than {ARGUMENT_BYTES_MAX} bytes")]
+    #[error("arguments and environment exceed {ARGUMENT_BYTES_MAX} bytes")]
     TooLarge,
     #[error("annotation {PORTS_ANNOTATION} is not a list of ports: {0}")]
     Ports(String),
     #[error("{0} is not available to WebAssembly containers")]
     Unsupported(&'static str),
     #[error(
-        "privileged mode is not available to WebAssembly containers; a node that was started with --allow-host-path \
-         accepts it, and grants directories of the host"
+        "privileged mode is not available to WebAssembly containers; nodes started with \
+         --allow-host-path accept the setting and allow access to host directories"
     )]
     Privileged,
-    #[error("the capability {0} is one of Linux processes: a WebAssembly container cannot have it")]
+    #[error("Linux capability {0} is not available to WebAssembly containers")]
     Capability(String),
-    #[error("run_as_group is set, but neither run_as_user nor run_as_username")]
+    #[error("run_as_group requires run_as_user or run_as_username")]
     GroupWithoutUser,
-    #[error("mount path {0:?} is not an absolute path below the root without '..'")]
+    #[error("invalid mount path {0:?}: expected an absolute path other than '/' without '..'")]
     MountPath(String),
-    #[error("cannot mount {what}: {problem}")]
+    #[error("failed to mount {what}: {problem}")]
     Mount { what: String, problem: String },
     #[error("annotation {name}: {problem}")]
     Annotation { name: &'static str, problem: String },
-    #[error("the pod's limit {name} cannot be read: {text:?}")]
+    #[error("invalid pod limit {name}: {text:?}")]
     Limit { name: &'static str, text: String },
     #[error(transparent)]
     Program(coracle_images::NoProgram),
@@ -155,7 +155,7 @@ fn entry(sandbox: &PodSandboxConfig) -> Result<Option<EntryPoint>, SpecError> {
         Some("command") => Ok(Some(EntryPoint::Command)),
         Some("http") => Ok(Some(EntryPoint::Http)),
         Some(other) => {
-            let problem = format!("{other:?} is neither \"command\" nor \"http\"");
+            let problem = format!("invalid value {other:?}: expected \"command\" or \"http\"");
             Err(SpecError::Annotation { name: ENTRY_ANNOTATION, problem })
         }
     }

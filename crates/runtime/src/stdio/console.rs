@@ -95,7 +95,7 @@ impl Console {
     /// If too many clients are attached, or the process has exited.
     pub(crate) fn attach(&self) -> Result<Attachment, &'static str> {
         let mut clients = self.clients.lock();
-        let clients = clients.as_mut().ok_or("the container has ended")?;
+        let clients = clients.as_mut().ok_or("the container has exited")?;
         clients.retain(|client| {
             client.pipes.stdout.writable_bytes().is_ok() || client.pipes.stderr.writable_bytes().is_ok()
         });
@@ -207,6 +207,6 @@ mod tests {
         all.pop();
         assert!(console.attach().is_ok());
         console.finish();
-        assert_eq!(console.attach().unwrap_err(), "the container has ended");
+        assert_eq!(console.attach().unwrap_err(), "the container has exited");
     }
 }

@@ -64,9 +64,9 @@ pub(super) struct NegotiatedProtocol {
 pub(super) enum HandshakeError {
     #[error("the request must be upgraded to SPDY/3.1 or a WebSocket")]
     NotUpgraded,
-    #[error("none of the stream protocols {0:?} is spoken here")]
+    #[error("unsupported stream protocols {0:?}")]
     Protocol(Vec<String>),
-    #[error("the WebSocket's key or version is missing or wrong")]
+    #[error("missing or invalid WebSocket key or version")]
     WebSocket,
 }
 

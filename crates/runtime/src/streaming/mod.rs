@@ -57,9 +57,9 @@ pub(crate) enum Session {
 /// A streaming URL could not be issued.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StreamingError {
-    #[error("cannot listen on loopback")]
+    #[error("streaming server failed to listen on loopback")]
     Listen(#[from] io::Error),
-    #[error("{TICKETS_MAX} clients have not taken up their streams yet")]
+    #[error("too many pending streaming requests: the limit is {TICKETS_MAX}")]
     TooMany,
 }
 
@@ -123,7 +123,7 @@ impl StreamingServer {
             let stream = match listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    tracing::warn!(%error, "the streaming server cannot accept a connection");
+                    tracing::warn!(%error, "failed to accept streaming connection");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     continue;
                 }
@@ -153,12 +153,12 @@ impl StreamingServer {
         server.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
         let served = server.serve_connection(TokioIo::new(stream), service).with_upgrades().await;
         if let Err(error) = served {
-            return tracing::debug!(%error, "a request for streams broke off");
+            return tracing::debug!(%error, "streaming request failed");
         }
         let Some((upgrade, (session, protocol))) = upgraded.into_inner() else { return };
         match upgrade.await {
             Ok(stream) => serve(Box::new(TokioIo::new(stream)), session, &protocol).await,
-            Err(error) => tracing::debug!(%error, "streams were not taken up"),
+            Err(error) => tracing::debug!(%error, "failed to upgrade streaming connection"),
         }
     }
 
@@ -175,7 +175,7 @@ impl StreamingServer {
         let Some((_, session)) = ticket.filter(|(issued_at, _)| issued_at.elapsed() < TICKET_TTL) else {
             return refuse(
                 StatusCode::NOT_FOUND,
-                "there is no such stream, or it was taken up already\n".into(),
+                "the streaming URL is unknown, expired or already used\n".into(),
             );
         };
         let purpose = match session {

@@ -42,7 +42,7 @@ async fn over_spdy(io: BoxIo, net: PodNet) {
             let id = stream.header("requestid").to_owned();
             let Some(other) = unpaired.remove(&id) else {
                 if unpaired.len() >= UNPAIRED_MAX {
-                    return tracing::debug!("a client opens streams without their partners");
+                    return tracing::debug!("too many unpaired port-forward streams");
                 }
                 unpaired.insert(id, stream);
                 continue;
@@ -111,7 +111,7 @@ async fn forward(net: &PodNet, port: u16, input: &Pipe, data: &Output, error: &O
             tokio::join!(sending, receiving);
             String::new()
         }
-        Err(reason) => format!("cannot connect to port {port} in the pod: {reason}"),
+        Err(reason) => format!("failed to connect to port {port} in the pod: {reason}"),
     };
     data.finish("").await;
     error.finish(reason).await;

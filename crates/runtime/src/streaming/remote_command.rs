@@ -87,7 +87,7 @@ pub(super) async fn serve(
         let session = async move {
             match timeout(STREAMS_TIMEOUT, accept_streams(&mut streams, version, requested)).await {
                 Ok(Some(client)) => run_session(client, version, requested, target).await,
-                _ => tracing::debug!("a client did not open its streams"),
+                _ => tracing::debug!("client did not open the requested streams"),
             }
         };
         return drive_session(session, driver).await;
@@ -134,7 +134,7 @@ pub(super) async fn drive_session<E: std::error::Error>(
         }
     };
     if let Err(error) = result {
-        tracing::debug!(%error, "a client's stream broke off");
+        tracing::debug!(%error, "client stream failed");
     }
 }
 
@@ -175,7 +175,7 @@ async fn run_session(client: Client, version: u8, requested: RequestedStreams, t
             attach(&client, &workload, stdin_once, attachment).await
         }
         SessionTarget::Attach { attachment: Err(reason), .. } => Err(reason.to_owned()),
-        SessionTarget::Gone => Err("the container has ended".to_owned()),
+        SessionTarget::Gone => Err("the container has exited".to_owned()),
     };
     for output in [&client.stdout, &client.stderr].into_iter().flatten() {
         output.finish("").await;

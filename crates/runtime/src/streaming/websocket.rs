@@ -75,7 +75,7 @@ async fn read<T: AsyncRead + AsyncWrite + Unpin>(
                     let _ = input.send(content).await;
                 }
             }
-            None => tracing::debug!("a message of no channel is passed over"),
+            None => tracing::debug!("ignoring WebSocket message without a valid channel"),
         }
     };
     inputs.values().for_each(Pipe::close_write);

@@ -97,7 +97,7 @@ impl Workload {
         let InstanceTemplate { host, images, image, program, spec, files, net, account, signals, console } =
             parts;
         if let Err(error) = files.mount_cgroup_files(&account) {
-            tracing::debug!(%error, "the container does not see its limits");
+            tracing::debug!(%error, "failed to mount cgroup files in container");
         }
         let traffic = Arc::clone(account.traffic());
         let process = Process::new(MAIN_PID, 0, spec.args.clone(), signals, account);
@@ -277,7 +277,7 @@ impl Workload {
 
     async fn invoke(self: &Arc<Self>, call: &Invocation<'_>, sockets: Vec<BoundSocket>) -> Exit {
         let Some(command) = &call.program.command else {
-            return Exit::from_result(Err(wasmtime::Error::msg("not a command")));
+            return Exit::from_result(Err(wasmtime::Error::msg("the module is not a WASI command")));
         };
         let mut store = self.store_for(call);
         let result = command.run(&mut store, sockets).await;

@@ -40,7 +40,7 @@ const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(100);
 const STREAMS_MAX: u32 = 128;
 
 /// The response body when the backlog is full.
-const OVERLOADED: &str = "too many requests wait for the application\n";
+const OVERLOADED: &str = "too many requests are waiting for the application\n";
 
 type Body = http_body_util::combinators::UnsyncBoxBody<Bytes, Error>;
 
@@ -146,7 +146,7 @@ impl Server {
             }
         };
         if let Err(error) = served {
-            tracing::debug!(%error, "connection ended");
+            tracing::debug!(%error, "HTTP connection failed");
         }
     }
 
@@ -173,7 +173,7 @@ impl Server {
     async fn dispatch(&self, request: Request<Incoming>) -> Result<Response<Body>, RequestError> {
         let inner = Arc::clone(&self.inner);
         if request.uri().authority().is_none() && !request.headers().contains_key(header::HOST) {
-            return Err(RequestError::Runtime(StatusCode::BAD_REQUEST, "the request names no host\n"));
+            return Err(RequestError::Runtime(StatusCode::BAD_REQUEST, "missing Host header\n"));
         }
         let admission = Arc::clone(&inner.admitted).try_acquire_owned();
         let admission =
@@ -197,17 +197,14 @@ impl Server {
                 Ok(response)
             }
             Ok(Err(code)) => {
-                tracing::debug!(?code, "the guest answered with an error");
-                Err(RequestError::Runtime(
-                    StatusCode::BAD_GATEWAY,
-                    "the application answered with an error\n",
-                ))
+                tracing::debug!(?code, "guest returned an error");
+                Err(RequestError::Runtime(StatusCode::BAD_GATEWAY, "the application returned an error\n"))
             }
             Err(_) => Err(match guest.await {
                 Ok(Some(Err(failure))) => RequestError::Guest(failure),
                 _ => RequestError::Runtime(
                     StatusCode::INTERNAL_SERVER_ERROR,
-                    "the application gave no answer\n",
+                    "the application returned no response\n",
                 ),
             }),
         }
@@ -234,11 +231,10 @@ impl Failure {
     fn response(self) -> Response<Body> {
         match self {
             Self::Trapped => text_response(StatusCode::INTERNAL_SERVER_ERROR, "the application failed\n"),
-            Self::OutOfMemory => text_response(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "the request needs more memory than there is\n",
-            ),
-            Self::TimedOut => text_response(StatusCode::GATEWAY_TIMEOUT, "the application took too long\n"),
+            Self::OutOfMemory => {
+                text_response(StatusCode::SERVICE_UNAVAILABLE, "the application ran out of memory\n")
+            }
+            Self::TimedOut => text_response(StatusCode::GATEWAY_TIMEOUT, "the application timed out\n"),
         }
     }
 }
@@ -259,7 +255,7 @@ impl Inner {
             None => run.await,
             Some(timeout) => {
                 let timed_out =
-                    |_| Err((Failure::TimedOut, format!("it took more than {} s", timeout.as_secs())));
+                    |_| Err((Failure::TimedOut, format!("timed out after {}s", timeout.as_secs())));
                 tokio::time::timeout(timeout, run).await.unwrap_or_else(timed_out)
             }
         };

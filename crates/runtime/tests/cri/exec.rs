@@ -55,7 +55,7 @@ async fn what_cannot_be_executed_says_why() {
     let pod = node.sandbox("p").await;
     let id = pod.run(container("hello", &[])).await;
     let error = exec(&node, &id, &["ls"], 0).await.unwrap_err();
-    assert!(error.message().contains("only answers HTTP requests"), "{}", error.message());
+    assert!(error.message().contains("only serves HTTP requests"), "{}", error.message());
     assert_eq!(exec(&node, "nobody", &["ls"], 0).await.unwrap_err().code(), Code::NotFound);
     let id = pod.run(idle_container("toolbox")).await;
     assert_eq!(exec(&node, &id, &[], 0).await.unwrap_err().code(), Code::InvalidArgument);

@@ -143,7 +143,7 @@ async fn there_is_no_way_out() {
     let mut config = with_mount(container("cli", &["ls:/x"]), &data.join("all"), "/x", false);
     config.metadata.as_mut().unwrap().attempt = 100;
     let refused = pod.create(config).await.unwrap_err();
-    assert!(refused.message().contains("is a link"), "{refused}");
+    assert!(refused.message().contains("is a symbolic link"), "{refused}");
     // The same, but planted between that container's creation and its start.
     let place = data.join("place");
     std::fs::create_dir(&place).unwrap();

@@ -197,7 +197,7 @@ async fn a_request_beyond_the_memory_limit_fails_alone() {
     let id = pod.run(with_memory_limit(container("hello", &[]), 32 << 20)).await;
     for _ in 0..3 {
         let response = pod.get(8080, "/hoard").await;
-        assert!(response.starts_with("HTTP/1.1 503 ") && response.contains("more memory"), "{response}");
+        assert!(response.starts_with("HTTP/1.1 503 ") && response.contains("out of memory"), "{response}");
         assert!(pod.get(8080, "/").await.contains("Hello from p"));
     }
     assert_eq!(node.status(&id).await.state(), ContainerState::ContainerRunning);

@@ -64,10 +64,10 @@ async fn what_cannot_run_is_refused_by_name() {
     // A component that imports an instance `acme:db/rows@1.0.0`.
     let component = b"\0asm\x0d\0\x01\0\x07\x03\x01\x42\0\x0a\x17\x01\0\x12acme:db/rows@1.0.0\x05\0";
     let cases: [(&str, &[u8], &str); 4] = [
-        ("foreign", foreign, "it imports env#missing, which this runtime does not offer"),
-        ("component", component, "it imports acme:db/rows@1.0.0, which this runtime does not offer"),
-        ("empty", b"\0asm\x01\0\0\0", "nothing to start"),
-        ("nothing", b"\0asm\x0d\0\x01\0", "nothing to start"),
+        ("foreign", foreign, "unsupported import env#missing: "),
+        ("component", component, "unsupported import acme:db/rows@1.0.0: "),
+        ("empty", b"\0asm\x01\0\0\0", "no entry point"),
+        ("nothing", b"\0asm\x0d\0\x01\0", "no entry point"),
     ];
     for (name, module, expected) in cases {
         node.store.load(module, name).unwrap();

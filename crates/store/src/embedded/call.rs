@@ -176,7 +176,7 @@ impl CallResponse {
                 let client_urls = urls.collect::<Result<_, DecodeError>>()?;
                 Self::Member(MemberInfo { id, name, peer_address, client_urls, is_learner, is_voter })
             }
-            _ => return Err(reader.error("unknown answer")),
+            _ => return Err(reader.error("unknown response")),
         })
     }
 }
@@ -281,7 +281,9 @@ impl Embedded {
                 () = self.proposal_waker.next_tick() => {}
             }
             if let Some(e) = self.disk_health.error() {
-                return Err(Error::Io(format!("{e}; this write was under way and may yet be done")).into());
+                return Err(
+                    Error::Io(format!("{e}; the write was in flight and may still be applied")).into()
+                );
             }
             if Instant::now() >= deadline {
                 return Err(Error::Timeout.into());

@@ -122,7 +122,7 @@ impl Embedded {
         let members = self.effective_members().await?;
         let found = members.iter().find(|member| member.id == id).ok_or(Error::MemberNotFound)?;
         match change {
-            MembershipChange::Add { .. } => unreachable!("see above"),
+            MembershipChange::Add { .. } => unreachable!("Add is handled above"),
             MembershipChange::Promote(_) => self.promote(found).await?,
             MembershipChange::Remove(_) => self.remove(found, &members).await?,
             MembershipChange::MoveLeader(_) if !found.is_voter => {
@@ -246,7 +246,7 @@ impl Embedded {
         let Some(peers) = self.peers.clone() else { return };
         self.spawn(async move {
             if let Err(e) = peers.request(id, wire::REMOVED, Vec::new(), NOTIFY_REMOVED_TIMEOUT).await {
-                tracing::debug!(member = id, error = %e, "a removed member was not told");
+                tracing::debug!(member = id, error = %e, "failed to notify removed member");
             }
         });
     }
@@ -279,7 +279,7 @@ impl Embedded {
         let mut metrics = self.raft.metrics();
         self.raft.trigger().transfer_leader(to).await.map_err(RaftError::<TypeConfig>::Fatal).map_err(
             |e| {
-                tracing::warn!(error = %e, "leadership is not handed over");
+                tracing::warn!(error = %e, "failed to transfer leadership");
                 Error::Closed
             },
         )?;

@@ -39,7 +39,7 @@ pub(crate) async fn purge_log_loop(raft: RaftHandle, store: Arc<Store>, log: Log
             purged = purged.and(raft.trigger().purge_log(upto).await);
         }
         if let Err(e) = purged {
-            tracing::debug!(error = %e, "no more purging");
+            tracing::debug!(error = %e, "failed to purge Raft log");
             return;
         }
     }
@@ -56,7 +56,7 @@ pub(crate) async fn flush_loop(store: Arc<Store>, log: Log) {
         }
         next = Instant::now() + FLUSH_INTERVAL;
         if let Err(fault) = store.flush_all() {
-            tracing::error!(%fault, "the state is not written; the log still has it");
+            tracing::error!(%fault, "failed to flush state; the changes remain in the Raft log");
         }
     }
 }
@@ -151,7 +151,7 @@ impl LeaderTasks {
             let revocations = ids.iter().map(|id| propose(&self.raft, Command::LeaseRevoke { id: *id }));
             for (id, revoked) in ids.iter().zip(futures::future::join_all(revocations).await) {
                 if let Err(e) = revoked {
-                    tracing::warn!(lease = id, error = %e, "a lease ran out but is not revoked yet");
+                    tracing::warn!(lease = id, error = %e, "failed to revoke expired lease");
                 }
             }
         }
@@ -161,7 +161,7 @@ impl LeaderTasks {
         for remaining in self.lessor.checkpoint(CHECKPOINT_INTERVAL).chunks(LEASES_PER_ROUND) {
             let remaining = remaining.to_vec();
             if let Err(e) = propose(&self.raft, Command::LeaseCheckpoint { remaining }).await {
-                tracing::warn!(error = %e, "leases are not checkpointed");
+                tracing::warn!(error = %e, "failed to checkpoint leases");
                 return;
             }
         }

@@ -87,7 +87,7 @@ impl Embedded {
         }
         tracing::warn!(
             quota_bytes = self.settings.quota_bytes,
-            "the store reached its quota: compact, defragment and disarm the alarm, or raise the quota"
+            "datastore quota exceeded; compact, defragment and disarm the alarm, or raise the quota"
         );
         self.set_alarm(Alarm { member: self.member_id(), kind: AlarmKind::NoSpace }, true).await?;
         Err(Error::NoSpace)
@@ -195,10 +195,10 @@ pub(crate) async fn auto_compact(
             continue;
         }
         match propose(&raft, Command::Compact { revision }).await {
-            Ok(Reply::Done(Ok(()))) => tracing::info!(revision, "compacted automatically"),
+            Ok(Reply::Done(Ok(()))) => tracing::info!(revision, "completed automatic compaction"),
             // Already compacted by a concurrent request.
             Ok(Reply::Done(Err(Error::Compacted { .. }))) => {}
-            Ok(other) => tracing::warn!(revision, ?other, "automatic compaction was refused"),
+            Ok(other) => tracing::warn!(revision, ?other, "automatic compaction was rejected"),
             Err(error) => tracing::warn!(revision, %error, "automatic compaction failed"),
         }
     }

@@ -329,7 +329,7 @@ pub(super) async fn publish_member_attributes(node: Weak<Embedded>, change: Memb
                 return;
             }
             if let Err(e) = this.request_change(change.clone()).await {
-                tracing::debug!(error = %e, "the cluster does not know yet what this member is");
+                tracing::debug!(error = %e, "failed to publish member attributes to the cluster");
             }
         }
         drop(this);

@@ -50,8 +50,8 @@ use crate::{
 
 /// The error for a state file without a log. Such a member could contradict its earlier votes and would lack
 /// writes that it acknowledged.
-const LOG_MISSING: &str = "the log is gone, with writes that were acknowledged; restore a snapshot, or let this \
-                        server join the others anew";
+const LOG_MISSING: &str = "the Raft log is missing, so acknowledged writes may be lost; restore a snapshot, or rejoin this \
+     server to the cluster";
 
 impl Embedded {
     /// Opens or creates the store. A sole voter returns once it is the leader and has applied all
@@ -154,7 +154,7 @@ impl Embedded {
             if self.peers.is_none() {
                 let n = voters.len();
                 return Err(OpenError::Raft(format!(
-                    "it is one of {n} servers, and has no way to reach them"
+                    "this server is one of {n} servers, but no peer network is configured"
                 )));
             }
             return Ok(());
@@ -230,14 +230,17 @@ impl Embedded {
         }
         let purged = self.flush_and_purge().await;
         if let Err(why) = purged {
-            tracing::warn!(why, "the log is left to the next start");
+            tracing::warn!(
+                why,
+                "failed to flush and purge Raft log; it will be replayed at the next startup"
+            );
         }
         if let Err(e) = self.raft.shutdown().await {
-            tracing::error!(error = %e, "consensus did not end cleanly");
+            tracing::error!(error = %e, "failed to shut down Raft cleanly");
         }
         let teardown = self.teardown();
         if let Err(e) = blocking(self.settings.inline, move || teardown.close()).await {
-            tracing::error!(error = %e, "closing the store failed");
+            tracing::error!(error = %e, "failed to close datastore");
         }
     }
 
@@ -249,12 +252,12 @@ impl Embedded {
             // The other members may be stopping too, leaving no quorum.
             match timeout(TRANSFER_TIMEOUT, self.transfer_leadership(to)).await {
                 Ok(Ok(())) => {}
-                failed => tracing::warn!(to, ?failed, "leadership was not handed over"),
+                failed => tracing::warn!(to, ?failed, "failed to transfer leadership"),
             }
         }
         self.proposals.close();
         if timeout(DRAIN_TIMEOUT, self.proposals.wait()).await.is_err() {
-            tracing::warn!("writes are under way that this member does not see the end of");
+            tracing::warn!("timed out waiting for in-flight writes during shutdown");
         }
     }
 
@@ -303,7 +306,7 @@ struct Teardown {
 impl Teardown {
     fn close(self) {
         if let Err(fault) = self.store.close() {
-            tracing::error!(%fault, "{STATE_FILE} was not written; the log still has it");
+            tracing::error!(%fault, "failed to write {STATE_FILE}; the changes remain in the Raft log");
         }
         self.log.close();
         drop(self.lock);
@@ -324,7 +327,7 @@ impl Drop for Embedded {
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn(async move {
                 if let Err(e) = raft.shutdown().await {
-                    tracing::debug!(error = %e, "consensus had ended already");
+                    tracing::debug!(error = %e, "Raft was already shut down");
                 }
                 drop(blocking(inline, move || teardown.close()).await);
             })),

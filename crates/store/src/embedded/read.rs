@@ -151,10 +151,10 @@ pub(super) fn fatal_error(fatal: Fatal<TypeConfig>) -> Error {
     match fatal {
         Fatal::Stopped => Error::Closed,
         Fatal::StorageError(e) => Error::Io(e.to_string()),
-        Fatal::Panicked => Error::Io("consensus panicked".into()),
+        Fatal::Panicked => Error::Io("the Raft task panicked".into()),
     }
 }
 
 pub(super) fn unexpected_response() -> Error {
-    Error::Io("an answer to another question".into())
+    Error::Io("unexpected response type".into())
 }

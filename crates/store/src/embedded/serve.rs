@@ -119,7 +119,7 @@ impl Embedded {
                 let request = wire::decode_transfer(payload).map_err(damaged)?;
                 let handled = self.raft.handle_transfer_leader(request).await;
                 if let Err(e) = handled.map_err(|e| LeaderError::Failed(fatal_error(e)))? {
-                    tracing::warn!(error = %e, "leadership is not taken over");
+                    tracing::warn!(error = %e, "failed to accept leadership transfer");
                 }
                 Ok(Vec::new())
             }

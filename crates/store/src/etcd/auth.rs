@@ -15,7 +15,7 @@ use super::pb::etcdserverpb::auth_server::SERVICE_NAME;
 use crate::kv::REQUEST_BYTES_MAX;
 
 /// The error message of every call.
-const UNSUPPORTED: &str = "users and roles are not supported: clients are authenticated by their TLS certificate, use client certificates";
+const UNSUPPORTED: &str = "users and roles are not supported; use client certificates to authenticate";
 
 /// Replaces the generated server, which would compile a codec for each method only to reject the call.
 #[derive(Clone)]

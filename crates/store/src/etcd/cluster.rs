@@ -61,7 +61,7 @@ async fn promote(node: EtcdMember, id: u64) {
                 Ok(()) => return,
                 // Already promoted, or removed, or the store is closing.
                 Err(Error::NotLearner | Error::MemberNotFound | Error::Closed) => return,
-                Err(error) => tracing::debug!(member = id, %error, "not promoted yet"),
+                Err(error) => tracing::debug!(member = id, %error, "failed to promote learner; retrying"),
             }
         }
     };
@@ -69,7 +69,7 @@ async fn promote(node: EtcdMember, id: u64) {
         () = node.stopping.cancelled() => {}
         done = tokio::time::timeout(PROMOTE_TIMEOUT, attempts) => {
             if done.is_err() {
-                tracing::warn!(member = id, "a member was added as a voter and never caught up");
+                tracing::warn!(member = id, "timed out waiting for new member to catch up; not promoting it to voter");
             }
         }
     }

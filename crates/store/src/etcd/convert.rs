@@ -370,7 +370,7 @@ pub fn txn_response_to_pb(response: TxnResponse, header: pb::ResponseHeader) -> 
 pub fn txn_response_from_pb(response: pb::TxnResponse) -> Result<TxnResponse, Error> {
     let revision = revision_of(response.header.as_ref());
     let responses = response.responses.into_iter().map(|response| {
-        let missing = || Error::Io("an operation without an answer".into());
+        let missing = || Error::Io("missing operation response".into());
         Ok(match response.response.ok_or_else(missing)? {
             Response::ResponseRange(range) => OpResponse::Range(range_response_from_pb(range)),
             Response::ResponsePut(put) => OpResponse::Put(put.prev_kv.map(kv_from_pb)),

@@ -51,9 +51,9 @@ impl hyper::service::Service<Request<Incoming>> for Dispatcher {
         let response = self.dispatch(request);
         let Some(timeout) = timeout else { return response };
         Box::pin(async move {
-            tokio::time::timeout(timeout, response).await.unwrap_or_else(|_| {
-                Ok(error_response(Status::deadline_exceeded("the client's deadline has passed")))
-            })
+            tokio::time::timeout(timeout, response)
+                .await
+                .unwrap_or_else(|_| Ok(error_response(Status::deadline_exceeded("deadline exceeded"))))
         })
     }
 }
@@ -114,20 +114,20 @@ async fn read_message<Q: Message + Default>(body: Incoming, bytes_max: usize) ->
         if e.is::<LengthLimitError>() {
             Status::out_of_range(format!("the request is larger than {bytes_max} bytes"))
         } else {
-            Status::cancelled(format!("the request broke off: {e}"))
+            Status::cancelled(format!("failed to read request: {e}"))
         }
     })?;
     let mut body = body.to_bytes();
     let malformed = |what: &str| Status::internal(format!("malformed request: {what}"));
     if body.len() < PREFIX_BYTES {
-        return Err(malformed("it has no message"));
+        return Err(malformed("missing message"));
     }
     let prefix = body.split_to(PREFIX_BYTES);
     if prefix[0] != 0 {
-        return Err(malformed("its message is compressed, and it does not say how"));
+        return Err(malformed("compressed message without a grpc-encoding header"));
     }
     if prefix[1..] != u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes() {
-        return Err(malformed("its message has another length than it says"));
+        return Err(malformed("message length does not match its prefix"));
     }
     Q::decode(body).map_err(|e| malformed(&e.to_string()))
 }
@@ -135,7 +135,7 @@ async fn read_message<Q: Message + Default>(body: Incoming, bytes_max: usize) ->
 fn ok_response(message: &impl Message) -> Response<Body> {
     let length = message.encoded_len();
     let Ok(prefix_length) = u32::try_from(length) else {
-        return error_response(Status::out_of_range("the answer is larger than 4 GiB"));
+        return error_response(Status::out_of_range("the response is larger than 4 GiB"));
     };
     let mut data = BytesMut::with_capacity(PREFIX_BYTES + length);
     data.put_u8(0);

@@ -23,7 +23,7 @@ pub(super) async fn serve(stream: TcpStream, member: EtcdMember) {
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
     if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
-        tracing::debug!(%error, "a health probe broke off");
+        tracing::debug!(%error, "health probe connection failed");
     }
 }
 

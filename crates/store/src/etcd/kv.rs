@@ -73,7 +73,7 @@ impl KvService {
 }
 
 fn missing_response() -> Status {
-    into_status(Error::Io("an operation without an answer".into()))
+    into_status(Error::Io("missing operation response".into()))
 }
 
 #[async_trait]

@@ -193,7 +193,8 @@ impl Service for MaintenanceService {
 
     async fn downgrade(&self, _: Request<DowngradeRequest>) -> Result<Response<DowngradeResponse>, Status> {
         Err(Status::unimplemented(
-            "downgrades are not needed: stores say which versions can read them, see VERSION in the data directory",
+            "the downgrade API is not needed: the VERSION file in the data directory specifies which \
+             versions can read the datastore",
         ))
     }
 }

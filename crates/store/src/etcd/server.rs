@@ -75,10 +75,10 @@ pub struct Config {
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// Serving without TLS was requested on a non-loopback address.
-    #[error("{0} is not a loopback address: serving the etcd API there needs TLS with client certificates")]
+    #[error("serving the etcd API on non-loopback address {0} requires TLS with client certificates")]
     TlsRequired(SocketAddr),
     /// The address cannot be bound.
-    #[error("cannot listen on {address}: {source}")]
+    #[error("failed to listen on {address}: {source}")]
     Listen {
         /// The address.
         address: SocketAddr,
@@ -86,7 +86,7 @@ pub enum ServeError {
         source: io::Error,
     },
     /// The reflection service cannot be built.
-    #[error("the etcd API has no description: {0}")]
+    #[error("failed to set up gRPC reflection for the etcd API: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
@@ -211,14 +211,14 @@ async fn accept(
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "the etcd API cannot accept a connection");
+                tracing::warn!(%error, "failed to accept etcd API connection");
                 tokio::time::sleep(ACCEPT_RETRY).await;
                 continue;
             }
         };
         // Requests are small and latency-sensitive.
         if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "no TCP_NODELAY");
+            tracing::debug!(%error, "failed to set TCP_NODELAY");
         }
         let (tls, dispatcher, node, shutdown) =
             (tls.clone(), dispatcher.clone(), node.clone(), shutdown.clone());
@@ -255,7 +255,7 @@ async fn serve_connection(stream: MaybeTlsStream, dispatcher: Dispatcher, shutdo
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "a connection of the etcd API broke");
+        tracing::debug!(%error, "etcd API connection failed");
     }
 }
 
@@ -268,12 +268,12 @@ async fn handshake(stream: TcpStream, tls: Option<TlsAcceptor>) -> Option<Io> {
     };
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
         Ok(Ok(stream)) if stream.get_ref().1.peer_certificates().is_none() => {
-            tracing::warn!("a client of the etcd API has no certificate");
+            tracing::warn!("rejected etcd API client without a certificate");
             None
         }
         Ok(Ok(stream)) => Some(Io::Http2(Either::Right(Box::new(stream)))),
         Ok(Err(error)) => {
-            tracing::debug!(%error, "a client of the etcd API failed its handshake");
+            tracing::debug!(%error, "etcd API TLS handshake failed");
             None
         }
         Err(_) => None,

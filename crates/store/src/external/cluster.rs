@@ -81,7 +81,7 @@ impl EtcdCluster {
         let id = status.header.as_ref().map_or(0, |header| header.cluster_id);
         let known = self.cluster_id.compare_exchange(0, id, Ordering::Relaxed, Ordering::Relaxed);
         if known.is_err_and(|known| known != id) {
-            let first = first.unwrap_or("what was there before").to_owned();
+            let first = first.unwrap_or("the previously connected endpoint").to_owned();
             return Err(ExternalError::DifferentClusters(first, url.to_owned()));
         }
         Ok(())
@@ -161,7 +161,7 @@ impl EtcdCluster {
 async fn find_compaction(channel: Channel) -> Result<Response<i64>, Status> {
     let range = KeyRange::Key(Bytes::from_static(PROBE_KEY));
     let (requests, queue) = mpsc::channel(1);
-    let lost = |_| Status::unavailable("the stream ended");
+    let lost = |_| Status::unavailable("stream closed");
     requests.try_send(wire::watch(&WatchRequest::new(range), 1)).map_err(lost)?;
     let stream = ReceiverStream::new(queue);
     let mut responses = watch_client(channel).watch(require_leader(stream)).await?.into_inner();
@@ -170,7 +170,7 @@ async fn find_compaction(channel: Channel) -> Result<Response<i64>, Status> {
             return Ok(Response::new(response.compact_revision));
         }
     }
-    Err(Status::unavailable("the stream ended"))
+    Err(Status::unavailable("stream closed"))
 }
 
 pub(super) async fn member_status(channel: Channel) -> Result<pb::StatusResponse, Status> {

@@ -55,10 +55,10 @@ impl std::fmt::Debug for ExternalConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum ExternalError {
     /// No endpoints are configured.
-    #[error("no endpoint of etcd is given")]
+    #[error("no etcd endpoints specified")]
     NoEndpoints,
     /// An endpoint URL is invalid.
-    #[error("{endpoint:?} is no endpoint of etcd: {reason}")]
+    #[error("invalid etcd endpoint {endpoint:?}: {reason}")]
     BadEndpoint {
         /// The configured URL.
         endpoint: String,
@@ -66,16 +66,16 @@ pub enum ExternalError {
         reason: &'static str,
     },
     /// An `https://` endpoint is configured without a CA certificate.
-    #[error("{0} needs the certificate of its authority (--datastore-cafile)")]
+    #[error("etcd endpoint {0} requires a CA certificate (--datastore-cafile)")]
     NoCa(String),
     /// A certificate or key is invalid.
-    #[error("TLS to etcd: {0}")]
+    #[error("invalid etcd TLS configuration: {0}")]
     Tls(String),
     /// No endpoint answered.
-    #[error("etcd cannot be reached: {}", .0.join("; "))]
+    #[error("failed to reach etcd: {}", .0.join("; "))]
     Unreachable(Vec<String>),
     /// The etcd version is unsupported.
-    #[error("etcd at {endpoint} has version {version}; 3.4 or newer is needed")]
+    #[error("etcd at {endpoint} has version {version}; 3.4 or newer is required")]
     TooOld {
         /// The member's URL.
         endpoint: String,
@@ -83,6 +83,6 @@ pub enum ExternalError {
         version: String,
     },
     /// Two endpoints belong to different clusters.
-    #[error("{0} and {1} are of different etcd clusters")]
+    #[error("{0} and {1} belong to different etcd clusters")]
     DifferentClusters(String, String),
 }

@@ -49,20 +49,20 @@ pub(super) fn channels(config: &ExternalConfig) -> Result<Vec<(String, Channel)>
 
 fn channel(url: &str, config: &ExternalConfig, tls: &Option<TlsConnector>) -> Result<Channel, ExternalError> {
     let bad = |reason: &'static str| ExternalError::BadEndpoint { endpoint: url.to_owned(), reason };
-    let uri: Uri = url.parse().map_err(|_| bad("it is not a URL"))?;
+    let uri: Uri = url.parse().map_err(|_| bad("expected a URL"))?;
     let secure = match uri.scheme_str() {
         Some("http") => false,
         Some("https") => true,
-        _ => return Err(bad("it must begin with http:// or https://")),
+        _ => return Err(bad("URL must begin with http:// or https://")),
     };
-    let host = uri.host().ok_or_else(|| bad("it names no host"))?;
+    let host = uri.host().ok_or_else(|| bad("missing host"))?;
     if !matches!(uri.path(), "" | "/") || uri.query().is_some() {
-        return Err(bad("it must not have a path"));
+        return Err(bad("URL must not have a path"));
     }
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
     let tls = if secure {
         let name =
-            ServerName::try_from(host.clone()).map_err(|_| bad("its host cannot be in a certificate"))?;
+            ServerName::try_from(host.clone()).map_err(|_| bad("host is not a valid TLS server name"))?;
         let connector = tls.clone().ok_or_else(|| ExternalError::NoCa(url.to_owned()))?;
         Some((connector, name))
     } else {
@@ -88,18 +88,20 @@ fn channel(url: &str, config: &ExternalConfig, tls: &Option<TlsConnector>) -> Re
 fn tls_connector(config: &ExternalConfig) -> Result<Option<TlsConnector>, ExternalError> {
     let Some(ca_pem) = &config.ca_pem else {
         if config.cert_pem.is_some() || config.key_pem.is_some() {
-            return Err(ExternalError::Tls("a client certificate needs the authority of etcd too".into()));
+            return Err(ExternalError::Tls(
+                "a client certificate also requires the etcd CA certificate".into(),
+            ));
         }
         return Ok(None);
     };
     let failed = |what: &str, reason: &dyn std::fmt::Display| ExternalError::Tls(format!("{what}: {reason}"));
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
-        let certificate = certificate.map_err(|e| failed("the authority's file", &e))?;
-        roots.add(certificate).map_err(|e| failed("the authority's file", &e))?;
+        let certificate = certificate.map_err(|e| failed("CA file", &e))?;
+        roots.add(certificate).map_err(|e| failed("CA file", &e))?;
     }
     if roots.is_empty() {
-        return Err(failed("the authority's file", &"it holds no certificate"));
+        return Err(failed("CA file", &"no certificate found"));
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
@@ -110,15 +112,18 @@ fn tls_connector(config: &ExternalConfig) -> Result<Option<TlsConnector>, Extern
         (None, None) => builder.with_no_client_auth(),
         (Some(cert), Some(key)) => {
             let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(cert.as_bytes()).collect();
-            let chain = chain.map_err(|e| failed("the client certificate", &e))?;
+            let chain = chain.map_err(|e| failed("client certificate", &e))?;
             if chain.is_empty() {
-                return Err(failed("the client certificate", &"the file holds none"));
+                return Err(failed("client certificate", &"no certificate found"));
             }
-            let key =
-                PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| failed("the client key", &e))?;
-            builder.with_client_auth_cert(chain, key).map_err(|e| failed("the client certificate", &e))?
+            let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| failed("client key", &e))?;
+            builder.with_client_auth_cert(chain, key).map_err(|e| failed("client certificate", &e))?
         }
-        _ => return Err(ExternalError::Tls("a client certificate and its key go together".into())),
+        _ => {
+            return Err(ExternalError::Tls(
+                "the client certificate and key must be specified together".into(),
+            ));
+        }
     };
     settings.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Some(TlsConnector::from(Arc::new(settings))))
@@ -142,8 +147,9 @@ impl Dialer {
     async fn connect(self) -> io::Result<TokioIo<Box<dyn Stream>>> {
         let url = self.url.clone();
         let failed = |e: io::Error| io::Error::new(e.kind(), format!("{url}: {e}"));
-        let timed_out =
-            || io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {:?}", self.timeout));
+        let timed_out = || {
+            io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {:?}", self.timeout))
+        };
         match tokio::time::timeout(self.timeout, self.stream()).await {
             Ok(stream) => stream.map(TokioIo::new).map_err(failed),
             Err(_) => Err(failed(timed_out())),
@@ -190,18 +196,18 @@ mod tests {
     async fn what_cannot_work_is_refused_with_a_reason() {
         let endpoint = |url: &str| ExternalConfig::new(vec![url.to_owned()]);
         let cases = [
-            (ExternalConfig::new(vec![]), "no endpoint"),
+            (ExternalConfig::new(vec![]), "no etcd endpoints"),
             (endpoint("127.0.0.1:2379"), "must begin with http:// or https://"),
             (endpoint("ftp://a:1"), "must begin with http:// or https://"),
             (endpoint("http://a:1/path"), "must not have a path"),
-            (endpoint("https://a:1"), "authority"),
+            (endpoint("https://a:1"), "requires a CA certificate"),
             (
                 ExternalConfig { ca_pem: Some("no PEM".into()), ..endpoint("https://a:1") },
-                "holds no certificate",
+                "no certificate found",
             ),
             (
                 ExternalConfig { cert_pem: Some(String::new()), ..endpoint("http://a:1") },
-                "needs the authority",
+                "requires the etcd CA",
             ),
         ];
         for (config, expected) in cases {

@@ -40,7 +40,7 @@ pub(super) fn classify(status: &Status) -> Failure {
         // grpc-go's own limit, before etcd sees the request.
         Error::Io(_) if message.contains("larger than max") => Failure::Rejected(Error::RequestTooLarge),
         Error::Io(_) if is_interrupted(status.code()) && !message.starts_with("etcdserver: ") => {
-            tracing::debug!(%status, "a request to etcd broke off");
+            tracing::debug!(%status, "etcd request was interrupted");
             Failure::Unknown(Error::LeaderChanged)
         }
         error => Failure::Rejected(error),

@@ -86,14 +86,14 @@ impl External {
                     reachable.push(index);
                 }
                 Ok(Err(status)) => failures.push(endpoint_error(url, &status)),
-                Err(_) => failures.push(format!("{url}: no answer within {:?}", config.request_timeout)),
+                Err(_) => failures.push(format!("{url}: timed out after {:?}", config.request_timeout)),
             }
         }
         if reachable.is_empty() {
             return Err(ExternalError::Unreachable(failures));
         }
         for failure in &failures {
-            tracing::warn!("an endpoint of etcd does not answer: {failure}");
+            tracing::warn!("etcd endpoint is unreachable: {failure}");
         }
         // Pick a random member to spread clients over the cluster.
         cluster.pool.set_current(reachable[rand::random_range(0..reachable.len())]);
@@ -208,7 +208,7 @@ impl Kv for External {
                 let once = futures::stream::iter([pb::LeaseKeepAliveRequest { id }]);
                 let stream = lease_client(channel).lease_keep_alive(require_leader(once)).await?;
                 let first = stream.into_inner().message().await?;
-                first.map(Response::new).ok_or_else(|| Status::unavailable("the stream ended"))
+                first.map(Response::new).ok_or_else(|| Status::unavailable("stream closed"))
             });
             let lease = result.await?;
             if lease.ttl <= 0 { Err(Error::LeaseNotFound) } else { Ok(Lease { id, ttl_s: lease.ttl }) }

@@ -75,7 +75,7 @@ impl Pool {
             tracing::debug!(
                 from = self.members[index].url,
                 to = self.members[next].url,
-                "changing etcd member"
+                "switching etcd endpoint"
             );
         }
     }

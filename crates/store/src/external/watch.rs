@@ -180,7 +180,7 @@ impl Watch {
                     return;
                 }
                 Step::Reconnect(why) => {
-                    tracing::debug!(range = ?self.request.range, %why, "a watch of etcd broke off");
+                    tracing::debug!(range = ?self.request.range, %why, "etcd watch was interrupted");
                     self.cluster.pool.fail_over(connection.member);
                     match self.reconnect().await {
                         Some(new) => connection = new,
@@ -212,7 +212,7 @@ impl Watch {
                     return None;
                 }
                 Err(Failure::NotExecuted(error) | Failure::Unknown(error)) => {
-                    tracing::debug!(range = ?self.request.range, %error, "a watch of etcd cannot go on yet");
+                    tracing::debug!(range = ?self.request.range, %error, "failed to resume etcd watch; retrying");
                 }
             }
             if self.outbox.is_closed() {
@@ -230,7 +230,7 @@ impl Watch {
     }
 
     fn handle_response(&mut self, response: Option<Result<pb::WatchResponse, Status>>) -> Step {
-        let response = match response.unwrap_or_else(|| Err(Status::unavailable("the stream ended"))) {
+        let response = match response.unwrap_or_else(|| Err(Status::unavailable("stream closed"))) {
             Ok(response) => response,
             Err(status) => return on_failure(failure::classify(&status)),
         };

@@ -1,6 +1,6 @@
 //! Fuzz entry points for the code that parses untrusted input, used by cargo-fuzz and by the corpus tests. No
 //! input may cause a panic, and accepted input must round-trip.
-#![allow(clippy::missing_panics_doc, reason = "panicking is how a fuzz function tells what it found")]
+#![allow(clippy::missing_panics_doc, reason = "fuzz targets report failures by panicking")]
 
 #[cfg(test)]
 mod tests;

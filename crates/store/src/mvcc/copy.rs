@@ -153,7 +153,7 @@ impl Restorer {
 
     /// Adds a row. Of the old cluster's metadata, only the revisions are kept.
     pub(crate) fn add_row(&mut self, section: Section, key: &[u8], value: &[u8]) -> Result<(), ReadError> {
-        let damaged = || ReadError::Damaged("a key has the wrong size");
+        let damaged = || ReadError::Damaged("invalid key size");
         let done = match section {
             Section::Revs => {
                 let (revision, sub) = key.split_at_checked(8).ok_or_else(damaged)?;
@@ -185,7 +185,7 @@ impl Restorer {
     /// Commits the file and returns its revision, advanced by `bump`. A non-zero `bump` also marks all
     /// earlier revisions compacted, so that clients that saw a later state notice the restore.
     pub(crate) fn finish(self, bump: i64) -> Result<i64, ReadError> {
-        let old = self.meta.ok_or(ReadError::Damaged("it lacks its state record"))?;
+        let old = self.meta.ok_or(ReadError::Damaged("missing state record"))?;
         let revision = old.revision.saturating_add(bump.max(0));
         let compact_revision = if bump > 0 { revision } else { old.compact_revision };
         let meta = Meta { revision, compact_revision, compacted: old.compacted, ..Meta::default() };

@@ -131,7 +131,7 @@ impl Meta {
     fn read(table: &ReadOnlyTable<&'static str, &'static [u8]>) -> Result<Self, Fault> {
         let row = table
             .get(META_ROW)?
-            .ok_or_else(|| Fault::corrupted(format!("{STATE_FILE} lacks its state record")))?;
+            .ok_or_else(|| Fault::corrupted(format!("{STATE_FILE}: missing state record")))?;
         let mut meta = Self::decode(row.value())?;
         if let Some(row) = table.get(ALARMS_ROW)? {
             meta.alarms = Self::decode_alarms(row.value())?;
@@ -368,7 +368,7 @@ fn compact(
 const REV_BYTES: u64 = 12;
 
 fn decode_bytes(row: &[u8]) -> Result<u64, DecodeError> {
-    Reader::new("count of bytes", Bytes::copy_from_slice(row)).varint()
+    Reader::new("byte count", Bytes::copy_from_slice(row)).varint()
 }
 
 /// Computes the total row size with a full scan. Needed once for a file that lacks the count.
@@ -472,9 +472,9 @@ impl View {
         for row in self.txn.open_table(LEASE_KEYS)?.iter()? {
             let row = row?.0;
             let (id, key) = row.value();
-            let lease = leases
-                .get_mut(&id)
-                .ok_or_else(|| Fault::corrupted(format!("{STATE_FILE}: a key of no lease")))?;
+            let lease = leases.get_mut(&id).ok_or_else(|| {
+                Fault::corrupted(format!("{STATE_FILE}: key is attached to an unknown lease"))
+            })?;
             lease.1.push(Bytes::copy_from_slice(key));
         }
         Ok(leases)

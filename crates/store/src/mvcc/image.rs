@@ -190,7 +190,7 @@ impl IncomingSnapshot {
         self.check(*generation)?;
         let txn = self.disk.begin_write()?;
         if txn.open_table(NEW_META)?.get(super::disk::META_ROW)?.is_none() {
-            return Err(Fault::corrupted(format!("{STATE_FILE}: what arrived lacks its state record")));
+            return Err(Fault::corrupted(format!("{STATE_FILE}: the received snapshot has no state record")));
         }
         txn.delete_table(REVS)?;
         txn.delete_table(KEYS)?;
@@ -210,7 +210,7 @@ impl IncomingSnapshot {
         if self.generation == newest {
             Ok(())
         } else {
-            Err(Fault::corrupted("another snapshot began to arrive"))
+            Err(Fault::corrupted("snapshot transfer was superseded by a newer one"))
         }
     }
 }
@@ -275,7 +275,7 @@ fn insert_batch(txn: &WriteTransaction, batch: Bytes) -> Result<(), Fault> {
                 to.insert(String::from_utf8_lossy(&key).as_ref(), value.as_ref())?;
             }
         }
-        _ => return Err(Fault::corrupted("a snapshot has a table of a newer version")),
+        _ => return Err(Fault::corrupted("the snapshot contains a table from a newer version")),
     }
     Ok(())
 }

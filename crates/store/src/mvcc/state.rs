@@ -90,15 +90,17 @@ impl State {
 
     /// Fails if an entry was partially applied.
     pub(crate) fn check_poisoned(&self) -> Result<(), Fault> {
-        if self.is_poisoned { Err(Fault::corrupted("an entry was applied in part")) } else { Ok(()) }
+        if self.is_poisoned {
+            Err(Fault::corrupted("a log entry was only partially applied"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Validates and resolves a read's revision; 0 means the latest.
     pub(crate) fn resolve_revision(&self, revision: i64) -> Result<i64, Error> {
         if self.is_poisoned {
-            return Err(Error::Io(
-                "the state could not be read, and the store has to be started again".into(),
-            ));
+            return Err(Error::Io("failed to read state; the datastore must be restarted".into()));
         }
         match revision {
             ..=0 => Ok(self.meta.revision),

@@ -315,8 +315,9 @@ impl Store {
     fn prev_kv(&self, record: &Record) -> Option<KeyValue> {
         let old = self.state.read().record(record.prev?);
         let old = old.map_err(|fault| self.read_failed(fault));
-        let old =
-            old.inspect_err(|error| tracing::error!(%error, "what a change replaced is not told")).ok()??;
+        let old = old
+            .inspect_err(|error| tracing::error!(%error, "failed to read previous value for watch event"))
+            .ok()??;
         old.head.is_live().then(|| old.kv(false))
     }
 
@@ -413,7 +414,7 @@ impl Store {
     fn flush_loop(&self) {
         while self.wait_for_work() {
             if let Err(fault) = self.flush_all() {
-                tracing::error!(%fault, "{STATE_FILE} cannot be written; the store stops");
+                tracing::error!(%fault, "failed to write {STATE_FILE}; stopping the datastore");
                 self.flush.lock().failed = Some(format!("{STATE_FILE}: {fault}"));
                 self.flushed.notify_waiters();
                 return;
@@ -497,7 +498,7 @@ impl Store {
             match self.write(memtable, meta.clone()) {
                 // The backend retries failed writes, so this must have been a read error.
                 Err(fault) if fault.is_io() && !self.disk_health.is_shutting_down() => {
-                    tracing::error!(%fault, "{STATE_FILE} is opened again");
+                    tracing::error!(%fault, "reopening {STATE_FILE} after an I/O error");
                     self.reopen()?;
                 }
                 done => return done,
@@ -551,7 +552,7 @@ impl Store {
         if let Some(thread) = thread
             && thread.join().is_err()
         {
-            tracing::error!("the flushing thread panicked");
+            tracing::error!("flush thread panicked");
         }
         let flushed = if self.flush_mode.ephemeral { Ok(()) } else { self.flush_all() };
         self.disk.close();

@@ -65,7 +65,7 @@ impl FrameReader {
     fn add(&mut self, frame: BytesMut) -> io::Result<Option<Message>> {
         let mut reader = Reader::new("peer frame", frame.freeze());
         let (kind, id) = (reader.u8(), reader.varint());
-        let (Ok(kind), Ok(id)) = (kind, id) else { return Err(invalid("a frame without head")) };
+        let (Ok(kind), Ok(id)) = (kind, id) else { return Err(invalid("missing frame header")) };
         let bytes = reader.rest();
         let (more, kind) = (kind & MORE != 0, kind & !MORE);
         let Some((first_kind, first_id, mut partial)) = self.partial.take() else {
@@ -76,10 +76,10 @@ impl FrameReader {
             return Ok(Some(Message { kind, id, payload: bytes }));
         };
         if (first_kind, first_id) != (kind, id) {
-            return Err(invalid("a message between another's frames"));
+            return Err(invalid("interleaved message frames"));
         }
         if partial.len() + bytes.len() > MESSAGE_BYTES_MAX {
-            return Err(invalid("a message that is too large"));
+            return Err(invalid("message too large"));
         }
         partial.extend_from_slice(&bytes);
         if more {

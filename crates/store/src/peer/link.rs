@@ -31,10 +31,10 @@ pub(crate) enum CallError {
     #[error("{0}")]
     NotSent(String),
     /// The connection broke after sending. The request may have been executed.
-    #[error("the connection broke")]
+    #[error("connection lost")]
     Lost,
     /// The request timed out. It may have been executed, or still be.
-    #[error("no answer in time")]
+    #[error("request timed out")]
     Timeout,
 }
 
@@ -106,7 +106,7 @@ impl Link {
             self.shared.expect_response();
             match response.await {
                 Ok(Outcome::Response(bytes)) => Ok(bytes),
-                Ok(Outcome::Unprocessed) => Err(CallError::NotSent("the member is leaving".into())),
+                Ok(Outcome::Unprocessed) => Err(CallError::NotSent("the member is shutting down".into())),
                 Err(_) => Err(CallError::Lost),
             }
         };
@@ -264,7 +264,7 @@ async fn write_loop(mut writer: FrameWriter, mut queue: mpsc::Receiver<Message>,
         biased;
         () = closed.cancelled() => {}
         result = work => if let Err(e) = result {
-            tracing::debug!(error = %e, "a connection to a member broke");
+            tracing::debug!(error = %e, "outbound peer connection failed");
         }
     }
     closed.cancel();
@@ -282,7 +282,7 @@ async fn read_loop(mut reader: FrameReader, out: mpsc::Sender<Message>, shared: 
                 check = Instant::now() + SILENCE_MAX / 2;
                 let awaiting_since = shared.pending.lock().awaiting_since;
                 if awaiting_since.is_some_and(|since| since.elapsed() > SILENCE_MAX) {
-                    tracing::debug!("a member does not answer; its connection is given up");
+                    tracing::debug!("closing connection to unresponsive peer");
                     break false;
                 }
                 if last_received.elapsed() > PING_AFTER && out.try_send(Message::new(wire::PING, 0, Bytes::new())).is_ok() {
@@ -299,7 +299,7 @@ async fn read_loop(mut reader: FrameReader, out: mpsc::Sender<Message>, shared: 
             }
             Ok(None) => break false,
             Err(e) => {
-                tracing::debug!(error = %e, "a connection to a member broke");
+                tracing::debug!(error = %e, "outbound peer connection failed");
                 break false;
             }
         }

@@ -101,7 +101,9 @@ fn decode_error(e: &DecodeError) -> RPCError<TypeConfig> {
 
 impl Connection {
     fn peers(&self) -> Rpc<&Peers> {
-        let unreachable = || Unreachable::from_string(format!("no way to reach member {}", self.target));
+        let unreachable = || {
+            Unreachable::from_string(format!("no peer network is configured to reach member {}", self.target))
+        };
         self.peers.as_ref().ok_or_else(|| unreachable().into())
     }
 
@@ -111,7 +113,10 @@ impl Connection {
             self.peers()?.request(self.target, kind, payload, timeout).await.map_err(|e| rpc_error(&e))?;
         match response.split_to(response.len().min(1)).first() {
             Some(0) => Ok(response),
-            _ => Err(Unreachable::from_string(format!("member {} does not serve", self.target)).into()),
+            _ => {
+                Err(Unreachable::from_string(format!("member {} is not serving requests", self.target))
+                    .into())
+            }
         }
     }
 
@@ -180,7 +185,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let peers = self.peers.clone().ok_or_else(|| Unreachable::from_string("no way to reach a member"))?;
+        let peers =
+            self.peers.clone().ok_or_else(|| Unreachable::from_string("no peer network is configured"))?;
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
@@ -189,7 +195,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 Err(e) => {
                     // Do not log an unreachable member: it is retried twenty times a second.
                     if e.kind() != std::io::ErrorKind::NotConnected {
-                        tracing::warn!(member = self.target, error = %e, "a snapshot was not sent");
+                        tracing::warn!(member = self.target, error = %e, "failed to send snapshot");
                     }
                     Err(Unreachable::from_string(e).into())
                 }

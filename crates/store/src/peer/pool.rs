@@ -139,7 +139,7 @@ impl Peers {
 
     pub(crate) fn mark_removed(&self) {
         if !self.0.removed.send_replace(true) {
-            tracing::error!("this member was removed from the cluster; it stops serving");
+            tracing::error!("this member was removed from the cluster and no longer serves requests");
         }
     }
 
@@ -148,7 +148,7 @@ impl Peers {
         self.0.draining.cancel();
         self.0.connections.close();
         if timeout(GOODBYE_TIMEOUT, self.0.connections.wait()).await.is_err() {
-            tracing::debug!("connections from members did not end in time");
+            tracing::debug!("timed out waiting for peer connections to close");
         }
         self.close();
     }
@@ -206,9 +206,9 @@ impl Peers {
             let state = match dialled {
                 Ok((reader, writer)) => State::Up(Link::start(reader, writer, &this.0.closing)),
                 Err(e) => {
-                    tracing::debug!(member, error = %e, "a member cannot be reached");
+                    tracing::debug!(member, error = %e, "failed to connect to member");
                     this.record_dial_failure(member, lane);
-                    State::Down(format!("member {member} cannot be reached: {e}"))
+                    State::Down(format!("failed to connect to member {member}: {e}"))
                 }
             };
             // The caller may be gone, but the slot keeps a receiver.
@@ -229,7 +229,7 @@ impl Peers {
     pub(super) async fn dial(&self, member: u64, lane: Lane) -> io::Result<(FrameReader, FrameWriter)> {
         let address = self.0.addresses.read().get(&member).cloned().unwrap_or_default();
         if address.is_empty() {
-            return Err(io::Error::other("its address is not known"));
+            return Err(io::Error::other("unknown member address"));
         }
         let dial = async {
             let (mut reader, mut writer) = framed(self.0.net.dial(member, &address).await?);
@@ -251,7 +251,10 @@ impl Peers {
             wire::HELLO => {
                 let hello = Hello::decode(reply.payload).map_err(io::Error::other)?;
                 if hello.from != member {
-                    return Err(io::Error::other(format!("member {} answered", hello.from)));
+                    return Err(io::Error::other(format!(
+                        "unexpected member ID {} in handshake",
+                        hello.from
+                    )));
                 }
                 self.set_command_level(member, hello.level);
                 Ok(())
@@ -263,7 +266,7 @@ impl Peers {
                 }
                 Err(io::Error::other(String::from_utf8_lossy(why).into_owned()))
             }
-            _ => Err(io::Error::other("no hello")),
+            _ => Err(io::Error::other("expected a hello message")),
         }
     }
 
@@ -275,7 +278,7 @@ impl Peers {
         is_non_member: impl Fn(u64) -> bool,
     ) -> Result<Message, Message> {
         let refuse = |code: u8, why: String| {
-            tracing::warn!(member = hello.from, why, "a member was refused");
+            tracing::warn!(member = hello.from, why, "rejected peer connection");
             let payload: Vec<u8> = std::iter::once(code).chain(why.bytes()).collect();
             Message::new(wire::REFUSED, 0, payload)
         };
@@ -285,11 +288,13 @@ impl Peers {
         }
         let mine = self.cluster_id();
         if hello.cluster == 0 {
-            return Err(refuse(REFUSED_OTHER, "a member of no cluster has nothing to say".into()));
+            return Err(refuse(REFUSED_OTHER, "the peer has no cluster ID".into()));
         }
         if mine != 0 && mine != hello.cluster {
-            let why =
-                format!("this member is of cluster {mine:x}, and {} of {:x}", hello.from, hello.cluster);
+            let why = format!(
+                "cluster ID mismatch: this member has {mine:x}, member {} has {:x}",
+                hello.from, hello.cluster
+            );
             return Err(refuse(REFUSED_OTHER, why));
         }
         if is_non_member(hello.from) {

@@ -85,7 +85,7 @@ pub(crate) fn decode_error(reader: &mut Reader) -> Result<Error, DecodeError> {
         (KEY_TOO_LONG, _) => Error::KeyTooLong(reader.varint()? as usize),
         (BAD_TRANSFEREE, _) => Error::BadLeaderTransferee,
         (TEXT, _) => Error::Io(String::from_utf8_lossy(&reader.bytes()?).into_owned()),
-        _ => Error::Io("the leader's answer is an error of a newer version".into()),
+        _ => Error::Io("the leader returned an unknown error from a newer version".into()),
     })
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn decode_result<T>(
     Ok(match reader.u8()? {
         0 => Ok(value(reader)?),
         1 => Err(decode_error(reader)?),
-        _ => return Err(reader.error("neither a value nor an error")),
+        _ => return Err(reader.error("invalid result tag")),
     })
 }
 

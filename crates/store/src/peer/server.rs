@@ -56,7 +56,7 @@ pub(crate) async fn serve(peers: Peers, node: Weak<impl RaftNode>) {
         match peers.net().accept().await {
             Ok(stream) => {
                 let Ok(permit) = permits.clone().try_acquire_owned() else {
-                    tracing::warn!("too many connections from members; one more is closed");
+                    tracing::warn!("too many peer connections; rejecting new connection");
                     continue;
                 };
                 let (node, closing, pool) = (node.clone(), peers.closing().clone(), peers.clone());
@@ -66,13 +66,13 @@ pub(crate) async fn serve(peers: Peers, node: Weak<impl RaftNode>) {
                         biased;
                         () = closing.cancelled() => {}
                         result = serve_connection(pool, node, stream) => if let Err(e) = result {
-                            tracing::debug!(error = %e, "a connection from a member ended");
+                            tracing::debug!(error = %e, "inbound peer connection closed");
                         }
                     }
                 });
             }
             Err(e) => {
-                tracing::error!(error = %e, "connections from members cannot be accepted");
+                tracing::error!(error = %e, "failed to accept peer connection");
                 tokio::time::sleep(ACCEPT_RETRY).await;
             }
         }
@@ -87,7 +87,7 @@ async fn serve_connection(
     let (mut reader, mut frame_writer) = framed(stream);
     let first = timeout(DIAL_TIMEOUT, reader.next()).await??;
     let hello = first.filter(|message| message.kind == wire::HELLO);
-    let Some(hello) = hello else { return Err(std::io::Error::other("no hello")) };
+    let Some(hello) = hello else { return Err(std::io::Error::other("expected a hello message")) };
     let hello = Hello::decode(hello.payload).map_err(std::io::Error::other)?;
     let is_non_member = |from| node.upgrade().is_some_and(|node| node.is_non_member(from));
     match peers.accept_hello(&hello, is_non_member) {
@@ -146,7 +146,7 @@ async fn write_loop(
         frame_writer.close().await
     };
     if let Err(e) = work.await {
-        tracing::debug!(error = %e, "a connection from a member broke");
+        tracing::debug!(error = %e, "inbound peer connection failed");
     }
     writer_done.cancel();
 }

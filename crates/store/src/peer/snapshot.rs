@@ -50,7 +50,7 @@ impl Header {
     }
 
     fn decode(payload: Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new("snapshot head", payload);
+        let mut reader = Reader::new("snapshot header", payload);
         let (vote, last_log_id) = (vote(&mut reader)?, log_id(&mut reader)?);
         let last_membership = decode_stored_membership(&reader.bytes()?)?;
         let bytes = reader.varint()?;
@@ -70,7 +70,7 @@ pub(crate) async fn send(
     inline: bool,
 ) -> io::Result<Vote> {
     let Image::View { view, bytes } = snapshot.snapshot else {
-        return Err(io::Error::other("a received image is not sent on"));
+        return Err(io::Error::other("cannot forward a received snapshot"));
     };
     let dialled = peers.dial(member, Lane::Snapshot).await;
     let (mut frame_reader, mut frame_writer) =
@@ -93,7 +93,7 @@ pub(crate) async fn send(
     frame_writer.send(&Message::new(wire::SNAPSHOT_END, 0, Bytes::new())).await?;
     let response =
         timeout(INSTALL_TIMEOUT, frame_reader.next()).await??.ok_or(io::ErrorKind::UnexpectedEof)?;
-    let mut reader = Reader::new("snapshot answer", response.payload);
+    let mut reader = Reader::new("snapshot response", response.payload);
     let vote = crate::raft::codec::vote(&mut reader).map_err(io::Error::other)?;
     Ok(vote)
 }
@@ -106,7 +106,7 @@ pub(super) async fn receive(
 ) -> io::Result<()> {
     let begin = read_message(&mut frame_reader).await?;
     if begin.kind != wire::SNAPSHOT_BEGIN {
-        return Err(io::Error::other("no snapshot"));
+        return Err(io::Error::other("expected the start of a snapshot"));
     }
     let header = Header::decode(begin.payload).map_err(io::Error::other)?;
     let node = node.upgrade().ok_or(io::ErrorKind::NotConnected)?;
@@ -140,7 +140,7 @@ async fn receive_and_install(
                 false
             }
             wire::SNAPSHOT_END => true,
-            _ => return Err(io::Error::other("no part of a snapshot")),
+            _ => return Err(io::Error::other("unexpected message during snapshot transfer")),
         };
         if is_last || collected_bytes >= COMMIT_BYTES {
             bytes += collected_bytes as u64;

@@ -83,7 +83,7 @@ impl PeerNet for TlsPeerNet {
                 tokio::select! {
                     Some(done) = handshakes.next() => match done {
                         Ok(stream) => return Ok(stream),
-                        Err(e) => tracing::warn!(error = %e, "a member's handshake failed"),
+                        Err(e) => tracing::warn!(error = %e, "peer TLS handshake failed"),
                     },
                     accepted = listener.accept(), if handshakes.len() < HANDSHAKES_MAX => {
                         handshakes.push(self.handshake(accepted?.0));

@@ -87,10 +87,10 @@ impl Hello {
     pub(super) fn decode(payload: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("hello", payload);
         if reader.bytes()?.as_ref() != b"coracle-store" {
-            return Err(reader.error("not from a server"));
+            return Err(reader.error("the peer is not a Coracle server"));
         }
         if reader.varint()? != PROTOCOL {
-            return Err(reader.error("another version of the protocol"));
+            return Err(reader.error("unsupported protocol version"));
         }
         let (cluster, from, to) = (reader.varint()?, reader.varint()?, reader.varint()?);
         let level = reader.varint()?;
@@ -190,7 +190,7 @@ pub(crate) fn decode_append_result(payload: Bytes) -> Result<StreamAppendResult<
     let result = match reader.u8()? {
         0 => Ok(log_id(&mut reader)?),
         1 => {
-            let id = log_id(&mut reader)?.ok_or_else(|| reader.error("a conflict with nothing"))?;
+            let id = log_id(&mut reader)?.ok_or_else(|| reader.error("conflict without a log ID"))?;
             Err(StreamAppendError::Conflict(id))
         }
         2 => Err(StreamAppendError::HigherVote(vote(&mut reader)?)),

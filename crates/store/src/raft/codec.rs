@@ -129,7 +129,7 @@ fn membership(reader: &mut Reader, addresses_only: bool) -> Result<Membership, D
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(configs, nodes).map_err(|_| reader.error("a voter is no member"))
+    Membership::new(configs, nodes).map_err(|_| reader.error("a voter is not in the member list"))
 }
 
 pub(crate) fn encode_stored_membership(stored: &StoredMembership) -> Vec<u8> {

@@ -222,7 +222,7 @@ fn load(wal: &Wal) -> Result<State, Fault> {
 
 /// Waits for a writer job to complete.
 async fn await_job(receiver: oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
-    receiver.await.unwrap_or_else(|_| Err(io::Error::other("the log is closed")))
+    receiver.await.unwrap_or_else(|_| Err(io::Error::other("the Raft log is closed")))
 }
 
 impl RaftLogReader<TypeConfig> for Log {

@@ -38,9 +38,9 @@ struct Header {
 pub(super) fn open(backend: SharedBackend, new_ring_bytes: u64) -> Result<Wal, Fault> {
     let headers = [read_header(&backend, 0)?, read_header(&backend, 1)?];
     let newest = headers.into_iter().flatten().max_by_key(|header| header.sequence);
-    let newest = newest.ok_or_else(|| Fault::corrupted("neither header of the log can be read"))?;
+    let newest = newest.ok_or_else(|| Fault::corrupted("both Raft log headers are unreadable"))?;
     if newest.ring.end() > backend.len().map_err(io_fault)? {
-        return Err(Fault::corrupted("the log is shorter than it says"));
+        return Err(Fault::corrupted("the Raft log is shorter than its header specifies"));
     }
     let mut wal = Wal::new(backend, newest.ring, newest.hard_state);
     wal.header_sequence = newest.sequence;
@@ -59,7 +59,7 @@ pub(super) fn open(backend: SharedBackend, new_ring_bytes: u64) -> Result<Wal, F
 fn read_header(backend: &SharedBackend, slot: u64) -> Result<Option<Header>, Fault> {
     let length = backend.len().map_err(io_fault)?;
     if length < RINGS_BEGIN {
-        return Err(Fault::corrupted("the log is shorter than its headers"));
+        return Err(Fault::corrupted("the Raft log is shorter than its headers"));
     }
     let mut bytes = vec![0; HEADER_BYTES as usize];
     backend.read(slot * HEADER_BYTES, &mut bytes).map_err(io_fault)?;
@@ -75,7 +75,7 @@ fn read_header(backend: &SharedBackend, slot: u64) -> Result<Option<Header>, Fau
 }
 
 fn decode_header(body: &[u8]) -> Result<Header, Fault> {
-    let mut reader = Reader::new("header of the log", Bytes::copy_from_slice(body));
+    let mut reader = Reader::new("log header", Bytes::copy_from_slice(body));
     let sequence = reader.varint()?;
     let ring = Ring { start: reader.varint()?, bytes: reader.varint()? };
     let (tail, chain, head) = (reader.varint()?, reader.u32()?, reader.varint()?);
@@ -89,7 +89,7 @@ fn decode_header(body: &[u8]) -> Result<Header, Fault> {
         && ring.start.checked_add(ring.bytes).is_some()
         && tail.checked_add(ring.bytes).is_some();
     if !is_possible {
-        return Err(Fault::corrupted("the log's header names an impossible ring"));
+        return Err(Fault::corrupted("invalid ring bounds in the Raft log header"));
     }
     Ok(Header { sequence, ring, tail, chain, head, hard_state: HardState { vote, committed, purged } })
 }
@@ -150,7 +150,7 @@ impl RingReader<'_> {
 }
 
 fn missing_commit(at: u64) -> Fault {
-    Fault::corrupted(format!("what was committed at position {at} of the log is not there any more"))
+    Fault::corrupted(format!("missing committed data at Raft log position {at}"))
 }
 
 /// Replays records from the tail until the checksum chain breaks.
@@ -176,7 +176,7 @@ fn replay(wal: &mut Wal, ring: Ring) -> Result<(), Fault> {
 
 fn apply_record(wal: &mut Wal, payload: &[u8], position: LogPosition) -> Result<(), Fault> {
     let Some((kind, rest)) = payload.split_first() else {
-        return Err(Fault::corrupted("a record of the log is empty"));
+        return Err(Fault::corrupted("empty Raft log record"));
     };
     let mut index = wal.shared.index.write();
     match *kind & !FIRST {
@@ -186,14 +186,14 @@ fn apply_record(wal: &mut Wal, payload: &[u8], position: LogPosition) -> Result<
                 return Ok(());
             }
             if !index.positions.is_empty() && n != index.next() {
-                return Err(Fault::corrupted(format!("the log lacks entries before {n}")));
+                return Err(Fault::corrupted(format!("missing Raft log entries before {n}")));
             }
             index.push(n, position);
         }
         VOTE => wal.hard_state.vote = Some(codec::decode_vote(rest)?),
         COMMITTED => wal.hard_state.committed = codec::decode_log_id(rest)?,
         TRUNCATED => {
-            let mut reader = Reader::new("truncation of the log", Bytes::copy_from_slice(rest));
+            let mut reader = Reader::new("log truncation record", Bytes::copy_from_slice(rest));
             index.truncate(reader.varint()?);
             reader.expect_end()?;
         }
@@ -203,7 +203,7 @@ fn apply_record(wal: &mut Wal, payload: &[u8], position: LogPosition) -> Result<
                 index.purge(purged.index);
             }
         }
-        _ => return Err(Fault::corrupted("the log has a record of an unknown kind")),
+        _ => return Err(Fault::corrupted("unknown Raft log record type")),
     }
     Ok(())
 }
@@ -212,7 +212,7 @@ fn apply_record(wal: &mut Wal, payload: &[u8], position: LogPosition) -> Result<
 pub(super) fn decode_entry(payload: &[u8]) -> Result<(u64, Entry), DecodeError> {
     let mut reader = Reader::new("log entry", Bytes::copy_from_slice(payload));
     if reader.u8()? & !FIRST != ENTRY {
-        return Err(reader.error("it is another record"));
+        return Err(reader.error("unexpected record type"));
     }
     let index = reader.varint()?;
     Ok((index, codec::decode_entry(index, &reader.rest())?))

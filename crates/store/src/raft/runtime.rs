@@ -103,7 +103,7 @@ impl AsyncRuntime for Runtime {
     fn thread_rng() -> Self::ThreadLocalRng {
         // This is how to construct openraft's generator type from a seed.
         let generator = Seeded::scope(random(), async { Seeded::thread_rng() });
-        generator.now_or_never().unwrap_or_else(|| unreachable!("nothing to wait for"))
+        generator.now_or_never().unwrap_or_else(|| unreachable!("the future never awaits"))
     }
 
     fn new(threads: usize) -> Self {

@@ -178,7 +178,7 @@ impl WalReader {
             index.ring.read(&self.backend, position.at, &mut buffer)?;
             let (head, payload) = buffer.split_at(RECORD_HEAD);
             if head[4..] != checksum(position.chain, position.at, payload).to_le_bytes() {
-                return Err(Fault::corrupted(format!("entry {n} is damaged")));
+                return Err(Fault::corrupted(format!("entry {n} is corrupt")));
             }
             found.push(super::replay::decode_entry(payload)?.1);
         }
@@ -413,7 +413,7 @@ impl Wal {
         let written = self.write_header(ring, from);
         match written.and_then(|()| self.backend().sync_data().map_err(io_fault)) {
             Ok(()) => self.on_header_synced(from),
-            Err(fault) => tracing::debug!(%fault, "the log is left as it is"),
+            Err(fault) => tracing::debug!(%fault, "failed to update Raft log header"),
         }
     }
 }

@@ -312,7 +312,7 @@ fn damage_is_told_apart_from_an_unfinished_commit() {
     for at in [second + 10, second + 60, last - 200] {
         let mut damaged = whole.clone();
         damaged[at] ^= 1;
-        assert!(open(damaged).unwrap_err().to_string().contains("not there any more"), "at {at}");
+        assert!(open(damaged).unwrap_err().to_string().contains("missing committed data"), "at {at}");
     }
     // Both headers.
     let mut damaged = whole.clone();

@@ -110,7 +110,7 @@ impl Writer {
             Self::Thread { shared, .. } => {
                 let mut queue = shared.queue.lock();
                 if queue.close {
-                    return job.finish(Err(io::Error::other("the log is closed")));
+                    return job.finish(Err(io::Error::other("the Raft log is closed")));
                 }
                 queue.jobs.push_back(job);
                 drop(queue);
@@ -118,7 +118,7 @@ impl Writer {
             }
             Self::Inline(inline) => match &mut *inline.lock() {
                 Some(inline) => inline.push(job),
-                None => job.finish(Err(io::Error::other("the log is closed"))),
+                None => job.finish(Err(io::Error::other("the Raft log is closed"))),
             },
         }
     }
@@ -148,7 +148,7 @@ impl Writer {
                 if let Some(thread) = thread.lock().take()
                     && thread.join().is_err()
                 {
-                    tracing::error!("the log's writer panicked");
+                    tracing::error!("Raft log writer panicked");
                 }
             }
             Self::Inline(inline) => {
@@ -156,7 +156,7 @@ impl Writer {
                     inline.run();
                     inline.committer.wal.close();
                     for job in inline.pending {
-                        job.finish(Err(io::Error::other("the log is closed")));
+                        job.finish(Err(io::Error::other("the Raft log is closed")));
                     }
                 }
             }
@@ -233,7 +233,7 @@ impl Committer {
     /// Completes the jobs. After one failure, all later jobs fail too.
     fn finish(&mut self, jobs: VecDeque<Job>, done: Result<(), Fault>) {
         if let Err(fault) = done {
-            tracing::error!(%fault, "the raft log cannot be written; the store stops");
+            tracing::error!(%fault, "failed to write Raft log; stopping the datastore");
             self.failed = Some(format!("{LOG_FILE}: {fault}"));
         }
         for job in jobs {

@@ -61,7 +61,7 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
     let mut session = keeper.connect().await;
     loop {
         let (opener, uplinks) = (session.opener.clone(), session.uplinks);
-        tracing::info!(server = %opener.server, "the uplink is connected");
+        tracing::info!(server = %opener.server, "connected to server");
         endpoint.state.send_replace(State::Connected(opener.clone()));
         let (health, health_rx) = watch::channel(Health::Good);
         let mut replacement = Box::pin(keeper.replacement(&opener, health_rx));
@@ -83,7 +83,7 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
             }
             Err(reason) => reason,
         };
-        tracing::info!(server = %opener.server, why = reason, "the uplink is lost");
+        tracing::info!(server = %opener.server, why = reason, "lost connection to server");
         endpoint.state.send_replace(State::Connecting);
         sleep((SPREAD_PER_UPLINK * uplinks).min(SPREAD_MAX).mul_f32(rand::random())).await;
         session = keeper.connect().await;
@@ -107,7 +107,7 @@ impl Keeper<'_> {
             };
             self.endpoint.state.send_replace(state);
             if logged.as_ref() != Some(&error) {
-                tracing::warn!(%error, "there is no uplink");
+                tracing::warn!(%error, "failed to connect to any server");
                 logged = Some(error);
             }
             sleep(jittered(wait)).await;
@@ -151,7 +151,9 @@ impl Keeper<'_> {
                 match self.dial(servers).await {
                     Ok(next) if next.is_ready || health == Health::Silent => return next,
                     Ok(_) => {}
-                    Err(error) => tracing::debug!(%error, "the uplink stays where it is"),
+                    Err(error) => {
+                        tracing::debug!(%error, "failed to switch servers; keeping the current connection")
+                    }
                 }
             }
         }
@@ -159,13 +161,13 @@ impl Keeper<'_> {
 
     /// Dials the servers with staggered starts, and returns the first session established.
     async fn dial(&self, servers: &[String]) -> Result<Session, Error> {
-        let timed_out = |server: &str| Error::Offline { reason: format!("{server}: no answer in time") };
+        let timed_out = |server: &str| Error::Offline { reason: format!("{server}: connection timed out") };
         let attempt = async |server: &String| {
             let socket = timeout(HANDSHAKE_TIMEOUT, handshake(server, &self.tls)).await;
             (server.clone(), socket.unwrap_or_else(|_| Err(timed_out(server))))
         };
         let (mut waiting, mut attempts) = (servers.iter(), FuturesUnordered::new());
-        let mut failure = Error::Offline { reason: "no server is known".to_owned() };
+        let mut failure = Error::Offline { reason: "no known server addresses".to_owned() };
         loop {
             attempts.extend(waiting.next().map(attempt));
             let Ok(ended) = timeout(HEAD_START, attempts.next()).await else { continue };

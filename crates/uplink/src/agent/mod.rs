@@ -109,7 +109,7 @@ impl Uplink {
         let endpoint = Arc::clone(&uplink.0);
         tokio::spawn(async move {
             stop.run_until_cancelled(keeper::maintain_connection(config, &endpoint)).await;
-            endpoint.state.send_replace(State::Offline("this process is stopping".to_owned()));
+            endpoint.state.send_replace(State::Offline("shutting down".to_owned()));
         });
         uplink
     }
@@ -194,7 +194,7 @@ impl Uplink {
                     if let Ok(stream) = opener.open(&StreamTarget::Directory).await
                         && let Err(error) = directory.follow(Box::new(stream), &mut updated).await
                     {
-                        tracing::debug!(%error, "the stream of the directory broke");
+                        tracing::debug!(%error, "node directory stream failed");
                     }
                 }
             }
@@ -216,7 +216,7 @@ impl State {
     fn opener(self) -> Result<Opener, Error> {
         match self {
             Self::Connected(opener) => Ok(opener),
-            Self::Connecting => Err(Error::Offline { reason: "none has answered yet".to_owned() }),
+            Self::Connecting => Err(Error::Offline { reason: "still connecting".to_owned() }),
             Self::Offline(reason) => Err(Error::Offline { reason }),
             Self::Unsupported(_) | Self::Local(_) => Err(Error::Unsupported),
         }

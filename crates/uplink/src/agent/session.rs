@@ -114,7 +114,7 @@ impl Session {
             .await?;
         let _connection = AbortOnDropHandle::new(tokio::spawn(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(%error, "an uplink broke");
+                tracing::debug!(%error, "uplink connection failed");
             }
         }));
         let opener = Opener { server: server.into(), requests, relays: watch::Sender::default() };
@@ -168,7 +168,7 @@ impl Session {
                         Ok(_) => {}
                         Err(error) => return error.to_string(),
                     },
-                    () = silence => return "the server does not answer".to_owned(),
+                    () = silence => return "the server is not responding".to_owned(),
                 }
                 match Notice::parse(&line) {
                     Notice::Heartbeat => {}
@@ -190,9 +190,9 @@ async fn accept(opener: Opener, id: u64, port: Port, listeners: Listeners) {
     match opener.open(&StreamTarget::Offer(id)).await {
         Ok(stream) => {
             if !listeners.deliver(port, Box::new(stream)) {
-                tracing::debug!(?port, "nobody accepts a stream of the uplink");
+                tracing::debug!(?port, "no listener accepted the uplink stream");
             }
         }
-        Err(error) => tracing::debug!(%error, "an offer of a stream has lapsed"),
+        Err(error) => tracing::debug!(%error, "failed to accept offered uplink stream"),
     }
 }

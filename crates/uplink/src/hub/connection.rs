@@ -121,9 +121,9 @@ pub(super) async fn serve(hub: Hub, socket: BoxIo, caller: Caller, api: Box<dyn 
     };
     tokio::select! {
         ended = Arc::clone(&connection).accept(socket) => if let Err(error) = ended {
-            tracing::debug!(caller = ?connection.caller, %error, "an uplink broke");
+            tracing::debug!(caller = ?connection.caller, %error, "uplink connection failed");
         },
-        () = silent => tracing::debug!(caller = ?connection.caller, "an uplink is silent"),
+        () = silent => tracing::debug!(caller = ?connection.caller, "uplink heartbeat timed out"),
         () = attachment.closed.cancelled() => {}
     }
 }
@@ -175,7 +175,7 @@ impl Connection {
             | (Caller::Server, Some(StreamTarget::Node(node, port))) => {
                 Box::pin(self.relay(&node, port, pending)).await
             }
-            _ => Err(refused("this caller may not open that stream")),
+            _ => Err(refused("the caller is not allowed to open this stream")),
         };
         if let Err(error) = served {
             // Fails only if the caller has disconnected.
@@ -186,7 +186,7 @@ impl Connection {
     /// Answers heartbeats and sends offers. The connection ends with this stream.
     async fn control(&self, ports: &[Port], pending: PendingStream<'_>) -> Result<(), Error> {
         let mut notices =
-            self.notices.lock().take().ok_or_else(|| refused("there is a control stream already"))?;
+            self.notices.lock().take().ok_or_else(|| refused("a control stream is already open"))?;
         let _closing = self.attachment.closed.clone().drop_guard();
         let mut ready = self.hub.0.ready.subscribe();
         let mut head = Response::new(());
@@ -218,7 +218,7 @@ impl Connection {
 
     fn take_offer(&self, id: u64, pending: PendingStream<'_>) -> Result<(), Error> {
         let waiting =
-            self.attachment.offers.lock().remove(&id).ok_or_else(|| refused("there is no such offer"))?;
+            self.attachment.offers.lock().remove(&id).ok_or_else(|| refused("stream offer not found"))?;
         // The requester may have reached the node through another server meanwhile.
         let _ = waiting.send(pending.accept()?);
         Ok(())
@@ -233,7 +233,7 @@ impl Connection {
         let served =
             Box::pin(directory::serve(self.accept_counted(pending)?, self.hub.0.directory.subscribe()));
         if let Err(error) = served.await {
-            tracing::debug!(caller = ?self.caller, %error, "a stream of the directory broke");
+            tracing::debug!(caller = ?self.caller, %error, "node directory stream failed");
         }
         Ok(())
     }
@@ -256,7 +256,7 @@ impl Connection {
         let copied =
             tokio::io::copy_bidirectional_with_sizes(&mut near, &mut far, COPY_BYTES, COPY_BYTES).await;
         if let Err(error) = copied {
-            tracing::debug!(caller = ?self.caller, node, %error, "a relay broke");
+            tracing::debug!(caller = ?self.caller, node, %error, "relay stream failed");
         }
         Ok(())
     }
@@ -266,17 +266,17 @@ impl Connection {
         if let Caller::Node(own) = &self.caller
             && !self.hub.holds_network_port(own, &self.attachment)
         {
-            return Err(refused("this connection is not that of its node's network"));
+            return Err(refused("only the connection that serves the node's network can open relays"));
         }
         let own = Arc::clone(&self.relays).try_acquire_owned();
-        let own = own.map_err(|_| refused("this caller has too many relays"))?;
+        let own = own.map_err(|_| refused("too many relays from this caller"))?;
         let common = Arc::clone(&self.hub.0.relays).try_acquire_owned();
-        let common = common.map_err(|_| refused("this server relays all that it can"))?;
+        let common = common.map_err(|_| refused("the server has reached its relay limit"))?;
         let mut relays_to = self.relays_to.lock();
         relays_to.retain(|_, relays| Arc::strong_count(relays) > 1);
         let pair = relays_to.entry(node.to_owned()).or_default();
         if self.caller != Caller::Server && Arc::strong_count(pair) > RELAYS_PER_PAIR_MAX {
-            return Err(refused("this node has too many relays to that one"));
+            return Err(refused("too many relays between these nodes"));
         }
         Ok((own, common, Arc::clone(pair)))
     }

@@ -29,7 +29,7 @@ impl PublicKey {
         let keys: Vec<Self> = found
             .map(|der| Self::parse(&der.map_err(|error| format!("{error:?}"))?))
             .collect::<Result<_, String>>()?;
-        if keys.is_empty() { Err("there is no PUBLIC KEY in it".to_owned()) } else { Ok(keys) }
+        if keys.is_empty() { Err("no PUBLIC KEY block found".to_owned()) } else { Ok(keys) }
     }
 
     fn parse(der: &[u8]) -> Result<Self, String> {
@@ -41,7 +41,7 @@ impl PublicKey {
             ("1.2.840.10045.2.1", Some("1.3.132.0.34")) => P384,
             ("1.3.101.112", _) => ED25519,
             ("1.2.840.113549.1.1.1", _) => RSA,
-            (other, _) => return Err(format!("keys of the sort {other} are not known")),
+            (other, _) => return Err(format!("unsupported key algorithm {other}")),
         };
         Ok(Self { bytes: info.subject_public_key.data.to_vec(), algorithms })
     }

@@ -48,7 +48,7 @@ const SIGNATURES_MAX: usize = 32;
 #[derive(Debug, thiserror::Error)]
 pub enum SignatureError {
     /// The policy is unusable, so no image is admitted.
-    #[error("the image policy {file} cannot be used: {problem}")]
+    #[error("failed to load image policy {file}: {problem}")]
     Policy {
         /// Its file.
         file: String,
@@ -59,7 +59,7 @@ pub enum SignatureError {
     #[error("the image policy rejects {0}")]
     Rejected(String),
     /// There is no signature by one of the keys.
-    #[error("the image policy wants a signature that {name} does not have: {reason}")]
+    #[error("{name} lacks a signature required by the image policy: {reason}")]
     Unsigned {
         /// The image.
         name: String,
@@ -159,14 +159,14 @@ fn verify(
     name: &Reference,
     digest: Digest,
 ) -> Result<(), String> {
-    let mut reason = "it has no signature by cosign".to_owned();
+    let mut reason = "no cosign signature found".to_owned();
     for SignedPayload { payload, signature } in found {
         if !keys.iter().any(|key| key.verifies(payload, signature)) {
-            reason = "its signatures are by other keys".to_owned();
+            reason = "no signature matches a trusted key".to_owned();
             continue;
         }
         let Ok(Payload { critical }) = serde_json::from_slice::<Payload>(payload) else {
-            reason = "what was signed cannot be read".to_owned();
+            reason = "invalid signature payload".to_owned();
             continue;
         };
         if critical.kind != TYPE || critical.image.digest != digest.to_string() {

@@ -71,7 +71,7 @@ impl Policy {
         let policy: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         let of_transports = policy.transports.values().flat_map(BTreeMap::values);
         if policy.default.is_empty() || of_transports.into_iter().any(Vec::is_empty) {
-            return Err("a scope without requirements would say nothing".to_owned());
+            return Err("every scope must have at least one requirement".to_owned());
         }
         Ok(policy)
     }
@@ -136,7 +136,7 @@ impl SigstoreSigned {
             let pem = STANDARD.decode(data).map_err(|error| format!("keyData: {error}"))?;
             keys.extend(PublicKey::from_pem(&pem).map_err(|error| format!("keyData: {error}"))?);
         }
-        if keys.is_empty() { Err("sigstoreSigned names no key".to_owned()) } else { Ok(keys) }
+        if keys.is_empty() { Err("sigstoreSigned requires at least one key".to_owned()) } else { Ok(keys) }
     }
 }
 

@@ -44,8 +44,8 @@ fn only_a_signature_by_the_key_for_the_image_counts() {
     let name: Reference = "a.io/x:1".parse().unwrap();
     let judge =
         |found: &[SignedPayload]| verify(found, &keys, Some(&Identity::MatchRepository), &name, image);
-    assert!(judge(&[]).unwrap_err().contains("no signature"));
-    assert!(judge(&[other.sign("a.io/x", image)]).unwrap_err().contains("other keys"));
+    assert!(judge(&[]).unwrap_err().contains("no cosign signature"));
+    assert!(judge(&[other.sign("a.io/x", image)]).unwrap_err().contains("trusted key"));
     assert!(judge(&[signer.sign("a.io/x", else_)]).unwrap_err().contains(&else_.to_string()));
     assert!(judge(&[signer.sign("a.io/y", image)]).unwrap_err().contains("a.io/y"));
     let mut changed = signer.sign("a.io/x", image);

@@ -27,9 +27,9 @@ const HEADERS: u16 = 8;
 /// A malformed frame.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum FrameError {
-    #[error("a control frame has {0} bytes")]
+    #[error("control frame too large: {0} bytes")]
     TooLarge(usize),
-    #[error("a control frame of type {0} is cut off")]
+    #[error("truncated control frame of type {0}")]
     Truncated(u16),
 }
 

@@ -36,7 +36,7 @@ static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
 
 /// A malformed header block.
 #[derive(Debug, thiserror::Error)]
-#[error("a header block is broken: {0}")]
+#[error("invalid header block: {0}")]
 pub(crate) struct HeaderBlockError(&'static str);
 
 /// The headers of a stream; names are in lower case.
@@ -69,12 +69,14 @@ impl Reader {
         let mut out = Vec::with_capacity(BLOCK_BYTES_MAX + 1);
         let mut inflated = self.0.decompress_vec(block, &mut out, FlushDecompress::Sync);
         if inflated.as_ref().is_err_and(|error| error.needs_dictionary().is_some()) {
-            self.0.set_dictionary(&DICTIONARY).map_err(|_| HeaderBlockError("of another dictionary"))?;
+            self.0
+                .set_dictionary(&DICTIONARY)
+                .map_err(|_| HeaderBlockError("wrong compression dictionary"))?;
             let done = usize::try_from(self.0.total_in() - begin).unwrap_or(usize::MAX);
             let rest = block.get(done..).unwrap_or_default();
             inflated = self.0.decompress_vec(rest, &mut out, FlushDecompress::Sync);
         }
-        inflated.map_err(|_| HeaderBlockError("not compressed by zlib"))?;
+        inflated.map_err(|_| HeaderBlockError("invalid zlib data"))?;
         if out.len() > BLOCK_BYTES_MAX { Err(HeaderBlockError("too large")) } else { Ok(out) }
     }
 }
@@ -82,20 +84,20 @@ impl Reader {
 fn parse(mut block: &[u8]) -> Result<Headers, HeaderBlockError> {
     let count = read_u32(&mut block)?;
     if count > HEADERS_MAX {
-        return Err(HeaderBlockError("of too many headers"));
+        return Err(HeaderBlockError("too many headers"));
     }
     (0..count).map(|_| Ok((read_string(&mut block)?, read_string(&mut block)?))).collect()
 }
 
 fn read_u32(block: &mut &[u8]) -> Result<usize, HeaderBlockError> {
-    let (number, rest) = block.split_first_chunk().ok_or(HeaderBlockError("cut off"))?;
+    let (number, rest) = block.split_first_chunk().ok_or(HeaderBlockError("truncated"))?;
     *block = rest;
     Ok(u32::from_be_bytes(*number) as usize)
 }
 
 fn read_string(block: &mut &[u8]) -> Result<String, HeaderBlockError> {
     let length = read_u32(block)?;
-    let (text, rest) = block.split_at_checked(length).ok_or(HeaderBlockError("cut off"))?;
+    let (text, rest) = block.split_at_checked(length).ok_or(HeaderBlockError("truncated"))?;
     *block = rest;
     Ok(String::from_utf8_lossy(text).into_owned())
 }
