@@ -62,7 +62,7 @@ spec:
             ensure!(found == left, "{path}: {found:?}");
         }
     }
-    for (namespace, why) in [("kube-system", "cluster's own"), ("nowhere", "not found")] {
+    for (namespace, why) in [("kube-system", "system namespace"), ("nowhere", "not found")] {
         let refused = cluster.controls().reset_namespace(namespace).await;
         ensure!(refused.as_ref().is_err_and(|error| error.to_string().contains(why)), "{refused:?}");
     }

@@ -91,7 +91,7 @@ async fn who_claims_devices_is_told_that_there_are_none() -> Result<()> {
         let told = status.conditions.into_iter().flatten().filter_map(|condition| condition.message);
         let told: Vec<String> = told.collect();
         ensure!(
-            told.iter().any(|message| message.contains("only a pod without spec.resourceClaims")),
+            told.iter().any(|message| message.contains("remove spec.resourceClaims from the pod")),
             "{told:?}"
         );
         Ok(())

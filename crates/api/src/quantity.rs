@@ -57,7 +57,7 @@ pub enum ParseError {
     #[error("unable to parse quantity's suffix")]
     Suffix,
     /// The input is too long, or its exponent too large.
-    #[error("quantity is longer or larger than any that is accepted")]
+    #[error("quantity is too long or out of range")]
     Bounds,
 }
 

@@ -87,7 +87,7 @@ impl Aggregation {
                 let all = unchecked.chain(has_metrics.then(metrics_extension)).collect();
                 self.0.store(Arc::new(Extensions { generation: 1, all }));
             }
-            Err(status) => tracing::warn!(%status, "APIServices cannot be read"),
+            Err(status) => tracing::warn!(%status, "failed to list APIServices"),
         }
         let (this, registry, stop) = (self.clone(), registry.clone(), stop.clone());
         tokio::spawn(async move {
@@ -112,7 +112,7 @@ impl Aggregation {
                     }
                     while let Some(Some(_)) = changes.next().now_or_never() {}
                 },
-                Err(status) => tracing::warn!(%status, "APIServices cannot be watched"),
+                Err(status) => tracing::warn!(%status, "failed to watch APIServices"),
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -123,7 +123,7 @@ impl Aggregation {
         let (services, has_metrics) = match remote_services(registry).await {
             Ok(services) => services,
             Err(status) => {
-                tracing::warn!(%status, "APIServices cannot be read");
+                tracing::warn!(%status, "failed to list APIServices");
                 return false;
             }
         };
@@ -185,7 +185,7 @@ async fn check_availability(registry: &Registry, service: &Value, previous: &Ext
         Err((reason, message)) => (reason, message),
     };
     if let Err(status) = update_condition(registry, service, extension.is_available, reason, &message).await {
-        tracing::debug!(name = meta::name(service), %status, "the condition of an APIService was not written");
+        tracing::debug!(name = meta::name(service), %status, "failed to update APIService condition");
     }
     extension
 }

@@ -78,13 +78,16 @@ impl Faults {
     /// 400 if the fault could never take effect, or there are too many.
     pub fn add(&self, fault: RequestFault) -> Result<(), Status> {
         if let Some(verb) = fault.verbs.iter().find(|verb| !VERBS.contains(&verb.as_str())) {
-            return Err(Status::bad_request(format!("{verb:?} is none of the verbs {}", VERBS.join(", "))));
+            return Err(Status::bad_request(format!(
+                "invalid verb {verb:?}: expected one of {}",
+                VERBS.join(", ")
+            )));
         }
         if fault.status.map_or(fault.delay_ms == 0, |code| !(400..600).contains(&code))
             || fault.times == Some(0)
         {
             return Err(Status::bad_request(
-                "a fault needs a delay or a status from 400 to 599, at least once",
+                "invalid fault: expected a delay or a status from 400 to 599, and a count of at least 1",
             ));
         }
         let mut faults = self.0.requests.lock();
@@ -227,5 +230,7 @@ fn failure(code: u16) -> Status {
 }
 
 fn too_many() -> Status {
-    Status::bad_request(format!("there may be at most {FAULTS_MAX} faults of a kind: clear them"))
+    Status::bad_request(format!(
+        "too many faults of this kind (limit is {FAULTS_MAX}); clear existing faults first"
+    ))
 }

@@ -181,7 +181,7 @@ async fn open_watch(registry: &Registry, path: ResourcePath<'_>, query: &str) ->
     let reply = registry.handle(&call(path.info(Verb::Watch, Method::GET, query), Bytes::new())).await?;
     match reply.payload {
         Payload::Watch(watch) => Ok(watch.into_frames(JsonEncoder)),
-        _ => Err(Status::internal("a watch was answered with an object")),
+        _ => Err(Status::internal("unexpected response: expected a watch stream, got an object")),
     }
 }
 
@@ -195,7 +195,9 @@ async fn send(registry: &Registry, call: Call) -> Result<Value, Status> {
         Payload::Cached(row, object) => row.served(&object)?.body(),
         Payload::Scale(_, value) | Payload::Virtual(_, value) | Payload::Status(value) => return Ok(value),
         Payload::List(..) | Payload::VirtualList(..) | Payload::Watch(_) => {
-            return Err(Status::internal("an object was answered with a list or a watch"));
+            return Err(Status::internal(
+                "unexpected response: expected an object, got a list or watch stream",
+            ));
         }
     };
     serde_json::from_slice(&json).map_err(Status::internal)

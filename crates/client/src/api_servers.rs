@@ -162,7 +162,7 @@ impl ApiServers {
 
 impl State {
     fn notify_failover(&mut self) {
-        tracing::info!(server = %self.servers[0], "another API server is used now");
+        tracing::info!(server = %self.servers[0], "switched to another API server");
         std::mem::take(&mut self.failover).cancel();
     }
 }

@@ -30,7 +30,7 @@ type ResponseFuture = BoxFuture<'static, Result<Response<ServerBody>, Infallible
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The kubeconfig is missing, unreadable or has a dangling reference.
-    #[error("kubeconfig {path} cannot be used")]
+    #[error("failed to load kubeconfig {path}")]
     Kubeconfig {
         /// The file.
         path: String,
@@ -39,13 +39,13 @@ pub enum Error {
         source: kube::config::KubeconfigError,
     },
     /// The server's URL is invalid.
-    #[error("{url:?} is no URL of an API server: that has the form https://HOST:PORT")]
+    #[error("invalid API server URL {url:?}: expected https://HOST:PORT")]
     Url {
         /// The invalid URL.
         url: String,
     },
     /// The TLS or HTTP stack refused the configuration.
-    #[error("a client for {server} cannot be made")]
+    #[error("failed to create a client for {server}")]
     Client {
         /// The server's address.
         server: String,

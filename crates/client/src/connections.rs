@@ -22,7 +22,7 @@ pub(crate) struct Connections<C> {
 
 /// All streams of all connections are in use.
 #[derive(Debug, thiserror::Error)]
-#[error("this client has {} requests under way already", STREAMS_MAX * CONNECTIONS_MAX)]
+#[error("client has reached its limit of {} in-flight requests", STREAMS_MAX * CONNECTIONS_MAX)]
 pub(crate) struct Exhausted;
 
 impl<C: Clone> Connections<C> {

@@ -449,11 +449,11 @@ impl Writer {
                 Err(kube::Error::Api(status)) if status.is_already_exists() => return Ok(Some(written)),
                 // Retrying a rejection is pointless. (A terminating namespace rejects new events.)
                 Err(error) if is_permanent(&error) => {
-                    tracing::debug!(reason = %pending.reason, %error, "event refused");
+                    tracing::debug!(reason = %pending.reason, %error, "API server rejected event");
                     return Ok(None);
                 }
                 Err(error) if attempt == WRITE_TRIES_MAX => {
-                    tracing::debug!(reason = %pending.reason, %error, "event not written");
+                    tracing::debug!(reason = %pending.reason, %error, "failed to write event");
                 }
                 Err(_) => tokio::time::sleep(WRITE_RETRY).await,
             }
@@ -473,7 +473,7 @@ impl Writer {
             // The Event has expired or its namespace was emptied: create a new one.
             Err(kube::Error::Api(status)) if status.code == 404 => self.create(pending).await,
             Err(error) => {
-                tracing::debug!(reason = %pending.reason, %error, "event repeat not counted");
+                tracing::debug!(reason = %pending.reason, %error, "failed to update event count");
                 if is_permanent(&error) { Ok(Some(existing)) } else { Err(Outage) }
             }
         }

@@ -103,7 +103,7 @@ impl Failover {
                 }
             }
         }
-        unavailable.ok_or_else(|| "no API server is known".into())
+        unavailable.ok_or_else(|| "no API server is configured".into())
     }
 }
 
@@ -116,7 +116,7 @@ async fn attempt(
         Ok(Ok(response)) => Ok(response),
         Ok(Err(error)) => Err(Failure { is_unsent: error.is_connect(), error: error.into() }),
         Err(_) => {
-            let error = format!("{server} did not answer within {} s", RESPONSE_TIMEOUT.as_secs());
+            let error = format!("{server} did not respond within {}s", RESPONSE_TIMEOUT.as_secs());
             Err(Failure { is_unsent: false, error: error.into() })
         }
     }
@@ -190,7 +190,7 @@ impl http_body::Body for ResponseBody {
         if let Some(over) = &mut self.failed_over
             && over.as_mut().poll(context).is_ready()
         {
-            return Poll::Ready(Some(Err("another API server is used now".into())));
+            return Poll::Ready(Some(Err("switched to another API server".into())));
         }
         let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(context));
         Poll::Ready(frame.map(|frame| {
@@ -235,7 +235,7 @@ where
         let limit = self.servers.connect_timeout();
         let connecting = tokio::time::timeout(limit, self.inner.call(uri));
         Box::pin(async move {
-            let timed_out = |_| format!("no connection within {} s", limit.as_secs()).into();
+            let timed_out = |_| format!("connection timed out after {}s", limit.as_secs()).into();
             connecting.await.unwrap_or_else(|elapsed| Err(timed_out(elapsed)))
         })
     }

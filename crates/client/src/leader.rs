@@ -41,7 +41,7 @@ impl Default for Durations {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The lease could not be renewed in time, or another candidate holds it. The work was stopped.
-    #[error("{identity} no longer leads {lease}: {reason}")]
+    #[error("{identity} lost leader lease {lease}: {reason}")]
     Lost {
         /// The lease as `namespace/name`.
         lease: String,
@@ -51,7 +51,9 @@ pub enum Error {
         reason: String,
     },
     /// The durations contradict one another.
-    #[error("leader election needs retry < renew deadline < lease duration, all at least 1 s")]
+    #[error(
+        "invalid leader election durations: expected 1s <= retry period < renew deadline < lease duration"
+    )]
     Durations,
 }
 
@@ -116,7 +118,7 @@ impl Elector {
         if !self.acquire(&shutdown).await {
             return Ok(());
         }
-        tracing::info!(lease = %self.label(), identity = %self.identity, "leading");
+        tracing::info!(lease = %self.label(), identity = %self.identity, "acquired leader lease");
         let stop = shutdown.child_token();
         let outcome = {
             let mut work = std::pin::pin!(work(stop.clone()));
@@ -161,7 +163,7 @@ impl Elector {
                 (_, Err(error)) => return Err(error),
                 (Ok(()), Ok(())) => return Ok(()),
                 (Err(lost @ Error::Lost { .. }), Ok(())) if !shutdown.is_cancelled() => {
-                    tracing::warn!(%lost, "standing again");
+                    tracing::warn!(%lost, "lost leadership, rejoining the election");
                 }
                 (Err(Error::Lost { .. }), Ok(())) => return Ok(()),
                 (Err(error), Ok(())) => return Err(error.into()),
@@ -179,11 +181,11 @@ impl Elector {
             let wait = match result {
                 Attempt::Leading => return true,
                 Attempt::HeldBy(holder) => {
-                    tracing::debug!(lease = %self.label(), %holder, "waiting for the lease");
+                    tracing::debug!(lease = %self.label(), %holder, "waiting to acquire leader lease");
                     self.time_to_expiry().min(self.durations.retry)
                 }
                 Attempt::Failed(reason) => {
-                    tracing::debug!(lease = %self.label(), why = %reason, "could not try for the lease");
+                    tracing::debug!(lease = %self.label(), why = %reason, "failed to acquire leader lease");
                     self.durations.retry
                 }
             };
@@ -200,11 +202,11 @@ impl Elector {
         loop {
             tokio::time::sleep(self.durations.retry).await;
             let deadline = Instant::now() + self.durations.renew_deadline;
-            let mut why = "the API server did not answer".to_owned();
+            let mut why = "the API server did not respond".to_owned();
             loop {
                 match tokio::time::timeout_at(deadline, self.try_acquire_or_renew()).await {
                     Ok(Attempt::Leading) => break,
-                    Ok(Attempt::HeldBy(holder)) => return format!("it is held by {holder}"),
+                    Ok(Attempt::HeldBy(holder)) => return format!("lease is held by {holder}"),
                     Ok(Attempt::Failed(reason)) => why = reason,
                     Err(_) => return why,
                 }
@@ -311,9 +313,11 @@ impl Elector {
         let parameters = PostParams::default();
         let give_up = self.api.replace(&self.name, &parameters, &lease);
         match tokio::time::timeout(self.durations.retry, give_up).await {
-            Ok(Ok(_)) => tracing::debug!(lease = %self.label(), "gave the lease up"),
-            Ok(Err(error)) => tracing::debug!(lease = %self.label(), %error, "lease left to expire"),
-            Err(_) => tracing::debug!(lease = %self.label(), "lease left to expire: no answer"),
+            Ok(Ok(_)) => tracing::debug!(lease = %self.label(), "released leader lease"),
+            Ok(Err(error)) => {
+                tracing::debug!(lease = %self.label(), %error, "failed to release leader lease")
+            }
+            Err(_) => tracing::debug!(lease = %self.label(), "timed out releasing leader lease"),
         }
     }
 

@@ -60,7 +60,7 @@ pub fn api_message(error: &kube::Error) -> String {
         kube::Error::Api(status) => status.message.clone(),
         // Its own message is only "ServiceError: client error (Connect)".
         kube::Error::Service(_) => {
-            format!("no answer from the API server: {}", with_sources(error).last().unwrap_or(error))
+            format!("no response from the API server: {}", with_sources(error).last().unwrap_or(error))
         }
         other => other.to_string(),
     }
@@ -81,7 +81,7 @@ mod tests {
     fn a_request_without_an_answer_names_the_first_cause() {
         let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
         let error = kube::Error::Service(Box::new(kube::Error::Service(Box::new(refused))));
-        assert_eq!(super::api_message(&error), "no answer from the API server: connection refused");
+        assert_eq!(super::api_message(&error), "no response from the API server: connection refused");
     }
 
     #[test]
@@ -93,7 +93,7 @@ mod tests {
         let timed_out = || Box::new(std::io::Error::from(std::io::ErrorKind::TimedOut));
         let request = Box::new(kube::Error::Service(timed_out()));
         for (error, expected) in [
-            (Context("hello", request), "hello: no answer from the API server: timed out"),
+            (Context("hello", request), "hello: no response from the API server: timed out"),
             (Context("a.wasm", timed_out()), "a.wasm: timed out"),
             (Context("a: timed out", timed_out()), "a: timed out"),
         ] {

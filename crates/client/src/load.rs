@@ -54,7 +54,7 @@ pub struct Gauge(Arc<Counter>);
 
 /// A request that counts as load until this is dropped.
 #[derive(Debug)]
-#[must_use = "the request ends when this is dropped"]
+#[must_use = "the request counts as in flight until this guard is dropped"]
 pub struct InFlight(Gauge);
 
 #[derive(Debug, Default)]
@@ -228,7 +228,7 @@ impl Writer {
             let was_failing = shared.is_failing.swap(written.is_err(), SeqCst);
             if let Err(error) = written {
                 if !was_failing {
-                    tracing::warn!(%error, "load cannot be reported: workloads at zero do not wake for this node");
+                    tracing::warn!(%error, "failed to report load; traffic on this node cannot scale workloads up from zero");
                 }
                 sleep(RETRY_DELAY).await;
                 // The last report expires by itself.

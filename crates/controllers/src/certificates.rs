@@ -65,7 +65,7 @@ impl Certificates {
         let reviews: Api<SubjectAccessReview> = Api::all(self.client.clone());
         let response = reviews.create(&PostParams::default(), &review).await;
         let response =
-            response.map_err(|source| SnapshotError::read("the rights of a request's author", source))?;
+            response.map_err(|source| SnapshotError::read("the CSR requester's permissions", source))?;
         Ok(response.status.is_some_and(|status| status.allowed))
     }
 }

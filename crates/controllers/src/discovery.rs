@@ -216,6 +216,6 @@ mod tests {
 
         let mut removed = discovered(&[]);
         removed.retain_failed(&before);
-        assert!(removed.served.is_empty(), "a group that is gone is not unknown");
+        assert!(removed.served.is_empty(), "a deleted group is not a discovery failure");
     }
 }

@@ -95,7 +95,7 @@ async fn sync_watches(shared: Arc<Shared>, first: oneshot::Sender<()>) {
         let mut discovered = match discovery::deletable_resources(&shared.client).await {
             Ok(discovered) => discovered,
             Err(error) => {
-                tracing::warn!(%error, "kinds could not be discovered, trying again");
+                tracing::warn!(%error, "failed to discover API resources, retrying");
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
@@ -133,7 +133,7 @@ async fn sync_watches(shared: Arc<Shared>, first: oneshot::Sender<()>) {
         if discovered.failures.is_empty() {
             shared.rediscover.notified().await;
         } else {
-            tracing::debug!(failures = ?discovered.failures, "some groups are unknown");
+            tracing::debug!(failures = ?discovered.failures, "failed to discover some API groups");
             // Rediscover on either a notification or the timeout.
             let _ = tokio::time::timeout(REDISCOVERY_PERIOD, shared.rediscover.notified()).await;
         }
@@ -308,7 +308,7 @@ impl Shared {
                 Ok(OwnerLookup::InvalidScope) => return true,
                 Ok(OwnerLookup::Unserved) => return false,
                 Err(error) => {
-                    tracing::debug!(owner = %owner.name, %error, "owner could not be asked for");
+                    tracing::debug!(owner = %owner.name, %error, "failed to look up owner");
                     return false;
                 }
             }
@@ -324,13 +324,13 @@ impl Shared {
         if plan.actions.is_empty() {
             return knows_owners;
         }
-        tracing::debug!(uid, report = ?plan.report, "collects");
+        tracing::debug!(uid, report = ?plan.report, "computed garbage collection plan");
         let outcome = self.executor.apply(plan.actions).await;
         match outcome.failure {
             None => true,
             Some(failure) if is_not_found(&failure) => true,
             Some(failure) => {
-                tracing::debug!(error = %failure, why = %failure.message(), "trying again");
+                tracing::debug!(error = %failure, why = %failure.message(), "failed to reconcile, retrying");
                 false
             }
         }

@@ -75,7 +75,7 @@ impl Stages {
             let Err(error) = outcome else { return };
             // Early attempts may fail because a new CRD is not served yet.
             if backoff > Duration::from_secs(1) {
-                tracing::warn!(%error, "the Gateway API is not installed, trying again");
+                tracing::warn!(%error, "failed to install the Gateway API, retrying");
             }
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);

@@ -110,10 +110,10 @@ pub(crate) fn tls_secret_error(secret: Option<&Secret>) -> Option<String> {
     let Some(secret) = secret else { return Some("does not exist".to_owned()) };
     let text = |key| String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok();
     let (Some(cert_pem), Some(key_pem)) = (text(CERTIFICATE), text(PRIVATE_KEY)) else {
-        return Some(format!("lacks {CERTIFICATE} or {PRIVATE_KEY}"));
+        return Some(format!("is missing {CERTIFICATE} or {PRIVATE_KEY}"));
     };
     let error = coracle_pki::tls::to_certified_key(&Credential { cert_pem, key_pem }).err()?;
-    Some(format!("cannot be used: {}", coracle_client::error_chain(&error)))
+    Some(format!("is invalid: {}", coracle_client::error_chain(&error)))
 }
 
 /// Whether a node runs a gateway, Ready or not.

@@ -103,7 +103,7 @@ impl fmt::Debug for Config {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The node mask does not fit the cluster CIDR.
-    #[error("nodes cannot have /{mask} ranges of {cluster}: the mask must be between the range's own and 32")]
+    #[error("invalid node CIDR mask size {mask}: expected between the prefix length of {cluster} and 32")]
     NodeMask {
         /// The cluster CIDR.
         cluster: Ipv4Net,
@@ -111,7 +111,7 @@ pub enum Error {
         mask: u8,
     },
     /// A controller panicked; the others were stopped.
-    #[error("a controller died")]
+    #[error("a controller panicked")]
     Panicked(#[source] tokio::task::JoinError),
 }
 

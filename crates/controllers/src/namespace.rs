@@ -96,7 +96,7 @@ impl Controller for Namespaces {
         };
         let discovered = discovery::deletable_resources(&self.client)
             .await
-            .map_err(|error| SnapshotError::read("the kinds that are served", error))?;
+            .map_err(|error| SnapshotError::read("API discovery information", error))?;
         let namespaced: Vec<ServedResource> =
             discovered.served.into_values().filter(|served| served.namespaced).collect();
         let name = key.name.as_str();

@@ -192,9 +192,9 @@ impl NodeLifecycle {
         let mut zones = self.zones.lock();
         match zones.update_eviction_rates(&self.nodes.list(), now) {
             DisruptionChange::Steady => {}
-            DisruptionChange::Stopped => tracing::warn!("no node is ready: evictions are stopped"),
+            DisruptionChange::Stopped => tracing::warn!("no nodes are ready, pausing evictions"),
             DisruptionChange::Resumed => {
-                tracing::info!("nodes are ready again: evictions resume");
+                tracing::info!("nodes are ready again, resuming evictions");
                 self.records.lock().values_mut().for_each(|known| known.heartbeat_at = now);
             }
         }

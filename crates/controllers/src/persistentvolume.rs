@@ -121,7 +121,8 @@ impl PersistentVolumes {
         }
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
         let found = api.get_opt(name).await;
-        let found = found.map_err(|e| SnapshotError::read(format!("claim {namespace}/{name}"), e))?;
+        let found =
+            found.map_err(|e| SnapshotError::read(format!("PersistentVolumeClaim {namespace}/{name}"), e))?;
         Ok(found.map(Arc::new))
     }
 }

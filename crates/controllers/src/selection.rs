@@ -48,7 +48,7 @@ pub struct Selection(BTreeSet<String>);
 
 /// A list names a controller that does not exist.
 #[derive(Debug, thiserror::Error)]
-#[error("there is no controller {0:?}; there are {names}", names = short_names().join(", "))]
+#[error("unknown controller {0:?}: expected one of {names}", names = short_names().join(", "))]
 pub struct UnknownController(String);
 
 impl Selection {

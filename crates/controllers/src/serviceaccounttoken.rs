@@ -91,7 +91,7 @@ impl ServiceAccountTokens {
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), &key.namespace);
         let found = api.get_opt(&key.account).await;
         let found =
-            found.map_err(|error| SnapshotError::read(format!("the account {:?}", key.account), error))?;
+            found.map_err(|error| SnapshotError::read(format!("ServiceAccount {:?}", key.account), error))?;
         Ok(found.map(Arc::new))
     }
 }
@@ -115,7 +115,7 @@ impl Controller for ServiceAccountTokens {
                 match (self.signer)(secret, account) {
                     Ok(token) => Some(token),
                     Err(why) => {
-                        tracing::error!(%key, why, "no token can be signed");
+                        tracing::error!(%key, why, "failed to sign service account token");
                         return Ok(None);
                     }
                 }

@@ -32,7 +32,7 @@ pub fn body(data: &[u8]) {
     let Some((form, bytes)) = data.split_first() else { return };
     let format = [Format::Json, Format::Yaml, Format::Protobuf][usize::from(form % 3)];
     for (group, version, kind) in KINDS {
-        let kind = Kind::find(&Gvk::new(group, version, kind)).expect("a built-in kind");
+        let kind = Kind::find(&Gvk::new(group, version, kind)).expect("kind should be built in");
         let Ok(decoded) = decode::object(bytes, format, kind.schema, FieldValidation::Ignore) else {
             continue;
         };
@@ -69,7 +69,9 @@ pub fn merge_patch(data: &[u8]) {
     let Some((object, _, patch)) = object_and_rest(data) else { return };
     let Ok((patch, _)) = patch::parse(patch) else { return };
     let Ok(once) = patch::merge(&object, &patch) else { return };
-    let again = |object: &Value| patch::merge(object, &patch).expect("it was done before");
+    let again = |object: &Value| {
+        patch::merge(object, &patch).expect("repeating a successful operation should succeed")
+    };
     let settled = again(&once);
     assert_eq!(again(&settled), settled);
 }
@@ -88,7 +90,7 @@ pub fn strategic_patch(data: &[u8]) {
     let Ok(again) = patch::strategic(&once, patch.clone(), kind.schema) else { return };
     // Lists that are not merged keep the patch's directives until the object is decoded.
     let bare = |object: &Value| patch::strategic(&json!({}), object.clone(), kind.schema);
-    assert_eq!(bare(&again), bare(&once), "a second time, {patch} does more");
+    assert_eq!(bare(&again), bare(&once), "patch {patch} is not idempotent");
 }
 
 fn is_contradictory(patch: &Value, schema: Option<&Schema>) -> bool {
@@ -119,7 +121,7 @@ pub fn difference(data: &[u8]) {
     let (Some(from), Some(to)) = (old.as_object(), new.as_object()) else { return };
     let Some(patch) = diff_objects(from, to, Some(kind.schema)) else { return };
     let patch = Value::Object(patch);
-    assert_eq!(patch::strategic(&old, patch.clone(), kind.schema).as_ref(), Ok(&new), "by {patch}");
+    assert_eq!(patch::strategic(&old, patch.clone(), kind.schema).as_ref(), Ok(&new), "patch: {patch}");
 }
 
 /// Checks server-side apply with two appliers and one updater: a first apply yields the applied object, apply
@@ -133,13 +135,13 @@ pub fn apply(data: &[u8]) {
         Some(object)
     };
     let Some(first) = apply(None, &one, "one") else { return };
-    assert_eq!(without_managers(&first), one, "an application is the object");
+    assert_eq!(without_managers(&first), one, "the first apply should produce the applied object");
     assert_owned_fields_exist(&first, &kind);
-    assert_eq!(apply(Some(&first), &one, "one").as_ref(), Some(&first), "a second application");
+    assert_eq!(apply(Some(&first), &one, "one").as_ref(), Some(&first), "apply is not idempotent");
     let Some(second) = apply(Some(&first), &two, "two") else { return };
     assert_owned_fields_exist(&second, &kind);
     if let Some(again) = apply(Some(&second), &two, "two") {
-        assert_eq!(again, second, "a second application over others");
+        assert_eq!(again, second, "apply is not idempotent with other managers");
     }
     let Some(third) = apply(Some(&second), &one, "one") else { return };
     assert_owned_fields_exist(&third, &kind);
@@ -154,7 +156,7 @@ pub fn selector(data: &[u8]) {
     let labels = Map::from_iter([("a".to_owned(), json!("1")), ("b".to_owned(), json!("x"))]);
     if let Ok(selector) = LabelSelector::parse(text) {
         let shown = selector.to_string();
-        let again = LabelSelector::parse(&shown).expect("its own text");
+        let again = LabelSelector::parse(&shown).expect("serialized output should parse");
         assert_eq!(again.matches(&labels), selector.matches(&labels), "{shown}");
         assert_eq!(again.to_string(), shown);
     }
@@ -169,7 +171,7 @@ pub fn quantity(data: &[u8]) {
     let mut sum = Quantity::ZERO;
     for quantity in text.split(' ').filter_map(|word| word.parse::<Quantity>().ok()) {
         let shown = quantity.to_string();
-        let again: Quantity = shown.parse().expect("its own text");
+        let again: Quantity = shown.parse().expect("serialized output should parse");
         assert_eq!((again.nano(), again.to_string()), (quantity.nano(), shown));
         sum = sum.plus(quantity);
         assert_eq!(sum.minus(quantity).plus(quantity).nano(), sum.nano());
@@ -227,12 +229,16 @@ impl Kind {
     fn check(&self, value: Value) {
         let text = value.to_string();
         let again = decode::object(text.as_bytes(), Format::Json, self.schema, FieldValidation::Strict);
-        assert_eq!(again.map(|again| again.value).as_ref(), Ok(&value), "what was accepted is not accepted");
+        assert_eq!(
+            again.map(|again| again.value).as_ref(),
+            Ok(&value),
+            "a previously accepted object was rejected"
+        );
         let mut object = value;
         meta::set_type(&mut object, &self.api_version, &self.gvk.kind);
         if let Ok(sealed) = protobuf::encode_object(&object) {
             let again = decode::object(&sealed, Format::Protobuf, self.schema, FieldValidation::Ignore);
-            assert_eq!(again.map(|again| again.value).as_ref(), Ok(&object), "protobuf lost something");
+            assert_eq!(again.map(|again| again.value).as_ref(), Ok(&object), "protobuf round trip lost data");
         }
         let rules = kinds::rules(&self.gvk.group, &self.gvk.kind);
         let before = object.clone();
@@ -241,7 +247,7 @@ impl Kind {
         let _ = kinds::validate_create(rules, self.resource, &object);
         let mut new = object.clone();
         kinds::prepare_update(rules, self.schema, &mut new, &object);
-        assert_eq!(new, object, "an update with what is there changes it");
+        assert_eq!(new, object, "a no-op update changed the object");
         let _ = kinds::validate_update(rules, self.resource, &before, &object);
     }
 }
@@ -291,7 +297,7 @@ fn assert_owned_fields_exist(object: &Value, kind: &Kind) {
     for entry in entries.into_iter().flatten() {
         assert!(
             entry["fieldsV1"].as_object().is_some_and(|fields| !fields.is_empty()),
-            "{entry} says nothing"
+            "managedFields entry {entry} is empty"
         );
         assert_fields_exist(&entry["fieldsV1"], &object, Some(kind.schema), &mut String::new());
     }
@@ -299,16 +305,17 @@ fn assert_owned_fields_exist(object: &Value, kind: &Kind) {
 
 fn assert_fields_exist(fields: &Value, value: &Value, schema: Option<&Schema>, path: &mut String) {
     for (element, below) in fields.as_object().into_iter().flatten().filter(|(element, _)| *element != ".") {
-        let (form, text) = element.split_once(':').expect("a form");
+        let (form, text) = element.split_once(':').expect("path element should have a prefix");
         let found = match form {
             "f" => value.get(text),
             "v" => {
-                let wanted: Value = serde_json::from_str(text).expect("a value");
+                let wanted: Value = serde_json::from_str(text).expect("path element should be valid JSON");
                 value.as_array().and_then(|items| items.iter().find(|item| **item == wanted))
             }
             "k" => {
                 let keys: Map<String, Value> = serde_json::from_str(text).expect("keys");
-                let schema::ListType::Map(names) = &schema.expect("a list of the schema").list_type else {
+                let schema::ListType::Map(names) = &schema.expect("schema should describe a list").list_type
+                else {
                     panic!("{path} has no keys");
                 };
                 let value_of = |item: &Value, name: &str| {
@@ -320,7 +327,7 @@ fn assert_fields_exist(fields: &Value, value: &Value, schema: Option<&Schema>, p
                 };
                 value.as_array().and_then(|items| items.iter().find(is))
             }
-            other => panic!("an element of form {other}"),
+            other => panic!("unknown path element prefix {other}"),
         };
         // In Go these fields exist even when empty, so they can have owners.
         let field = schema.filter(|_| form == "f").and_then(|schema| schema.field(text));
@@ -331,7 +338,7 @@ fn assert_fields_exist(fields: &Value, value: &Value, schema: Option<&Schema>, p
         let length = path.len();
         path.push('/');
         path.push_str(element);
-        let found = found.unwrap_or_else(|| panic!("{path} has an owner and is not there: {value}"));
+        let found = found.unwrap_or_else(|| panic!("{path} is owned but missing from {value}"));
         let child =
             if form == "f" { schema.and_then(|s| s.child(text)) } else { schema.and_then(Schema::item) };
         assert_fields_exist(below, found, child, path);

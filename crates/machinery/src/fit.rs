@@ -155,7 +155,7 @@ impl Walk {
         if child.ty == Type::Object && !child.from_crd {
             self.list_objects += items.len();
             if self.list_objects > LIST_OBJECTS_MAX {
-                return Err(format!("there are more than {LIST_OBJECTS_MAX} objects in its lists"));
+                return Err(format!("lists contain more than {LIST_OBJECTS_MAX} objects in total"));
             }
         }
         for (i, item) in items.iter_mut().enumerate() {

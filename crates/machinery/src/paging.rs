@@ -52,7 +52,7 @@ impl Continue {
             Status::bad_request(format!("invalid continue token: continue key is not valid: {reason}"))
         };
         if text.len() > TOKEN_BYTES_MAX {
-            return Err(bad("it is too long"));
+            return Err(bad("token is too long"));
         }
         let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|e| bad(&e.to_string()))?;
         let token: Token = serde_json::from_slice(&bytes).map_err(|e| bad(&e.to_string()))?;

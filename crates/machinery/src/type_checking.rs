@@ -90,7 +90,7 @@ mod tests {
         let text = &found[0].text;
         assert!(text.starts_with("apps/v1, Kind=Deployment: ERROR: "), "{text}");
         assert_eq!(text.matches("undefined field 'replica'").count(), 2, "{text}");
-        assert!(told("*", "object.spec.replica < 5").is_empty(), "nobody knows what is meant");
+        assert!(told("*", "object.spec.replica < 5").is_empty(), "unresolved kinds are not type checked");
         let strategy = told("apps", "object.spec.strategy.type == 'Recreate'");
         assert!(strategy[0].text.starts_with("apps/v1, Kind=StatefulSet: "), "Deployments have one");
     }

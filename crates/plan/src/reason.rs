@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 /// The reason for a plan's actions or inaction. Strings are mostly object names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "each is told by its text below")]
+#[expect(missing_docs, reason = "the Display implementation describes each variant")]
 pub enum Reason {
     AdoptsPod(String),
     ReleasesPod(String),
@@ -56,55 +56,63 @@ pub enum Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::AdoptsPod(pod) => write!(f, "adopts {pod}"),
-            Self::ReleasesPod(pod) => write!(f, "releases {pod}"),
+            Self::AdoptsPod(pod) => write!(f, "adopting {pod}"),
+            Self::ReleasesPod(pod) => write!(f, "releasing {pod}"),
             Self::NamespaceIsEmpty => f.write_str("the namespace is empty"),
-            Self::DeletesContent(count) => write!(f, "deletes {count} objects"),
+            Self::DeletesContent(count) => write!(f, "deleting {count} objects"),
             Self::PodsAreOutdated { pods, nodes_without } => {
-                write!(f, "{pods} pods are outdated, {nodes_without} nodes have no available one")
+                write!(f, "{pods} pods are outdated, {nodes_without} nodes have no available pod")
             }
-            Self::ResizeIsNotNeeded => f.write_str("the claim asks for no more than it has"),
+            Self::ResizeIsNotNeeded => f.write_str("the claim already has the requested capacity"),
             Self::ClaimIsAboutToBind => f.write_str("the claim is about to be bound"),
-            Self::VolumeIsOfAnotherClaim => f.write_str("was made for a claim that has another volume"),
-            Self::TakesDefaultClass => f.write_str("takes the default class, which came later"),
-            Self::WaitsForVolume(volume) => write!(f, "waits for volume {volume}"),
-            Self::SecretIsGone => f.write_str("the account names a Secret that is gone"),
-            Self::ServiceAccountIsGone => f.write_str("the ServiceAccount is gone"),
+            Self::VolumeIsOfAnotherClaim => {
+                f.write_str("provisioned for a claim that is bound to another volume")
+            }
+            Self::TakesDefaultClass => f.write_str("retroactively assigning the default StorageClass"),
+            Self::WaitsForVolume(volume) => write!(f, "waiting for volume {volume}"),
+            Self::SecretIsGone => f.write_str("the ServiceAccount references a deleted Secret"),
+            Self::ServiceAccountIsGone => f.write_str("the ServiceAccount was deleted"),
             Self::TooFewPods { active, desired, created } => {
-                write!(f, "{active} of {desired} pods: creates {created}")
+                write!(f, "{active} of {desired} pods: creating {created}")
             }
             Self::TooManyPods { active, desired, deleted } => {
-                write!(f, "{active} of {desired} pods: deletes {deleted}")
+                write!(f, "{active} of {desired} pods: deleting {deleted}")
             }
-            Self::RetriesIndexes { active, created } => write!(f, "{active} pods: creates {created} again"),
-            Self::BacksOffUntil(time) => write!(f, "waits until {time} after failures"),
-            Self::ReturnsToRevision(revision) => write!(f, "returns to revision {revision}"),
-            Self::JobStillRuns => f.write_str("a Job still runs: this time is skipped"),
-            Self::NodeExists => f.write_str("waits for approval by hand: there is a Node of that name"),
-            Self::AllowsDisruptions(count) => write!(f, "allows {count} disruptions"),
-            Self::TimeToLiveIsOver => f.write_str("its time to live is over"),
-            Self::EndsPodsFirst { condition, pods } => write!(f, "{condition}: ends {pods} pods first"),
-            Self::NodeIsSilent { node, since } => write!(f, "{node} has been silent since {since}"),
-            Self::AssignsPodRange { node, range } => write!(f, "{node} gets {range}"),
-            Self::WaitsForEnd(pod) => write!(f, "waits for {pod} to be gone"),
-            Self::ReplacesBrokenPod(pod) => write!(f, "{pod} cannot start and is outdated: replaced"),
-            Self::WaitsForAvailable(pod) => write!(f, "waits for {pod} to be available"),
-            Self::WaitsForPodsBefore(pod) => write!(f, "waits for the pods before {pod} to be available"),
-            Self::UpdatesPod(pod) => write!(f, "updates {pod}"),
-            Self::WaitsWithUpdate(pod) => write!(f, "waits for {pod} to be available before the next update"),
-            Self::WaitsForClaimOf(pod) => write!(f, "waits for the claim of the last {pod} to be gone"),
-            Self::ForgetsRevision(set) => write!(f, "forgets revision {set}"),
-            Self::SelectorMatchesEverything => f.write_str("the selector matches everything: left alone"),
-            Self::Rescales { from, to, cause } => write!(f, "from {from} to {to} pods: {cause}"),
-            Self::WaitsForOwners => f.write_str("waits to know its owners"),
-            Self::OwnersAreGone => f.write_str("loses owners that are gone"),
-            Self::HasNoOwner => f.write_str("has no owner left"),
-            Self::ReleasesDependents => f.write_str("releases its dependents"),
-            Self::WaitsForDependents => f.write_str("waits for its dependents"),
-            Self::NameIsTaken(name) => write!(f, "the name {name} is taken: picks another"),
-            Self::CreatesReplicaSet(name) => write!(f, "creates {name}"),
-            Self::WaitsForNewPods => f.write_str("waits for new pods to become available"),
-            Self::WaitsForOldPods => f.write_str("waits for old pods to end"),
+            Self::RetriesIndexes { active, created } => write!(f, "{active} pods: recreating {created}"),
+            Self::BacksOffUntil(time) => write!(f, "backing off until {time} after failures"),
+            Self::ReturnsToRevision(revision) => write!(f, "rolling back to revision {revision}"),
+            Self::JobStillRuns => f.write_str("skipping this run: a Job is still active"),
+            Self::NodeExists => {
+                f.write_str("waiting for manual approval: a Node with this name already exists")
+            }
+            Self::AllowsDisruptions(count) => write!(f, "allowing {count} disruptions"),
+            Self::TimeToLiveIsOver => f.write_str("TTL expired"),
+            Self::EndsPodsFirst { condition, pods } => {
+                write!(f, "{condition}: terminating {pods} pods first")
+            }
+            Self::NodeIsSilent { node, since } => write!(f, "no heartbeat from {node} since {since}"),
+            Self::AssignsPodRange { node, range } => write!(f, "assigning pod CIDR {range} to {node}"),
+            Self::WaitsForEnd(pod) => write!(f, "waiting for {pod} to terminate"),
+            Self::ReplacesBrokenPod(pod) => write!(f, "replacing outdated pod {pod}, which cannot start"),
+            Self::WaitsForAvailable(pod) => write!(f, "waiting for {pod} to be available"),
+            Self::WaitsForPodsBefore(pod) => write!(f, "waiting for the pods before {pod} to be available"),
+            Self::UpdatesPod(pod) => write!(f, "updating {pod}"),
+            Self::WaitsWithUpdate(pod) => {
+                write!(f, "waiting for {pod} to be available before the next update")
+            }
+            Self::WaitsForClaimOf(pod) => write!(f, "waiting for the previous claim of {pod} to be deleted"),
+            Self::ForgetsRevision(set) => write!(f, "deleting old revision {set}"),
+            Self::SelectorMatchesEverything => f.write_str("skipping: the selector matches all pods"),
+            Self::Rescales { from, to, cause } => write!(f, "scaling from {from} to {to} pods: {cause}"),
+            Self::WaitsForOwners => f.write_str("waiting for owner lookup"),
+            Self::OwnersAreGone => f.write_str("removing references to deleted owners"),
+            Self::HasNoOwner => f.write_str("all owners were deleted"),
+            Self::ReleasesDependents => f.write_str("orphaning dependents"),
+            Self::WaitsForDependents => f.write_str("waiting for dependents to be deleted"),
+            Self::NameIsTaken(name) => write!(f, "name {name} is in use, generating another"),
+            Self::CreatesReplicaSet(name) => write!(f, "creating {name}"),
+            Self::WaitsForNewPods => f.write_str("waiting for new pods to become available"),
+            Self::WaitsForOldPods => f.write_str("waiting for old pods to terminate"),
         }
     }
 }

@@ -711,7 +711,7 @@ mod tests {
                 .collect::<String>()
         };
         assert_eq!(ready_at(false, &[("a", true, true), ("b", true, true)]), "a");
-        assert_eq!(ready_at(false, &[("a", false, true), ("b", true, true)]), "a", "it was away");
+        assert_eq!(ready_at(false, &[("a", false, true), ("b", true, true)]), "a", "the node was offline");
         assert_eq!(ready_at(false, &[("a", false, false), ("b", true, true), ("c", false, true)]), "b");
         assert_eq!(ready_at(true, &[("a", false, true), ("b", true, true)]), "ab");
     }

@@ -48,11 +48,11 @@ pub(crate) struct BindOutcome {
 /// A binding that failed, or whose result is unknown.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BindError {
-    #[error("the pod is gone")]
+    #[error("pod was deleted")]
     Gone,
     #[error("{0}")]
     Rejected(String),
-    #[error("no answer within {} s", WRITE_TIMEOUT.as_secs())]
+    #[error("request timed out after {}s", WRITE_TIMEOUT.as_secs())]
     TimedOut,
     #[error("{0}")]
     Failed(#[source] Box<kube::Error>),
@@ -97,7 +97,7 @@ impl Binder {
             tokio::spawn(async move {
                 if let Err(error) = with_timeout(delete_victim(client, &victim, message, now)).await {
                     // The preemptor is retried and selects its victims again.
-                    warn!(pod = victim.name(), %error, "a less important pod stays");
+                    warn!(pod = victim.name(), %error, "failed to delete preemption victim");
                 }
             });
         }
@@ -108,7 +108,7 @@ impl Binder {
         loop {
             match self.tasks.join_next().await {
                 Some(Ok(outcome)) => return outcome,
-                Some(Err(fault)) => error!(%fault, "a binding was lost"),
+                Some(Err(fault)) => error!(%fault, "binding task failed"),
                 None => std::future::pending().await,
             }
         }
@@ -119,7 +119,7 @@ impl Binder {
         loop {
             match self.tasks.try_join_next()? {
                 Ok(outcome) => return Some(outcome),
-                Err(fault) => error!(%fault, "a binding was lost"),
+                Err(fault) => error!(%fault, "binding task failed"),
             }
         }
     }
@@ -179,7 +179,8 @@ impl BindingTask {
                     let done =
                         tokio::time::timeout(VOLUMES_TIMEOUT, self.wait_for_claims(&namespace, &claims))
                             .await;
-                    let timed_out = || format!("no volumes within {} s", VOLUMES_TIMEOUT.as_secs());
+                    let timed_out =
+                        || format!("timed out after {}s waiting for volumes", VOLUMES_TIMEOUT.as_secs());
                     done.unwrap_or_else(|_| Err(BindError::Volumes(timed_out())))?;
                 }
             }
@@ -195,7 +196,7 @@ impl BindingTask {
             let mut missing = false;
             for name in claims.iter().filter(|_| observed >= self.revision_min) {
                 let Some(claim) = self.claims.get(Some(namespace), name) else {
-                    return Err(BindError::Volumes(format!("persistentvolumeclaim \"{name}\" is gone")));
+                    return Err(BindError::Volumes(format!("persistentvolumeclaim \"{name}\" was deleted")));
                 };
                 if is_bound(&claim) {
                     continue;
@@ -209,7 +210,7 @@ impl BindingTask {
                 return Ok(());
             }
             if revision.changed().await.is_err() {
-                return Err(BindError::Volumes("the scheduler stops".to_owned()));
+                return Err(BindError::Volumes("scheduler is shutting down".to_owned()));
             }
         }
     }
@@ -229,7 +230,7 @@ async fn delete_victim(client: kube::Client, pod: &PodInfo, message: String, now
     let params = DeleteParams { preconditions, ..DeleteParams::default() };
     let deleted = pods.delete(pod.name(), &params).await;
     for error in [patched.err(), deleted.err()].into_iter().flatten() {
-        debug!(pod = pod.name(), %error, "preemption");
+        debug!(pod = pod.name(), %error, "failed to set DisruptionTarget condition");
     }
 }
 

@@ -337,7 +337,11 @@ impl Scheduler {
     fn expire_assumed(&mut self, pods: &Informer<Pod>) {
         let now = self.now();
         for info in self.cluster.expire(now) {
-            warn!(pod = info.name(), namespace = info.namespace(), "a binding was never confirmed");
+            warn!(
+                pod = info.name(),
+                namespace = info.namespace(),
+                "assumed pod expired before its binding was confirmed"
+            );
             self.assigned_pod_removed(&info);
             if let Some(pod) = pods.get(Some(info.namespace()), info.name()) {
                 self.upsert_pod(&pod);
@@ -367,7 +371,7 @@ impl Scheduler {
                 self.queue.mark_unschedulable(&pod.uid, failure.rejected_by(), now);
                 let nominated = self.preempt(pod, &mut failure);
                 let why = failure.to_string();
-                debug!(pod = pod.name(), attempt = attempt.number, why, "no node");
+                debug!(pod = pod.name(), attempt = attempt.number, why, "pod is unschedulable");
                 self.reporter.unschedulable(pod, &why, nominated.as_deref());
             }
         }
@@ -411,7 +415,7 @@ impl Scheduler {
                 self.reporter.scheduled(&pod, &node);
             }
             Err(error) => {
-                debug!(pod = pod.name(), %node, %error, "binding failed");
+                debug!(pod = pod.name(), %node, %error, "failed to bind pod");
                 if self.cluster.forget_assumed(&pod.uid) {
                     self.assigned_pod_removed(&pod);
                 }

@@ -45,7 +45,7 @@ impl Default for Config {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The informers stopped, so changes would go unnoticed.
-    #[error("the informers ended before the scheduler; they must live at least as long")]
+    #[error("informers stopped while the scheduler was still running")]
     InformersEnded,
 }
 

@@ -87,7 +87,7 @@ impl Reporter {
         }
         let update = Update { namespace: pod.namespace().to_owned(), name: pod.name().to_owned(), patch };
         if self.conditions.try_send(update).is_err() {
-            debug!(pod = pod.name(), "too many conditions wait to be written");
+            debug!(pod = pod.name(), "too many pending pod condition updates");
         }
     }
 }
@@ -103,7 +103,7 @@ async fn write(client: kube::Client, waiting: mpsc::Receiver<Update>) {
             async move {
                 let patch = Patch::Strategic(&update.patch);
                 if let Err(error) = pods.patch_status(&update.name, &PatchParams::default(), &patch).await {
-                    debug!(pod = update.name, error = error_chain(&error), "condition not written");
+                    debug!(pod = update.name, error = error_chain(&error), "failed to update pod condition");
                 }
             }
         })

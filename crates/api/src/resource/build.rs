@@ -99,7 +99,7 @@ impl Resource {
     /// Sets the schema of the request body of a subresource that the row already has.
     pub(super) fn body_schema(mut self, subresource: &str, schema: &'static str) -> Self {
         let found = self.subresources.iter_mut().find(|sub| sub.name == subresource);
-        found.expect("a subresource is added before its schema").body_schema = Some(schema);
+        found.expect("subresource should be added before its schema").body_schema = Some(schema);
         self
     }
 
@@ -137,12 +137,12 @@ fn describe(column: &str) -> &'static str {
     match column {
         "Name" => "The object's name, unique among its kind in a namespace.",
         "Age" | "Created At" => "How long ago the object was created.",
-        "Status" => "The state that the object is in.",
-        "Ready" => "How many of those wanted are ready.",
-        "Restarts" => "How often containers were restarted, and when last.",
-        "Selector" | "Pod-Selector" => "The labels that choose the object's pods.",
-        "Containers" => "The names of the containers of the pod template.",
-        "Images" => "The images of the containers of the pod template.",
+        "Status" => "The current status of the object.",
+        "Ready" => "The number ready out of the number desired.",
+        "Restarts" => "The number of container restarts and the time since the last one.",
+        "Selector" | "Pod-Selector" => "The label selector for the object's pods.",
+        "Containers" => "The container names in the pod template.",
+        "Images" => "The container images in the pod template.",
         _ => "",
     }
 }

@@ -47,8 +47,10 @@ impl Reader {
             return Schema::default();
         };
         if depth > DEPTH_MAX {
-            self.errors
-                .push(FieldError::forbidden(path, format!("schemas may nest at most {DEPTH_MAX} deep")));
+            self.errors.push(FieldError::forbidden(
+                path,
+                format!("schema exceeds the maximum nesting depth of {DEPTH_MAX}"),
+            ));
             return Schema::default();
         }
         let flag = |name: &str| object.get(name).and_then(Value::as_bool).unwrap_or_default();

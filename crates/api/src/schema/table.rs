@@ -67,7 +67,7 @@ struct Table {
 static TABLE: LazyLock<Table> = LazyLock::new(|| {
     let mut text = String::new();
     let read = DeflateDecoder::new(BLOB).read_to_string(&mut text);
-    debug_assert!(read.is_ok(), "the embedded schema table inflates");
+    debug_assert!(read.is_ok(), "embedded schema table should decompress");
     // Names stay borrowed from the text, which lives as long as the process, as the table does.
     decode(Box::leak(text.into_boxed_str()))
 });

@@ -81,7 +81,7 @@ fn openapi_material_is_closed() {
     );
     assert!(containers["description"].is_string());
     let anything = &definitions["io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON"];
-    assert!(anything.get("type").is_none(), "a default may be a list, and an enum of texts");
+    assert!(anything.get("type").is_none(), "defaults may be lists and enums may be strings");
 }
 
 #[test]

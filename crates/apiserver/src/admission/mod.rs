@@ -150,7 +150,7 @@ impl Attributes<'_> {
     /// 500 for `CONNECT`, which cannot be mutated.
     fn internal_type(&self) -> Result<(&Schema, Gvk), Status> {
         if self.operation == Operation::Connect {
-            return Err(Status::internal("what a connection is to be cannot be changed by admission"));
+            return Err(Status::internal("admission cannot mutate the options of a CONNECT request"));
         }
         match self.subresource_type() {
             Some(body_type) => Ok(body_type),

@@ -207,7 +207,7 @@ fn per_node_denial(node: &str, attributes: &Attributes<'_>, object: &Value) -> O
 /// Why a node may not write a volume.
 fn volume_denial(node: &str, attributes: &Attributes<'_>, volume: &Value) -> Option<String> {
     let may = attributes.old.is_none_or(|old| is_volume_release(node, old, volume));
-    (!may).then(|| format!("node {node:?} can only release volumes whose directories it has"))
+    (!may).then(|| format!("node {node:?} can only release its own local volumes"))
 }
 
 /// Whether a node changes only the local-path finalizer of its own volume, as it does after deleting the

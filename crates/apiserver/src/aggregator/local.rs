@@ -76,7 +76,7 @@ pub(super) async fn run(registry: &Registry) {
                 tokio::time::sleep(DEBOUNCE).await;
             }
             Err(status) => {
-                tracing::warn!(%status, "APIServices of this server's groups could not be written");
+                tracing::warn!(%status, "failed to register local APIServices");
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
@@ -216,7 +216,7 @@ mod tests {
         assert_eq!(plan(only(), &[with(Some(ON_START), other.clone())], false), []);
         let updated = Step::Update(with(Some(ON_START), json!({"a": 1})));
         assert_eq!(plan(only(), &[with(Some(ON_START), other)], true), [updated]);
-        assert_eq!(plan(only(), &[], false).len(), 1, "one that is gone comes back");
+        assert_eq!(plan(only(), &[], false).len(), 1, "a deleted APIService is recreated");
         assert_eq!(plan(only(), &[], true).len(), 1);
     }
 

@@ -35,7 +35,7 @@ pub(super) fn open(config: LogConfig) -> io::Result<mpsc::Sender<Vec<u8>>> {
     std::thread::Builder::new().name("audit-log".to_owned()).spawn(move || {
         while let Some(line) = lines.blocking_recv() {
             if let Err(error) = log.write(&line) {
-                tracing::error!(%error, path = %log.config.path.display(), "an audit event could not be written");
+                tracing::error!(%error, path = %log.config.path.display(), "failed to write audit event");
             }
         }
     })?;

@@ -41,7 +41,7 @@ pub struct AuditConfig {
 
 /// The audit log cannot be opened.
 #[derive(Debug, thiserror::Error)]
-#[error("the audit log {} cannot be opened", path.display())]
+#[error("failed to open audit log {}", path.display())]
 pub struct OpenError {
     path: PathBuf,
     source: io::Error,
@@ -164,7 +164,7 @@ impl AuditContext {
         if let Some(line) = line
             && self.audit.log.send(line).await.is_err()
         {
-            tracing::error!("the audit log has ended");
+            tracing::error!("failed to queue audit event: the audit log writer has stopped");
         }
     }
 }
@@ -181,7 +181,7 @@ impl Drop for PendingCompletion {
         if let Some(line) = line
             && let Err(error) = self.context.audit.log.try_send(line)
         {
-            tracing::error!(%error, "the end of a stream is missing in the audit log");
+            tracing::error!(%error, "failed to queue audit event for a closed stream");
         }
     }
 }

@@ -49,7 +49,7 @@ pub enum PolicyError {
     #[error("{0}")]
     Yaml(serde_saphyr::Error),
     /// The document has the wrong kind or version.
-    #[error("it is {api_version} {kind}, not audit.k8s.io/v1 Policy")]
+    #[error("expected audit.k8s.io/v1 Policy, found {api_version} {kind}")]
     Kind {
         /// The `apiVersion` that it has.
         api_version: String,
@@ -57,7 +57,7 @@ pub enum PolicyError {
         kind: String,
     },
     /// It would record nothing.
-    #[error("it has no rules")]
+    #[error("audit policy has no rules")]
     NoRules,
 }
 
@@ -223,7 +223,11 @@ rules:
         assert_eq!(level(&policy, "ann", "watch", "services"), Level::Metadata);
         assert_eq!(level(&policy, "ann", "create", "pods"), Level::RequestResponse);
         assert_eq!(level(&policy, "ann", "create", "pods/eviction"), Level::RequestResponse);
-        assert_eq!(level(&policy, "ann", "create", "secrets"), Level::Metadata, "never what is in them");
+        assert_eq!(
+            level(&policy, "ann", "create", "secrets"),
+            Level::Metadata,
+            "Secret contents are never logged"
+        );
         let health =
             Attributes { user: "ann", groups: &[], verb: "get", target: Target::Path("/healthz/ping") };
         assert_eq!(policy.evaluate(&health).level, Level::None);

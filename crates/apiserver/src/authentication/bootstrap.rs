@@ -25,19 +25,19 @@ pub(crate) enum BootstrapTokenError {
     /// The Secret does not exist or cannot be read.
     #[error(transparent)]
     Lookup(#[from] Status),
-    #[error("the Secret is not of type {SECRET_TYPE}")]
+    #[error("bootstrap token Secret is not of type {SECRET_TYPE}")]
     SecretType,
-    #[error("the Secret is being deleted")]
+    #[error("bootstrap token Secret is being deleted")]
     Deleted,
-    #[error("the secret is another")]
+    #[error("bootstrap token does not match its Secret")]
     Secret,
-    #[error("its expiration is no time")]
+    #[error("invalid bootstrap token expiration: expected an RFC 3339 timestamp")]
     Expiration,
-    #[error("it has expired")]
+    #[error("bootstrap token has expired")]
     Expired,
-    #[error("it is not for authentication")]
+    #[error("bootstrap token is not enabled for authentication")]
     Usage,
-    #[error("{group:?} is no group of bootstrappers")]
+    #[error("invalid bootstrap token group {group:?}: expected system:bootstrappers:NAME")]
     Group { group: String },
 }
 

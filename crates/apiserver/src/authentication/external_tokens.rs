@@ -10,7 +10,7 @@ use crate::outbound::{CallError, Outbound, ReviewWebhook};
 
 /// A token file line that lacks a required field.
 #[derive(Debug, thiserror::Error)]
-#[error("line {line}: token, user and uid are needed")]
+#[error("line {line}: expected at least 3 columns (token, user, uid)")]
 pub struct TokenFileError {
     /// Its number, from 1.
     line: usize,
@@ -24,7 +24,7 @@ pub(crate) enum ReviewError {
     /// The webhook rejected the token.
     #[error("{message}")]
     Refused { message: String },
-    #[error("the webhook names no user")]
+    #[error("token webhook returned no username")]
     NoUser,
 }
 
@@ -94,7 +94,7 @@ pub(super) async fn review_token(
     let status = response.get("status").unwrap_or(&Value::Null);
     if status.get("authenticated") != Some(&Value::Bool(true)) {
         let message =
-            status.get("error").and_then(Value::as_str).unwrap_or("the webhook does not know the token");
+            status.get("error").and_then(Value::as_str).unwrap_or("token webhook rejected the token");
         return Err(ReviewError::Refused { message: message.to_owned() });
     }
     let user = status.get("user").unwrap_or(&Value::Null);

@@ -42,7 +42,7 @@ pub(super) async fn apply(
     for target in requested.targets() {
         authorizer.require(&actor, "impersonate", target).await?;
     }
-    tracing::debug!(actor = %actor.name, user = %requested.name, "impersonation");
+    tracing::debug!(actor = %actor.name, user = %requested.name, "impersonating user");
     Ok(to_user_info(requested))
 }
 

@@ -136,10 +136,10 @@ pub enum ConfigurationError {
     #[error("{0}")]
     Yaml(serde_saphyr::Error),
     /// The document has the wrong kind or version.
-    #[error("it is no apiserver.config.k8s.io/v1 AuthenticationConfiguration")]
+    #[error("expected apiserver.config.k8s.io/v1 AuthenticationConfiguration")]
     Kind,
     /// An issuer has no audiences, or an unsupported match policy.
-    #[error("issuer {issuer}: audiences are missing, or not matched by MatchAny")]
+    #[error("issuer {issuer}: expected one audience, or several with audienceMatchPolicy MatchAny")]
     Audiences {
         /// Its URL.
         issuer: String,
@@ -174,9 +174,9 @@ pub(crate) enum IssuerTokenError {
     /// The issuer's `jwks_uri` is missing or invalid.
     #[error(transparent)]
     Address(#[from] AddressError),
-    #[error("the issuer calls itself {reported:?}, not {url:?}")]
+    #[error("OIDC discovery returned issuer {reported:?}, expected {url:?}")]
     IssuerMismatch { reported: String, url: String },
-    #[error("{issuer} does not know the token's key")]
+    #[error("token signing key not found in the key set of issuer {issuer}")]
     UnknownKey { issuer: String },
     /// The signature, expiry or audience check failed.
     #[error(transparent)]
@@ -186,7 +186,7 @@ pub(crate) enum IssuerTokenError {
     Rule { message: String },
     #[error("the email address is not verified")]
     EmailNotVerified,
-    #[error("the token names no user")]
+    #[error("token has no username claim")]
     NoUser,
     /// A configured expression failed to evaluate.
     #[error("{why}")]
@@ -390,7 +390,7 @@ impl Rule {
     fn violation(&self) -> IssuerTokenError {
         let message = match (self.message.as_str(), self.claim.as_str()) {
             ("", "") => format!("failed expression: {}", self.expression),
-            ("", claim) => format!("claim {claim:?} is not as required"),
+            ("", claim) => format!("claim {claim:?} does not match the required value"),
             (message, _) => message.to_owned(),
         };
         IssuerTokenError::Rule { message }

@@ -34,12 +34,12 @@ pub trait TokenAuthenticator: Send + Sync {
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     /// The token file is invalid.
-    #[error("the token file")]
+    #[error("invalid token file")]
     Tokens(#[source] TokenFileError),
     /// The `AuthenticationConfiguration` is invalid.
-    #[error("the authentication configuration")]
+    #[error("invalid authentication configuration")]
     Configuration(#[source] ConfigurationError),
     /// The webhook's kubeconfig is invalid.
-    #[error("the kubeconfig of the token webhook")]
+    #[error("invalid token authentication webhook kubeconfig")]
     Webhook(#[source] KubeconfigError),
 }

@@ -40,9 +40,9 @@ pub(crate) enum AccountTokenError {
 /// Why the object that a token is bound to invalidates it.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BoundObjectError {
-    #[error("a newer object has the name")]
+    #[error("UID does not match the token claim")]
     UidMismatch,
-    #[error("it is deleted")]
+    #[error("object has been deleted")]
     Deleted,
 }
 

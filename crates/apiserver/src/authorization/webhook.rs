@@ -55,7 +55,7 @@ impl WebhookAuthorizer {
         }
         let response = self.remote.review(&self.outbound, &review).await;
         let response =
-            response.inspect_err(|why| tracing::warn!(%why, "the authorization webhook cannot be asked"))?;
+            response.inspect_err(|why| tracing::warn!(%why, "failed to call authorization webhook"))?;
         let status = response.get("status").unwrap_or(&Value::Null);
         let decision = AccessDecision {
             is_allowed: status.get("allowed") == Some(&Value::Bool(true)),

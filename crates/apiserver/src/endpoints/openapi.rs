@@ -147,7 +147,7 @@ impl OpenApi {
         };
         let hash = hash_of(&index, group, version);
         if let Some(given) = hash_given.filter(|given| *given != hash) {
-            tracing::debug!(path, given, "an outdated OpenAPI document was asked for");
+            tracing::debug!(path, given, "client requested an outdated OpenAPI document");
             return Ok(moved(&url(group, version, &hash)));
         }
         let source = source(registry, &index, group, version).await;
@@ -212,7 +212,9 @@ async fn source(
             Ok(definition) => {
                 custom.insert(row.resource.plural.to_string(), definition);
             }
-            Err(status) => tracing::debug!(name, %status, "a definition went away while it was described"),
+            Err(status) => {
+                tracing::debug!(name, %status, "failed to get CustomResourceDefinition for the OpenAPI document")
+            }
         }
     }
     document::GroupVersionResources {

@@ -73,8 +73,8 @@ pub(crate) fn object(code: StatusCode, value: &impl Serialize, format: ObjectFor
     match bytes {
         Ok(bytes) => with_body(code, format.encoding.media_type(), Bytes::from(bytes)),
         Err(error) => {
-            tracing::error!(%error, "an answer could not be encoded");
-            text(StatusCode::INTERNAL_SERVER_ERROR, "the answer could not be encoded\n")
+            tracing::error!(%error, "failed to encode response");
+            text(StatusCode::INTERNAL_SERVER_ERROR, "failed to encode response\n")
         }
     }
 }

@@ -206,7 +206,7 @@ fn set_managed_fields(call: &Call, mut object: Value, response: &mut Value) {
 fn decode_body(call: &Call, group: &'static str, kind: &'static str) -> Result<Decoded, Status> {
     let definition = Resource::definition_name(group, "v1", kind);
     let schema = schema::builtin(&definition)
-        .ok_or_else(|| Status::internal(format_args!("there is no schema called {definition}")))?;
+        .ok_or_else(|| Status::internal(format_args!("schema {definition} not found")))?;
     let format = body_format(call.content_type.as_deref())?;
     decode::object(&call.body, format, schema, call.field_validation)
 }

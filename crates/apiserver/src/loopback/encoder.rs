@@ -25,7 +25,7 @@ impl FrameEncoder for JsonEncoder {
 
     fn change(&mut self, row: &ResourceRow, event: &Event, event_type: EventType) -> Result<Bytes, Status> {
         let frame = row.watch_frame(event, event_type, Encoding::Json)?;
-        frame.ok_or_else(|| Status::internal("a watch event has no object"))
+        frame.ok_or_else(|| Status::internal("watch event has no object"))
     }
 
     fn bookmark(&mut self, _: &ResourceRow, object: Value) -> Result<Bytes, Status> {

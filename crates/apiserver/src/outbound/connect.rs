@@ -85,7 +85,7 @@ pub(crate) async fn http1_client(stream: Box<dyn Io>) -> hyper::Result<http1::Se
     let (sender, connection) = http1::handshake(TokioIo::new(Dialed(stream))).await?;
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "an outbound connection ended");
+            tracing::debug!(%error, "outbound connection closed");
         }
     });
     Ok(sender)

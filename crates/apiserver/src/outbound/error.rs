@@ -19,7 +19,7 @@ use super::resolver::ServiceError;
 #[derive(Debug, thiserror::Error)]
 pub enum AddressError {
     /// The URL cannot be parsed.
-    #[error("the URL {url:?} is invalid: {error}")]
+    #[error("invalid URL {url:?}: {error}")]
     Invalid {
         /// The URL as configured.
         url: String,
@@ -27,13 +27,13 @@ pub enum AddressError {
         error: InvalidUri,
     },
     /// The URL is only a path.
-    #[error("the URL {url} has no host")]
+    #[error("invalid URL {url}: missing host")]
     NoHost {
         /// The URL.
         url: Uri,
     },
     /// The scheme is not `https`, so the server could not be verified.
-    #[error("the URL {url} is not https")]
+    #[error("invalid URL {url}: expected the https scheme")]
     NotHttps {
         /// The URL.
         url: Uri,
@@ -48,7 +48,7 @@ pub enum AddressError {
 pub(crate) enum ConnectError {
     #[error(transparent)]
     Service(#[from] ServiceError),
-    #[error("port {port:?} is no number")]
+    #[error("invalid port {port:?}: expected a number")]
     Port { port: String },
     #[error("dial tcp {address}: {source}")]
     Dial { address: String, source: io::Error },
@@ -57,7 +57,7 @@ pub(crate) enum ConnectError {
     /// The CA bundle or client certificate is invalid.
     #[error(transparent)]
     Credentials(#[from] coracle_pki::Error),
-    #[error("{name:?} is no name of a server")]
+    #[error("invalid TLS server name {name:?}")]
     ServerName { name: String },
     #[error(transparent)]
     DnsName(#[from] InvalidDnsNameError),
@@ -95,9 +95,9 @@ pub(crate) enum CallError {
     #[error("{call}: context deadline exceeded")]
     Timeout { call: String },
     /// A non-2xx response; `text` is the first line of its body.
-    #[error("the server answered {code}: {text}")]
+    #[error("server responded with status {code}: {text}")]
     HttpStatus { code: StatusCode, text: String },
-    #[error("the answer is not JSON: {0}")]
+    #[error("response is not valid JSON: {0}")]
     Json(#[from] serde_json::Error),
 }
 

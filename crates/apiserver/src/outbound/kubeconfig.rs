@@ -55,7 +55,7 @@ pub enum KubeconfigError {
     #[error(transparent)]
     Address(#[from] AddressError),
     /// The user's credential type is unsupported.
-    #[error("a user's {field} is not offered here: use a certificate or a token")]
+    #[error("kubeconfig user field {field} is not supported; use a client certificate or a token")]
     Credentials {
         /// The field that has them.
         field: &'static str,

@@ -39,11 +39,11 @@ const STREAM: &str = "coracle-stream";
 /// A failed kubelet request or stream.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("this server does not speak to kubelets")]
+    #[error("this API server is not configured to connect to kubelets")]
     NotConfigured,
     #[error("dial tcp {address}: {source}")]
     Dial { address: String, source: io::Error },
-    #[error("{node:?} is no name that a certificate can have")]
+    #[error("node name {node:?} is not a valid TLS server name")]
     NodeName { node: String },
     #[error("tls: {0}")]
     Handshake(#[source] io::Error),
@@ -51,7 +51,7 @@ pub(crate) enum Error {
     Request(#[from] http::Error),
     #[error(transparent)]
     Http(#[from] hyper::Error),
-    #[error("no answer within {} s", .0.as_secs())]
+    #[error("request timed out after {}s", .0.as_secs())]
     Timeout(Duration),
     #[error(transparent)]
     Uplink(#[from] coracle_uplink::Error),
@@ -71,11 +71,11 @@ pub(crate) enum ReadError {
     /// The response body was cut short or exceeds the size limit.
     #[error("{0}")]
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("the kubelet answered {code}")]
+    #[error("kubelet responded with status {code}")]
     HttpStatus { code: StatusCode },
-    #[error("the answer is not JSON: {0}")]
+    #[error("response is not valid JSON: {0}")]
     Json(#[from] serde_json::Error),
-    #[error("no answer in time")]
+    #[error("request timed out")]
     Timeout,
 }
 
@@ -121,7 +121,7 @@ impl Endpoint {
                 Ok(Self { node: meta::name(node).to_owned(), address, port, has_uplink })
             }
             _ => Err(Status::internal(format_args!(
-                "node {:?} tells no address of its kubelet",
+                "node {:?} does not report a kubelet address",
                 meta::name(node)
             ))),
         }
@@ -255,7 +255,7 @@ pub(crate) async fn error_status(response: Response<Incoming>, plural: &str, nam
             Status::failure(404, "NotFound", message)
         }
         StatusCode::INTERNAL_SERVER_ERROR => Status::internal(text),
-        other => Status::internal(format_args!("the kubelet answered {other}: {text}")),
+        other => Status::internal(format_args!("kubelet responded with status {other}: {text}")),
     }
 }
 

@@ -153,7 +153,7 @@ impl Registry {
                 Err(status) => return Err(status),
             }
         }
-        Err(Status::internal("an application ended without an answer"))
+        Err(Status::internal("server-side apply finished without a result"))
     }
 
     /// Creates the object from the apply configuration alone.

@@ -61,7 +61,7 @@ pub(super) fn decode_subresource(
 ) -> Result<Decoded, Status> {
     let (schema, gvk) = row
         .subresource_type(subresource)
-        .ok_or_else(|| Status::internal(format_args!("there is no schema of {}", subresource.kind)))?;
+        .ok_or_else(|| Status::internal(format_args!("no schema found for {}", subresource.kind)))?;
     let mut decoded = decode::object(&call.body, format(call)?, schema, call.field_validation)?;
     if legacy_api_version.is_some_and(|legacy| meta::api_version(&decoded.value) == legacy) {
         decoded.value["apiVersion"] = gvk.api_version().into();

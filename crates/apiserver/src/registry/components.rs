@@ -64,7 +64,7 @@ async fn component_statuses(registry: &Registry) -> Vec<Value> {
             .await;
         let lease = lease.ok().flatten().and_then(|lease| lease.value());
         let has_leader = lease.is_some_and(|lease| is_held(&lease, Timestamp::now()));
-        all.push(component(name, (!has_leader).then(|| "nobody leads".to_owned())));
+        all.push(component(name, (!has_leader).then(|| "no leader is elected".to_owned())));
     }
     let problem = registry.0.storage.kv.status().await.err();
     all.push(component(STORE, problem.map(|error| error.to_string())));

@@ -198,7 +198,7 @@ async fn watch_crds(registry: &Registry, prefix: &str) {
             match registry.0.storage.kv.watch(WatchRequest::new(KeyRange::prefix(prefix.to_owned()))).await {
                 Ok(changes) => changes,
                 Err(error) => {
-                    tracing::warn!(%error, "custom resource definitions cannot be watched; trying again");
+                    tracing::warn!(%error, "failed to watch CustomResourceDefinitions, retrying");
                     tokio::time::sleep(WATCH_RETRY_DELAY).await;
                     continue;
                 }
@@ -284,12 +284,15 @@ async fn sync_crd(registry: &Registry, name: &str) {
             // The server is stopping.
             Err(StorageError::Store(coracle_store::Error::Closed)) => return,
             Err(error) => {
-                tracing::error!(definition = name, %error, "a custom resource definition could not be put into effect");
+                tracing::error!(definition = name, %error, "failed to sync CustomResourceDefinition");
                 return;
             }
         }
     }
-    tracing::error!(definition = name, "the status of a custom resource definition keeps changing");
+    tracing::error!(
+        definition = name,
+        "failed to update CustomResourceDefinition status: too many conflicts"
+    );
 }
 
 /// One sync attempt; `false` on a write conflict.
@@ -374,7 +377,7 @@ fn clean_up(registry: Registry, definition: String) -> BoxFuture<'static, ()> {
                 Ok(true) => return,
                 Ok(false) => {}
                 Err(status) => {
-                    tracing::warn!(definition, error = %status, "clean-up of a custom resource")
+                    tracing::warn!(definition, error = %status, "failed to clean up custom resources")
                 }
             }
             tokio::time::sleep(Duration::from_millis(CLEANUP_DELAY_MS)).await;

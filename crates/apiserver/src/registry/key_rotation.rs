@@ -37,7 +37,7 @@ pub(super) async fn start_key_refresh(
         if tries == STARTUP_ATTEMPTS_MAX {
             return Err(StartError::Keys { message: why });
         }
-        tracing::warn!(why, "waiting for the keys of encryption at rest");
+        tracing::warn!(why, "waiting for encryption keys");
         tries += 1;
         tokio::time::sleep(STARTUP_RETRY_DELAY).await;
         refresh_keys(registry, Timestamp::now()).await;
@@ -50,7 +50,7 @@ pub(super) async fn start_key_refresh(
                 reencrypt_all(&registry).await;
             }
             if let Some(why) = registry.0.encryption.health_error() {
-                tracing::warn!(why, "the keys of encryption at rest may be out of date");
+                tracing::warn!(why, "failed to refresh encryption keys");
             }
         }
     };
@@ -77,9 +77,9 @@ pub(super) async fn reencrypt_all(registry: &Registry) {
     for kind in kinds.into_values() {
         match reencrypt_kind(registry, kind).await {
             Ok(0) => {}
-            Ok(count) => tracing::info!(kind = kind.path(), count, "objects are encrypted anew"),
+            Ok(count) => tracing::info!(kind = kind.path(), count, "re-encrypted stored objects"),
             Err(status) => {
-                tracing::error!(kind = kind.path(), %status, "objects could not be encrypted anew")
+                tracing::error!(kind = kind.path(), %status, "failed to re-encrypt stored objects")
             }
         }
     }

@@ -143,7 +143,7 @@ impl Default for Config {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A store request failed.
-    #[error("reading {what} from the store failed")]
+    #[error("failed to read {what} from the store")]
     Store {
         /// What was read.
         what: &'static str,
@@ -152,13 +152,13 @@ pub enum StartError {
         source: StorageError,
     },
     /// Encryption keys could not be obtained from a KMS plugin.
-    #[error("there are no keys for what is encrypted: {message}")]
+    #[error("failed to load encryption keys: {message}")]
     Keys {
         /// The KMS error.
         message: String,
     },
     /// A stored custom resource definition or Service could not be read.
-    #[error("a stored {what} could not be read: {message}")]
+    #[error("failed to decode stored {what}: {message}")]
     Object {
         /// Its resource.
         what: &'static str,
@@ -242,8 +242,10 @@ impl Registry {
     pub async fn start(&self, shutdown: CancellationToken) -> Result<(), StartError> {
         key_rotation::start_key_refresh(self, shutdown.clone()).await?;
         let started = self.0.storage.caches.start(shutdown.clone()).await;
-        started
-            .map_err(|source| StartError::Store { what: "the start of the watch", source: source.into() })?;
+        started.map_err(|source| StartError::Store {
+            what: "the initial watch revision",
+            source: source.into(),
+        })?;
         for strategy in self.0.kinds.all_strategies() {
             strategy.start(self, shutdown.clone()).await?;
         }

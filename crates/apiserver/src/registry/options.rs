@@ -184,7 +184,7 @@ impl DeleteOptions {
         }
         let format = bodies::format(call)?;
         let schema = schema::builtin(DEFINITION)
-            .ok_or_else(|| Status::internal(format!("there is no schema called {DEFINITION}")))?;
+            .ok_or_else(|| Status::internal(format!("schema {DEFINITION} not found")))?;
         let body = decode::options(&call.body, format, schema).map_err(failure::internal_without_reason)?;
         if !matches!(meta::kind(&body), "" | "DeleteOptions") {
             return Err(failure::internal_without_reason(

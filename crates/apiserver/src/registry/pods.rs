@@ -41,7 +41,7 @@ impl Strategy for PodStrategy {
     /// Loads the pod cache, which the Node authorizer needs.
     async fn post_start(&self, registry: &Registry) {
         if let Err(status) = registry.0.lister.list("", "pods").await {
-            tracing::warn!(%status, "the pods could not be read; whoever asks next tries again");
+            tracing::warn!(%status, "failed to list pods, retrying on the next request");
         }
     }
 

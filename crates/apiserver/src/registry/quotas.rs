@@ -191,7 +191,7 @@ fn quota_changed(registry: &Registry, quota: &Value) {
     tokio::spawn(async move {
         let (namespace, name) = (meta::namespace(&quota), meta::name(&quota));
         let log_error = |status: Status| {
-            tracing::warn!(namespace, name, %status, "a quota could not be counted; its next use tries again");
+            tracing::warn!(namespace, name, %status, "failed to calculate quota usage, retrying on next use");
         };
         sync_quota(&registry, namespace, name, false).await.unwrap_or_else(log_error);
         // Sleep with a weak reference, so that the registry and the store can shut down.
@@ -211,7 +211,7 @@ async fn sync_new_quotas(registry: &Registry) {
             quotas.iter().filter_map(|one| one.value()).for_each(|one| quota_changed(registry, &one))
         }
         Err(status) => {
-            tracing::warn!(%status, "the quotas could not be read; their next use counts them")
+            tracing::warn!(%status, "failed to list quotas, deferring usage calculation to next use")
         }
     }
 }

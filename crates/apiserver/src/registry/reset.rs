@@ -18,7 +18,7 @@ use crate::storage::{self, Codec as _, StorageError, TxnOutcome};
 /// Empties a namespace.
 pub(crate) async fn reset_namespace(registry: &Registry, namespace: &str) -> Result<(), Status> {
     if namespace.starts_with("kube-") || namespace.starts_with("coracle-") {
-        return Err(Status::bad_request(format!("namespace {namespace} is the cluster's own")));
+        return Err(Status::bad_request(format!("cannot reset system namespace {namespace}")));
     }
     registry.0.lister.get_latest("", "namespaces", "", namespace).await?;
     for settings in registry.0.kinds.all_settings() {

@@ -152,9 +152,8 @@ pub(super) async fn handle(
         bodies::check_name(&decoded.value, key.name())?;
         ScaleWrite::Replace(decoded.value)
     };
-    let schema = schema::builtin(Subresource::SCALE_SCHEMA).ok_or_else(|| {
-        Status::internal(format!("there is no schema called {}", Subresource::SCALE_SCHEMA))
-    })?;
+    let schema = schema::builtin(Subresource::SCALE_SCHEMA)
+        .ok_or_else(|| Status::internal(format!("schema {} not found", Subresource::SCALE_SCHEMA)))?;
     let (validation, manager) = (call.field_validation, call.field_manager.as_str());
     let update = SetScale { row, request, schema, validation, manager, namespace, name: key.name() };
     let (options, tracking) = (call.write_options(), FieldTracking::Done);

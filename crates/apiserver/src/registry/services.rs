@@ -221,7 +221,7 @@ impl Allocators {
         let watching = async {
             loop {
                 if let Err(error) = self.watch_once(&*kv).await {
-                    tracing::warn!(%error, "claims of addresses and ports cannot be watched; trying again");
+                    tracing::warn!(%error, "failed to watch cluster IP and node port allocations, retrying");
                 }
                 tokio::time::sleep(WATCH_RETRY_DELAY).await;
             }
@@ -331,7 +331,7 @@ async fn start_service_allocators(
     allocators: &Allocators,
     shutdown: CancellationToken,
 ) -> Result<(), StartError> {
-    let store_error = |source| StartError::Store { what: "claims of addresses and ports", source };
+    let store_error = |source| StartError::Store { what: "cluster IP and node port allocations", source };
     let claimed = allocators.refresh(&*registry.0.storage.kv).await.map_err(store_error)?;
     let index = registry.resources();
     let Some(row) = index.find("", "v1", "services") else { return Ok(()) };

@@ -68,7 +68,7 @@ async fn rendered(registry: &Registry, call: &Call) -> Result<Rendered, Status> 
 async fn send(registry: &Registry, method: Method, uri: &str, body: Value) -> Result<Value, Status> {
     match rendered(registry, &call(method, uri, &body)).await? {
         Rendered::Object { body, .. } => Ok(serde_json::from_slice(&body.into_bytes()).unwrap()),
-        Rendered::Watch { .. } => panic!("a watch"),
+        Rendered::Watch { .. } => panic!("unexpected watch response"),
     }
 }
 
@@ -85,7 +85,7 @@ struct Events {
 async fn watch(registry: &Registry, uri: &str) -> Events {
     match rendered(registry, &call(Method::GET, uri, &Value::Null)).await.unwrap() {
         Rendered::Watch { frames, .. } => Events { frames, ready: VecDeque::new() },
-        Rendered::Object { .. } => panic!("no watch"),
+        Rendered::Object { .. } => panic!("expected a watch response"),
     }
 }
 
@@ -177,7 +177,7 @@ async fn protobuf_says_what_json_says() {
     assert_eq!(made["data"], sent["data"]);
 
     let listed = rendered(&registry, &protobuf_call(Method::GET, MAPS, &Value::Null)).await.unwrap();
-    let Rendered::Object { encoding, body, .. } = listed else { panic!("a watch") };
+    let Rendered::Object { encoding, body, .. } = listed else { panic!("unexpected watch response") };
     assert_eq!(encoding, Encoding::Protobuf);
     let as_json = get(&registry, MAPS).await.unwrap();
     assert_eq!(body.into_bytes(), protobuf::encode_object(&as_json).unwrap());
@@ -267,7 +267,7 @@ async fn what_is_no_option_of_a_deletion_deletes_nothing() {
     send(&registry, Method::PATCH, &uri, hold).await.unwrap();
     let cascading = call(Method::DELETE, &format!("{uri}?orphanDependents=false"), &Value::Null);
     let Reply { code, .. } = registry.handle(&cascading).await.unwrap();
-    assert_eq!(code, 202, "it has to wait");
+    assert_eq!(code, 202, "deletion waits for finalizers");
 }
 
 #[tokio::test]
@@ -302,11 +302,11 @@ async fn lists_are_paged_at_one_state_and_select() {
     send(&registry, Method::POST, MAPS, map("d", "d")).await.unwrap();
     let token = first["metadata"]["continue"].as_str().unwrap();
     let second = get(&registry, &format!("{MAPS}?limit=2&continue={token}")).await.unwrap();
-    assert_eq!(second["items"].as_array().unwrap().len(), 1, "what came later is not on a later page");
+    assert_eq!(second["items"].as_array().unwrap().len(), 1, "later pages exclude newer objects");
     assert!(second["metadata"].get("continue").is_none());
 
     let full = get(&registry, &format!("{MAPS}?limit=1&labelSelector=v%3Da")).await.unwrap();
-    let token = full["metadata"]["continue"].as_str().expect("there are others, if none that are selected");
+    let token = full["metadata"]["continue"].as_str().expect("more objects remain, even if none match");
     let none = get(&registry, &format!("{MAPS}?limit=1&labelSelector=v%3Da&continue={token}")).await.unwrap();
     assert_eq!((&none["items"], none["metadata"].get("continue")), (&json!([]), None));
 
@@ -394,7 +394,7 @@ async fn a_custom_resource_is_served_as_soon_as_it_is_created() {
         "status": {"lit": true}});
     let made = send(&registry, Method::POST, lamps, lamp.clone()).await.unwrap();
     assert_eq!((&made["kind"], &made["metadata"]["generation"]), (&json!("Lamp"), &json!(1)));
-    assert_eq!(made["status"], json!({"lit": false}), "not the client's own");
+    assert_eq!(made["status"], json!({"lit": false}), "the status sent by the client is ignored");
     let unconditional = send(&registry, Method::PUT, &format!("{lamps}/desk"), lamp).await.unwrap_err();
     assert_eq!(unconditional.code, 422);
     let more = send(&registry, Method::PATCH, &format!("{lamps}/desk"), json!({"spec": {"watts": 6}}))

@@ -59,7 +59,7 @@ pub(crate) fn allocation_conflict() -> Status {
     Status::failure(
         409,
         "Conflict",
-        "other servers were faster with an address, a port or a quota; try again",
+        "another server concurrently allocated the same IP address, port or quota; try again",
     )
 }
 

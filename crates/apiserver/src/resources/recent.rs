@@ -55,10 +55,12 @@ mod tests {
         let recent = RecentAttributes::default();
         let json = |n: usize| Bytes::from(format!("{{\"n\":{n}}}"));
         let attributes = |n: usize| SelectionAttributes::new(None, vec![("n".into(), n.to_string())]);
-        recent.put(&json(0), || panic!("nobody has asked"));
+        recent.put(&json(0), || panic!("nothing should be cached before the first lookup"));
         assert_eq!(recent.take(&json(0)), None);
         (0..=OBJECTS_MAX).for_each(|n| recent.put(&json(n), || attributes(n)));
-        recent.put(&Bytes::from(vec![b' '; OBJECT_BYTES_MAX + 1]), || panic!("too large to be kept"));
+        recent.put(&Bytes::from(vec![b' '; OBJECT_BYTES_MAX + 1]), || {
+            panic!("object should be too large to cache")
+        });
         assert_eq!(recent.take(&json(0)), None);
         assert_eq!(recent.take(&json(7)), Some(attributes(7)));
         assert_eq!(recent.take(&json(7)), None);

@@ -26,8 +26,9 @@ impl SchemaRef {
     /// 500 when a built-in definition is missing, or a stored schema cannot be read.
     pub(crate) fn get(&self) -> Result<&Schema, Status> {
         match self {
-            Self::Builtin(name) => schema::builtin(name)
-                .ok_or_else(|| Status::internal(format!("there is no schema called {name}"))),
+            Self::Builtin(name) => {
+                schema::builtin(name).ok_or_else(|| Status::internal(format!("schema {name} not found")))
+            }
             Self::Custom(schema) => schema.get(),
         }
     }
@@ -67,5 +68,5 @@ impl CustomSchema {
 }
 
 fn unreadable(error: impl Display) -> Status {
-    Status::internal(format_args!("the stored schema is none: {error}"))
+    Status::internal(format_args!("invalid stored schema: {error}"))
 }

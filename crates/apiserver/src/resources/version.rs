@@ -113,7 +113,7 @@ impl VersionConverter {
     /// Same as [`VersionConverter::served_all`].
     pub(crate) fn served(&self, object: &Arc<Object>) -> Result<Arc<Object>, Status> {
         let served = self.served_all(std::slice::from_ref(object))?;
-        served.into_iter().next().ok_or_else(|| Status::internal("a conversion lost its object"))
+        served.into_iter().next().ok_or_else(|| Status::internal("conversion returned no object"))
     }
 }
 

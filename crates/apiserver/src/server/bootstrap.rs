@@ -87,7 +87,7 @@ pub(crate) async fn run(config: &Config, registry: &Registry, servers: &ServerLe
     let (written, ()) = tokio::join!(rest, ensure_name_server(config, registry));
     written?;
     service_range::mark_ready(registry).await.map_err(|status| Error::Bootstrap {
-        what: "the range of cluster IPs".to_owned(),
+        what: "the default ServiceCIDR".to_owned(),
         message: status.message,
     })
 }
@@ -98,7 +98,7 @@ async fn ensure_name_server(config: &Config, registry: &Registry) {
         return;
     };
     if let Err(error) = ensure(registry, service).await {
-        tracing::warn!(%error, "pods cannot ask for names at the usual address");
+        tracing::warn!(%error, "failed to create the cluster DNS Service");
     }
 }
 

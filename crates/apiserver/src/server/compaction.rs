@@ -29,7 +29,7 @@ pub(crate) async fn run(kv: Arc<dyn Kv>, interval: Duration, shutdown: Cancellat
         match compactor.round(&*kv).await {
             Ok(Some(revision)) => tracing::info!(revision, "compacted the store"),
             Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "the store was not compacted; trying again in {interval:?}"),
+            Err(error) => tracing::warn!(%error, "failed to compact the store, retrying in {interval:?}"),
         }
     }
 }
@@ -94,16 +94,16 @@ mod tests {
         let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
         let (mut one, mut two) = (Compactor::default(), Compactor::default());
         put(&*kv).await;
-        assert_eq!(one.round(&*kv).await, Ok(None), "nothing is known of the past yet");
-        assert_eq!(two.round(&*kv).await, Ok(None), "the round is taken");
+        assert_eq!(one.round(&*kv).await, Ok(None), "no earlier revision is recorded yet");
+        assert_eq!(two.round(&*kv).await, Ok(None), "another server compacted this interval");
         let before = kv.status().await.unwrap().revision;
         put(&*kv).await;
         assert_eq!(two.round(&*kv).await, Ok(Some(before)));
-        assert_eq!(one.round(&*kv).await, Ok(None), "the round is taken");
+        assert_eq!(one.round(&*kv).await, Ok(None), "another server compacted this interval");
         assert_eq!(kv.status().await.unwrap().compact_revision, before);
         let second = kv.status().await.unwrap().revision;
         put(&*kv).await;
-        assert_eq!(one.round(&*kv).await, Ok(Some(second)), "one goes on where two stopped");
+        assert_eq!(one.round(&*kv).await, Ok(Some(second)), "server one resumes where server two stopped");
         assert_eq!(kv.status().await.unwrap().compact_revision, second);
         kv.shutdown().await;
     }

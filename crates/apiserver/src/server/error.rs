@@ -10,7 +10,7 @@ use crate::{audit, authentication, registry};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The address cannot be listened on.
-    #[error("cannot listen on {address}: choose another port or stop what uses it")]
+    #[error("failed to listen on {address} (choose another port or stop the process using it)")]
     Listen {
         /// The address asked for.
         address: SocketAddr,
@@ -22,16 +22,16 @@ pub enum Error {
     #[error(transparent)]
     Authentication(#[from] authentication::SettingsError),
     /// The authorization webhook's kubeconfig is invalid.
-    #[error("the kubeconfig of the authorization webhook")]
+    #[error("invalid authorization webhook kubeconfig")]
     AuthorizationWebhook(#[source] KubeconfigError),
     /// The audit log cannot be opened.
     #[error(transparent)]
     Audit(#[from] audit::OpenError),
     /// The registry could not read the store.
-    #[error("the registry could not start")]
+    #[error("failed to start the API resource registry")]
     Registry(#[source] registry::StartError),
     /// A default object could not be written.
-    #[error("bootstrap of {what} failed: {message}")]
+    #[error("failed to bootstrap {what}: {message}")]
     Bootstrap {
         /// The object concerned.
         what: String,

@@ -93,7 +93,7 @@ impl FlowControl {
             let watches = KINDS.map(|plural| loopback::watch(registry, ResourcePath::v1(GROUP, plural)));
             match futures::future::try_join_all(watches).await {
                 Ok(frames) => self.consume(frames).await,
-                Err(status) => tracing::warn!(%status, "watching flow schemas failed"),
+                Err(status) => tracing::warn!(%status, "failed to watch FlowSchemas"),
             }
             tokio::time::sleep(REWATCH_DELAY).await;
         }

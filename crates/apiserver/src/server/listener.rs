@@ -100,7 +100,7 @@ pub(crate) async fn serve(
                         Some(slot) => {
                             tasks.spawn(connection(shared.clone(), stream, address, (permit, slot)));
                         }
-                        None => tracing::debug!(%address, "a client has too many connections"),
+                        None => tracing::debug!(%address, "client exceeded the connection limit"),
                     }
                 }
                 Err(error) => accept_failed(&error).await,
@@ -114,7 +114,7 @@ pub(crate) async fn serve(
     drop(listener);
     tasks.close();
     if tokio::time::timeout(limits.drain, tasks.wait()).await.is_err() {
-        tracing::debug!(open = tasks.len(), "cutting connections that are still open");
+        tracing::debug!(open = tasks.len(), "closing remaining connections");
         shared.force_close.cancel();
         tasks.wait().await;
     }
@@ -203,7 +203,7 @@ async fn accept_failed(error: &io::Error) {
     if matches!(error.kind(), ConnectionAborted | ConnectionReset | Interrupted) {
         return;
     }
-    tracing::warn!(%error, "accepting a connection failed");
+    tracing::warn!(%error, "failed to accept connection");
     tokio::time::sleep(ACCEPT_RETRY).await;
 }
 
@@ -215,7 +215,7 @@ async fn connection(
 ) {
     let (_permit, slot) = permits;
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::trace!(%address, %error, "TCP_NODELAY was refused");
+        tracing::trace!(%address, %error, "failed to set TCP_NODELAY");
     }
     let Some(accepted) =
         finish_handshake(&shared, shared.handshake_timeout, address, handshake(&shared, stream, address))
@@ -241,7 +241,7 @@ async fn serve_uplink(
         }
         Some(user) if user.in_group(UserInfo::MASTERS) => Caller::Server,
         Some(user) if let Some(node) = node_of(&user.name, &user.groups) => Caller::Node(node.to_owned()),
-        _ => Caller::Refused("only nodes have uplinks".to_owned()),
+        _ => Caller::Refused("only nodes can open an uplink connection".to_owned()),
     };
     if let Caller::Node(node) = &caller {
         let Some(own) = slot.0.try_acquire_for(Client::Node(node.clone()), UPLINKS_PER_NODE_MAX) else {
@@ -304,7 +304,7 @@ async fn serve_http(
     };
     let outcome = tokio::select! {
         outcome = serving.as_mut() => outcome,
-        () = first_is_late => return tracing::debug!(%address, "the first request took too long"),
+        () = first_is_late => return tracing::debug!(%address, "timed out waiting for the first request"),
         () = shared.shutdown.cancelled() => {
             serving.as_mut().graceful_shutdown();
             tokio::select! {
@@ -314,7 +314,7 @@ async fn serve_http(
         }
     };
     if let Err(error) = outcome {
-        tracing::debug!(%address, %error, "connection ended with an error");
+        tracing::debug!(%address, %error, "connection closed with an error");
     }
 }
 

@@ -96,7 +96,9 @@ impl Reflector {
         loop {
             match loopback::watch(&self.registry, ResourcePath::v1(GROUP, self.kind.plural)).await {
                 Ok(frames) => self.consume(frames).await,
-                Err(status) => tracing::warn!(kind = self.kind.plural, %status, "watching roles failed"),
+                Err(status) => {
+                    tracing::warn!(kind = self.kind.plural, %status, "failed to watch RBAC objects")
+                }
             }
             tokio::time::sleep(REWATCH_DELAY).await;
         }
@@ -112,7 +114,7 @@ impl Reflector {
                     Ok(event) if self.apply_event(&event, &mut initial) => {}
                     Ok(_) => return,
                     Err(error) => {
-                        tracing::warn!(kind = self.kind.plural, %error, "a watch event could not be read");
+                        tracing::warn!(kind = self.kind.plural, %error, "failed to decode watch event");
                         return;
                     }
                 }

@@ -222,8 +222,8 @@ impl HandlerChain {
             Ok(Ok(response)) => response,
             Ok(Err(status)) => respond::status(&status, negotiate::error_format(&parts.headers)),
             Err(panic) => {
-                tracing::error!(path = %info.path, panic = panic_text(&*panic), "a handler panicked");
-                let status = Status::internal("the handler of this request failed");
+                tracing::error!(path = %info.path, panic = panic_text(&*panic), "request handler panicked");
+                let status = Status::internal("request handler panicked");
                 stage = Stage::Panic;
                 respond::status(&status, negotiate::error_format(&parts.headers))
             }
@@ -476,7 +476,7 @@ fn check_origin(parts: &Parts) -> Result<(), Status> {
     let is_local = |host: &str| matches!(host, "localhost" | "127.0.0.1" | "[::1]");
     match site {
         Some(site) if Some(site.as_str()) == own || is_local(site.host()) => Ok(()),
-        _ => Err(Status::failure(403, "Forbidden", "pages of other sites may not open streams")),
+        _ => Err(Status::failure(403, "Forbidden", "cross-origin streaming requests are not allowed")),
     }
 }
 
@@ -506,7 +506,7 @@ fn panic_text(panic: &(dyn Any + Send)) -> &str {
         .downcast_ref::<&'static str>()
         .copied()
         .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("of unknown cause")
+        .unwrap_or("unknown panic payload")
 }
 
 #[cfg(test)]
@@ -540,7 +540,7 @@ mod tests {
             check_origin(&request.body(()).unwrap().into_parts().0).is_err()
         };
         assert!(refused("https://evil.example", true) && refused("null", true));
-        assert!(refused("https://api.example", true), "another port is another site");
+        assert!(refused("https://api.example", true), "a different port is a different origin");
         assert!(!refused("https://evil.example", false));
         assert!(!refused("https://api.example:6443", true) && !refused("http://localhost:8001", true));
     }

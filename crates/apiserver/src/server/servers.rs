@@ -77,10 +77,10 @@ impl Server {
                 config.kubelets.hub.set_ready(matches!(renewed, Ok(_) | Err(Error::NoSpace)));
                 match renewed {
                     Ok(id) => lease = id,
-                    Err(error) => tracing::warn!(%error, "the record of this server was not renewed"),
+                    Err(error) => tracing::warn!(%error, "failed to renew server record"),
                 }
                 if let Err(status) = self.reconcile(config, kv, registry, &mut reconciler).await {
-                    tracing::warn!(why = status.message, "the cluster's own objects are not up to date");
+                    tracing::warn!(why = status.message, "failed to reconcile bootstrap objects");
                 }
                 tokio::select! {
                     () = changed(kv) => {}
@@ -96,7 +96,7 @@ impl Server {
         if lease != 0
             && !matches!(tokio::time::timeout(REVOKE_TIMEOUT, kv.lease_revoke(lease)).await, Ok(Ok(())))
         {
-            tracing::debug!("the record of this server is left to its lease");
+            tracing::debug!("failed to remove server record; it will expire with its lease");
         }
     }
 
@@ -135,7 +135,7 @@ async fn changed(kv: &dyn Kv) {
     match kv.watch(request).await {
         Ok(mut records) => drop(records.recv().await),
         Err(error) => {
-            tracing::debug!(%error, "the servers cannot be watched");
+            tracing::debug!(%error, "failed to watch server records");
             std::future::pending::<()>().await;
         }
     }

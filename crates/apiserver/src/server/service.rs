@@ -146,7 +146,7 @@ async fn start(
     registry.start(running.clone()).await.map_err(Error::Registry)?;
     handle.readiness.mark_registry_started();
     let store_error = |source: coracle_store::Error| {
-        Error::Registry(registry::StartError::Store { what: "the servers", source: source.into() })
+        Error::Registry(registry::StartError::Store { what: "server records", source: source.into() })
     };
     let servers = server.all(kv).await.map_err(store_error)?;
     bootstrap::run(config, registry, &servers).await?;

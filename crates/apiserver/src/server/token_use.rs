@@ -19,7 +19,7 @@ impl TokenUseRecorder for LoopbackRecorder {
                 .named(meta::name(&secret));
             // On a conflict, the next use tries again.
             if let Err(status) = loopback::update(&registry, path, &secret).await {
-                tracing::debug!(%status, "the use of a token was not noted");
+                tracing::debug!(%status, "failed to record token last-used date");
             }
         });
     }

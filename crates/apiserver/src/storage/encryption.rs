@@ -29,22 +29,22 @@ pub enum EncryptionError {
     #[error(transparent)]
     Yaml(#[from] serde_saphyr::Error),
     /// The document has the wrong kind or version.
-    #[error("it is no apiserver.config.k8s.io/v1 EncryptionConfiguration")]
+    #[error("expected apiserver.config.k8s.io/v1 EncryptionConfiguration")]
     Kind,
     /// It uses a resource wildcard, which is unsupported.
-    #[error("{resource:?}: resources must be named one by one")]
+    #[error("invalid resource {resource:?}: wildcards are not supported")]
     Pattern {
         /// The pattern.
         resource: String,
     },
     /// Some resources have no providers.
-    #[error("there are no providers")]
+    #[error("at least one encryption provider is required")]
     NoProviders,
     /// A provider has no keys.
-    #[error("a provider has no keys")]
+    #[error("encryption provider has no keys")]
     NoKeys,
     /// A secret is not in base64.
-    #[error("key {name:?}: {source}")]
+    #[error("invalid encryption key {name:?}: {source}")]
     Secret {
         /// The name of the key.
         name: String,
@@ -52,7 +52,7 @@ pub enum EncryptionError {
         source: base64::DecodeError,
     },
     /// A secret is not a valid key for its provider.
-    #[error("key {name:?} {source}")]
+    #[error("invalid encryption key {name:?}: {source}")]
     Key {
         /// The name of the key.
         name: String,

@@ -29,16 +29,16 @@ pub enum EnvelopeError {
     #[error("the stored value is truncated")]
     Truncated,
     /// Written by a later version.
-    #[error("the stored value has format {0}, which this version does not know")]
+    #[error("stored value has unsupported format version {0}")]
     Format(u8),
     /// The encryption key is unknown, or authentication failed.
-    #[error("the stored value cannot be decrypted: its key {0} is not loaded, or it was changed")]
+    #[error("failed to decrypt stored value: key {0} is not loaded or the value is corrupt")]
     Key(u32),
     /// The KMS provider has not supplied a key yet.
-    #[error("there is no key to encrypt with yet")]
+    #[error("no encryption key is available yet")]
     NoKey,
     /// The JSON does not parse.
-    #[error("the stored value is not the JSON of an object: {0}")]
+    #[error("stored value is not a valid JSON object: {0}")]
     Json(String),
 }
 

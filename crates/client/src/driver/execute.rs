@@ -31,7 +31,7 @@ const BATCH_WIDTH_MAX: usize = 64;
 
 /// The failed write that ended a plan's execution.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {verb} {kind} {name}")]
+#[error("failed to {verb} {kind} {name}")]
 pub struct Failure {
     /// The API verb.
     pub verb: &'static str,
@@ -248,7 +248,7 @@ impl Executor {
             let key = (resource.group.to_string(), resource.kind.to_string());
             let Some(observer) = self.observers.get(&key) else { continue };
             if tokio::time::timeout_at(deadline, wait_satisfied(&**observer, expectation)).await.is_err() {
-                tracing::warn!(kind = %resource.kind, "own write not seen by the watch in time");
+                tracing::warn!(kind = %resource.kind, "timed out waiting for the informer cache to observe a write");
                 return;
             }
         }

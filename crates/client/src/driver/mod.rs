@@ -44,7 +44,7 @@ const WORKERS_DEFAULT: usize = 8;
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// A live read failed.
-    #[error("cannot read {what}")]
+    #[error("failed to read {what}")]
     Read {
         /// A description of the object being read.
         what: String,
@@ -259,7 +259,7 @@ impl DriverTasks {
         handlers.shutdown().await;
         while let Some(ended) = workers.join_next().await {
             if let Err(error) = ended {
-                tracing::error!(controller = self.name, %error, "worker died");
+                tracing::error!(controller = self.name, %error, "controller worker exited unexpectedly");
             }
         }
     }
@@ -406,9 +406,9 @@ impl<'a> Attempt<'a> {
 
     fn panicked(&self, panic: &(dyn Any + Send)) -> ReconcileResult {
         let text = panic.downcast_ref::<String>().map(String::as_str);
-        let why = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+        let why = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("unknown panic payload");
         let Self { controller, key, .. } = self;
-        tracing::error!(controller, %key, why, "panicked over this object, trying again");
+        tracing::error!(controller, %key, why, "reconcile panicked, retrying");
         self.executor.metrics().record_panic();
         ReconcileResult { is_done: false, requeue_after: None }
     }
@@ -416,7 +416,7 @@ impl<'a> Attempt<'a> {
     fn snapshot_failed(&self, error: &SnapshotError) -> ReconcileResult {
         let Self { controller, key, .. } = self;
         let error = crate::error_chain(error);
-        tracing::warn!(controller, %key, %error, "no snapshot, trying again");
+        tracing::warn!(controller, %key, %error, "failed to read current state, retrying");
         self.executor.metrics().record_reconcile(self.started_at.elapsed(), true, false);
         ReconcileResult { is_done: false, requeue_after: None }
     }
@@ -424,7 +424,7 @@ impl<'a> Attempt<'a> {
     async fn apply(&self, plan: Plan) -> PlanOutcome {
         if !plan.report.is_empty() {
             let Self { controller, key, .. } = self;
-            tracing::debug!(controller, %key, report = ?plan.report, "planned");
+            tracing::debug!(controller, %key, report = ?plan.report, "computed reconcile plan");
         }
         self.executor.apply(plan.actions).await
     }
@@ -444,10 +444,10 @@ impl<'a> Attempt<'a> {
         let Some(error) = outcome.failure else { return true };
         let Self { controller, key, .. } = self;
         if conflict {
-            tracing::debug!(controller, %key, %error, "stale view, trying again");
+            tracing::debug!(controller, %key, %error, "informer cache is stale, retrying");
         } else {
             let why = error.message();
-            tracing::warn!(controller, %key, %error, %why, "trying again");
+            tracing::warn!(controller, %key, %error, %why, "failed to reconcile, retrying");
         }
         false
     }

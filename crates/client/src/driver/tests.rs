@@ -40,7 +40,7 @@ impl Controller for Copier {
 
     fn plan(&self, (map, copied): &Self::Snapshot, _now: Timestamp) -> Plan {
         let name = map.metadata.name.clone().unwrap_or_default();
-        assert_ne!(name, "poison", "this object is too much for the controller");
+        assert_ne!(name, "poison", "injected reconcile panic");
         let mut plan = Plan::default();
         if name == "stuck" {
             plan.add_wait(object::reference(&**map), Reason::WaitsForOldPods);

@@ -59,7 +59,7 @@ impl Spool {
             saved = self.rewrite();
         }
         if let Err(error) = saved {
-            tracing::debug!(path = %self.path.display(), %error, "an event is kept in memory only");
+            tracing::debug!(path = %self.path.display(), %error, "failed to persist event, buffering it in memory");
         }
         has_dropped
     }

@@ -383,11 +383,11 @@ async fn run_reflector(
                     backoff = WATCH_RETRY_MIN;
                 }
                 if let Err(error) = store.handle_event(event) {
-                    tracing::warn!(%plural, %error, "an object cannot be read and is left out");
+                    tracing::warn!(%plural, %error, "failed to decode object, skipping it");
                 }
             }
             Some(Err(error)) => {
-                tracing::debug!(%plural, %error, pause = ?backoff, "watch failed, trying again");
+                tracing::debug!(%plural, %error, pause = ?backoff, "watch failed, retrying");
                 tokio::select! {
                     () = shutdown.cancelled() => break,
                     () = tokio::time::sleep(backoff) => {}

@@ -56,9 +56,9 @@ pub(super) struct AcmeIssuer {
 enum OrderError {
     #[error(transparent)]
     Acme(#[from] coracle_acme::Error),
-    #[error("cannot hand the challenge to the gateways: {0}")]
+    #[error("failed to publish the ACME challenge to the gateways: {0}")]
     Publish(String),
-    #[error("the DNS webhook failed")]
+    #[error("failed to call the DNS webhook")]
     Webhook(#[source] coracle_acme::Error),
 }
 
@@ -71,9 +71,10 @@ impl AcmeIssuer {
         let key_pem = String::from_utf8_lossy(field(ACCOUNT_KEY).unwrap_or_default()).into_owned();
         let ledger = serde_json::from_slice(field(LEDGER).unwrap_or(b"[]"));
         let mut ledger: Ledger =
-            ledger.map_err(|error| Delay::failed(format!("{LEDGER} is unreadable: {error}")))?;
+            ledger.map_err(|error| Delay::failed(format!("failed to parse {LEDGER}: {error}")))?;
         if let Some(hold) = ledger.delay(&request.hosts, is_renewal, Timestamp::now()) {
-            let message = format!("too many {}; the next order is at {}", hold.cause, hold.until);
+            let message =
+                format!("too many {}; the next ACME order is delayed until {}", hold.cause, hold.until);
             return Err(Delay { reason: "OrderDelayed", message, until: Some(hold.until) });
         }
         let failures = ledger.record_order(&request.hosts, is_renewal, Timestamp::now());
@@ -88,7 +89,7 @@ impl AcmeIssuer {
             Err(_) => ledger.record_failure(0, Timestamp::now()),
         }
         if let Err(error) = self.save(&mut account, &ledger).await {
-            tracing::warn!(%error, "the end of an ACME order was not recorded");
+            tracing::warn!(%error, "failed to record ACME order result");
         }
         // The ledger imposes the real back-off on the next attempt.
         outcome.map_err(|error| Delay::failed(error_chain(&error)))
@@ -174,7 +175,7 @@ impl AcmeIssuer {
             .await
             .is_err()
         {
-            tracing::info!(host = last.host, "not every gateway was seen to have the ACME challenge");
+            tracing::info!(host = last.host, "failed to confirm that all gateways serve the ACME challenge");
         }
         Ok(())
     }
@@ -206,12 +207,12 @@ impl AcmeIssuer {
                 tracing::warn!(
                     host = challenge.host,
                     error = error_chain(&error),
-                    "an ACME challenge stays in the DNS"
+                    "failed to remove ACME challenge from DNS"
                 );
             }
         }
         if let Err(error) = self.delete_challenges().await {
-            tracing::warn!(%error, "an ACME challenge stays with the gateways until the next order");
+            tracing::warn!(%error, "failed to remove ACME challenge from the gateways; the next order replaces it");
         }
     }
 

@@ -161,13 +161,13 @@ impl IssuerLoop {
                     match self.issue(&key, &request, is_renewal, secret.as_deref()).await {
                         Ok(()) => {
                             self.warned.remove(&key);
-                            let message = format!("Secret {} has a new certificate", request.secret);
+                            let message = format!("Issued a new certificate in Secret {}", request.secret);
                             self.recorder.event(&request.regarding, Type::Normal, "Issued", &message);
                             return None;
                         }
                         Err(Delay { reason, message, until }) => (
                             reason,
-                            format!("No certificate for Secret {}: {message}", request.secret),
+                            format!("Failed to issue a certificate for Secret {}: {message}", request.secret),
                             until.or_else(|| Some(self.clock.now() + RETRY_DELAY)),
                         ),
                     }

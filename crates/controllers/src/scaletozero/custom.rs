@@ -170,7 +170,10 @@ impl CustomKinds {
         let (followed, state) = (informer.clone(), Arc::downgrade(&self.state));
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             if tokio::time::timeout(LIST_TIMEOUT, followed.synced()).await.is_err() {
-                tracing::warn!(definition = name, "its objects cannot be listed, and are not scaled to zero");
+                tracing::warn!(
+                    definition = name,
+                    "timed out listing custom resources; they will not scale to zero"
+                );
             }
             if let Some(state) = state.upgrade() {
                 let mut state = state.lock();

@@ -1,7 +1,7 @@
 //! The libFuzzer target for `merge_patch`.
 #![no_main]
 
-#[allow(dead_code, reason = "the functions of the other targets")]
+#[allow(dead_code, reason = "shared with the other fuzz targets")]
 #[path = "../functions.rs"]
 mod functions;
 

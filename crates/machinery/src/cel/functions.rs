@@ -392,7 +392,7 @@ mod tests {
         assert_eq!(overloads("ip", true).len(), 1);
         assert_eq!(overloads("_<_", false).len(), 14);
         assert!(overloads("nope", false).is_empty());
-        let Pattern::Map(_, value) = &overloads("getQuery", true)[0].result else { panic!("a map") };
+        let Pattern::Map(_, value) = &overloads("getQuery", true)[0].result else { panic!("expected a map") };
         assert!(matches!(**value, Pattern::List(_)));
     }
 }

@@ -153,7 +153,7 @@ fn parse_and_check<'s>(
     let preprocessed = preprocessed
         .map_err(|(at, message)| failed(at.and_then(|at| position::from_offset(source, at)), &message))?;
     let parsed = catch_unwind(|| Parser::new().enable_optional_syntax(true).parse(&preprocessed));
-    let parsed = parsed.map_err(|_| "compilation failed: the expression cannot be read".to_owned())?;
+    let parsed = parsed.map_err(|_| "compilation failed: unable to parse the expression".to_owned())?;
     let parsed = parsed.map_err(|errors| position::format_parse_errors(source, &errors));
     let mut expression = parsed.map_err(|message| format!("compilation failed: {message}"))?;
     let found = match expand(&mut expression) {
@@ -220,7 +220,7 @@ impl Program {
             // The evaluator panics on a few unsupported expressions.
             let outcome = catch_unwind(AssertUnwindSafe(|| CelValue::resolve(&self.lowered, &scope)));
             outcome
-                .map_err(|_| "the expression cannot be evaluated".to_owned())?
+                .map_err(|_| "failed to evaluate the expression".to_owned())?
                 .map_err(|error| error_message(&error))
         })
     }

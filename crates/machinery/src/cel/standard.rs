@@ -283,7 +283,9 @@ fn register_time_accessors(context: &mut Context<'_>) {
                     let nanoseconds = i32::try_from(moment.timestamp_subsec_nanos()).unwrap_or_default();
                     let at = Timestamp::new(moment.timestamp(), nanoseconds).ok();
                     let at = at.zip(zone).map(|(at, zone)| at.to_zoned(zone));
-                    read(&at.ok_or_else(|| ExecutionError::function_error(name, "there is no such time"))?)
+                    read(&at.ok_or_else(|| {
+                        ExecutionError::function_error(name, "invalid timestamp or time zone")
+                    })?)
                 }
                 _ => return Err(ExecutionError::NoSuchOverload),
             };

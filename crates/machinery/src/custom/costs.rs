@@ -70,7 +70,7 @@ impl Costs {
 }
 
 fn over_budget_message(what: &str, cost: u64, limit: u64) -> String {
-    #[expect(clippy::cast_precision_loss, reason = "a factor that people read")]
+    #[expect(clippy::cast_precision_loss, reason = "the factor is only displayed")]
     let factor = cost as f64 / limit as f64;
     let factor = match factor {
         // The exact factor is no longer informative.

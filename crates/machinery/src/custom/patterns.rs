@@ -73,7 +73,7 @@ mod tests {
         let small = known.bytes;
         assert!(small < 2 * PATTERN_BYTES[0]);
         assert!(known.get("[a-z]{5000}").is_some());
-        assert!(known.bytes >= small + PATTERN_BYTES[1], "larger ones count for more");
+        assert!(known.bytes >= small + PATTERN_BYTES[1], "larger patterns use more of the cache");
         known.bytes = CACHE_BYTES_MAX;
         known.get("b");
         assert_eq!(known.patterns.len(), 1);

@@ -203,7 +203,7 @@ fn updates_are_judged_by_what_changes() {
                 "v": {"type": "integer", "x-kubernetes-validations": [{"rule": "self >= oldSelf"}]}}}}}});
     let old = json!({"owner": "ann", "count": 50, "list": [{"k": "a", "v": 2}]});
     let on = |new: Value| spec_errors(schema.clone(), new, Some(old.clone()));
-    assert!(on(old.clone()).is_empty(), "what was too much before may stay");
+    assert!(on(old.clone()).is_empty(), "unchanged invalid values are allowed");
     assert_eq!(on(json!({"owner": "bob"})), ["spec.owner: Invalid value: \"bob\": owner is fixed"]);
     assert_eq!(on(json!({"count": 51})).len(), 1);
     let list = |v: i64| json!({"list": [{"k": "b", "v": 0}, {"k": "a", "v": v}]});

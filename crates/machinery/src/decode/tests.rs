@@ -143,7 +143,7 @@ fn options_are_told_from_what_is_none() {
     let read = |body: &str| options(body.as_bytes(), Format::Json, schema);
     assert_eq!(read("null"), Ok(json!({})));
     let empty = json!({"propagationPolicy": "", "preconditions": {"uid": ""}});
-    assert_eq!(read(&empty.to_string()), Ok(empty), "an empty text is not the same as none");
+    assert_eq!(read(&empty.to_string()), Ok(empty), "an empty string differs from an absent field");
     let refused = |body: &str| read(body).unwrap_err();
     assert_eq!(refused("{"), "couldn't get version/kind; json parse error: unexpected end of JSON input");
     assert_eq!(refused("[]"), "json: cannot unmarshal array into Go value");
@@ -213,7 +213,10 @@ fn schemas_inside_schemas_must_be_some() {
     for (mut schema, why) in rows {
         let told = check_patched(&mut schema, keywords);
         assert_eq!(told.as_ref().err().map(String::as_str), why, "{schema}");
-        assert!(told.is_ok_and(|told| told.is_empty()) || why.is_some(), "unknown fields go without a word");
+        assert!(
+            told.is_ok_and(|told| told.is_empty()) || why.is_some(),
+            "unknown fields are pruned silently"
+        );
     }
 }
 

@@ -336,7 +336,7 @@ impl<'de> Deserialize<'de> for Step {
             type Value = Step;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a step of a path")
+                f.write_str("a field path element")
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<Step, E> {
@@ -344,7 +344,9 @@ impl<'de> Deserialize<'de> for Step {
                     return Ok(Step(None));
                 }
                 let element = PathElement::parse(text);
-                element.map(|element| Step(Some(element))).ok_or_else(|| E::custom("no step of a path"))
+                element
+                    .map(|element| Step(Some(element)))
+                    .ok_or_else(|| E::custom("invalid field path element"))
             }
         }
 

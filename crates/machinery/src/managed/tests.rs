@@ -124,7 +124,7 @@ fn what_an_applier_leaves_out_goes_unless_another_owns_it() {
     assert_eq!(none["data"], json!({"cup": "1", "jar": "1"}));
     let again =
         run_apply(Some(&second), "beta", 9, false, json!({"jar": "1", "lid": "1", "tin": "1"})).unwrap();
-    assert_eq!(again, second, "the same statement again changes nothing, not even times");
+    assert_eq!(again, second, "reapplying changes nothing, including timestamps");
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn managers_can_be_forgotten_and_begin_anew() {
     let mut empty = first.clone();
     empty["metadata"]["managedFields"] = json!([]);
     update(Some(&first), &mut empty, schema(), &writer("b", 2));
-    assert_eq!(empty, first, "an empty list is what clients send that know nothing of managers");
+    assert_eq!(empty, first, "clients unaware of managedFields send an empty list");
 }
 
 #[test]

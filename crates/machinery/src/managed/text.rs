@@ -68,7 +68,7 @@ impl<'de> Visitor<'de> for ObjectSection {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object of the store")
+        f.write_str("a stored object")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
@@ -88,7 +88,7 @@ impl<'de> Visitor<'de> for ObjectSection {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
         if !matches!(self, Self::Managers) {
-            return Err(A::Error::custom("there is a list where an object belongs"));
+            return Err(A::Error::custom("expected an object, found a list"));
         }
         let mut entries = Vec::new();
         while let Some(entry) = seq.next_element_seed(Self::Manager)? {

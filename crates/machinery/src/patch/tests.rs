@@ -150,9 +150,9 @@ fn nothing_becomes_too_deep_to_be_read_again() {
             moves.map(|(from, path)| json!({"op": "move", "from": from, "path": path})).collect();
         json(&object, json!(moves).to_string().as_bytes()).is_ok()
     };
-    assert!(often("/one", "/three"), "what stays as deep is not looked at again");
+    assert!(often("/one", "/three"), "depth is not rechecked when unchanged");
     let inside = format!("/two{}/b", "/a".repeat(28));
-    assert!(!often("/x", &inside), "a deep object is looked at only so often");
+    assert!(!often("/x", &inside), "the number of depth checks is limited");
 }
 
 #[test]

@@ -107,7 +107,7 @@ pub enum DecodeError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
     /// The kind has no protobuf form.
-    #[error("{kind:?} in version {api_version:?} has no protobuf form")]
+    #[error("{kind:?} in version {api_version:?} does not support protobuf encoding")]
     NoMessage {
         /// The value's `apiVersion`.
         api_version: String,
@@ -115,7 +115,7 @@ pub enum EncodeError {
         kind: String,
     },
     /// A value does not match its field's type.
-    #[error("{message}.{field} cannot be written as protobuf")]
+    #[error("failed to encode {message}.{field} as protobuf")]
     Value {
         /// The message.
         message: &'static str,

@@ -318,7 +318,7 @@ fn watch_events_are_framed() {
         assert_eq!(u32::from_be_bytes(frame[..4].try_into().unwrap()) as usize, frame.len() - 4);
         let mut event = wire::Reader::new(&frame[4..], "WatchEvent");
         assert_eq!(event.next(), Ok(Some((1, wire::Wire::Bytes(b"ADDED")))));
-        let Ok(Some((2, wire::Wire::Bytes(raw)))) = event.next() else { panic!("no object") };
+        let Ok(Some((2, wire::Wire::Bytes(raw)))) = event.next() else { panic!("expected an object") };
         assert_eq!(wire::Reader::new(raw, "").next(), Ok(Some((1, wire::Wire::Bytes(&object[..])))));
         assert_eq!(event.next(), Ok(None));
     }
@@ -485,11 +485,11 @@ fn what_has_no_protobuf_form_says_so() {
     let lamp = json!({"apiVersion": "gold.test/v1", "kind": "Lamp"});
     assert_eq!(
         encode_object(&lamp).unwrap_err().to_string(),
-        "\"Lamp\" in version \"gold.test/v1\" has no protobuf form"
+        "\"Lamp\" in version \"gold.test/v1\" does not support protobuf encoding"
     );
     let odd = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": 1}});
     assert_eq!(
         encode_object(&odd).unwrap_err().to_string(),
-        "core.v1.ConfigMap.data cannot be written as protobuf"
+        "failed to encode core.v1.ConfigMap.data as protobuf"
     );
 }

@@ -104,7 +104,7 @@ pub fn signing_params(
     let uses = |usage: &str| usages.iter().any(|one| one == usage);
     let rejection = match request.spec.signer_name.as_str() {
         CLIENT => (!uses("client auth") || uses("server auth"))
-            .then(|| "only usage client auth is signed".to_owned()),
+            .then(|| "usages must include client auth and must not include server auth".to_owned()),
         NODE_CLIENT | NODE_SERVER => node_errors(request, &requested_identity(request)?),
         _ => return Ok(None),
     };
@@ -184,7 +184,7 @@ fn node_errors(request: &CertificateSigningRequest, identity: &RequestedIdentity
         return Some("a DNS or IP subjectAltName is required, and no others are allowed".to_owned());
     }
     if is_server && identity.dns_names.iter().any(is_reserved) {
-        return Some("a node cannot have a name of the API server".to_owned());
+        return Some("node certificates must not include an API server name".to_owned());
     }
     if !is_server && (identity.has_other_names || has_hosts) {
         return Some("DNS, IP, email and URI subjectAltNames are not allowed".to_owned());
@@ -266,7 +266,9 @@ pub fn plan(snapshot: &Snapshot, now: Timestamp) -> Plan {
             plan.add_wait(object::reference(&**request), Reason::NodeExists)
         }
         (None, Some(subresource)) if snapshot.is_allowed => {
-            let message = format!("its author may create certificatesigningrequests/{subresource}");
+            let message = format!(
+                "Auto-approved because the requester may create certificatesigningrequests/{subresource}"
+            );
             let approved = with_condition(request, "Approved", "AutoApproved", message, now);
             plan.write(Write::update_part(&approved, WrittenPart::Approval));
         }
@@ -333,7 +335,7 @@ mod tests {
         assert_eq!(object["status"]["conditions"][0]["type"], "Approved");
         let invited = request(NODE_CLIENT, "system:bootstrap:abcdef", PLAIN, json!({}));
         let taken = Snapshot { node: Some(Arc::default()), ..snapshot(invited, None) };
-        assert_eq!(plan(&taken, at(5)).writes().count(), 0, "a node that is there is not given away");
+        assert_eq!(plan(&taken, at(5)).writes().count(), 0, "an existing node cannot be taken over");
     }
 
     #[test]
@@ -349,7 +351,7 @@ mod tests {
 
         let mut node = missing_node(&joining).unwrap();
         node.metadata.uid = Some("new".into());
-        assert!(!is_registered(&node), "a join that broke off can be repeated");
+        assert!(!is_registered(&node), "an interrupted join can be retried");
         let bound = |request| signing_params(request, Some(&node)).unwrap().unwrap().node_uid;
         assert_eq!(bound(&joining).as_deref(), Some("new"));
         let mut left_behind = Arc::unwrap_or_clone(request(NODE_CLIENT, "system:node:n1", PLAIN, approved));

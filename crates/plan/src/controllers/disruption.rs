@@ -165,7 +165,10 @@ fn expected_pods(pods: &[&Pod], scales: &HashMap<String, Scale>) -> Result<i32, 
         let Some(owner) = object::controller_of(&pod.metadata) else { continue };
         let Some(scale) = scales.get(&owner.uid) else {
             let pod = object::name(&pod.metadata);
-            return Err(format!("{} {} of pod {pod} has no scale", owner.kind, owner.name));
+            return Err(format!(
+                "failed to get the scale of {} {}, the controller of pod {pod}",
+                owner.kind, owner.name
+            ));
         };
         sizes.insert(&scale.uid, scale.replicas);
     }

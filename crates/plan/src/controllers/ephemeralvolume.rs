@@ -91,7 +91,10 @@ mod tests {
         assert_eq!(object["metadata"]["ownerReferences"][0]["uid"], "uid-p");
         let mut own = claim("p-scratch", json!({}));
         let foreign = run(vec![own.clone()]);
-        assert!(foreign.writes().next().is_none() && foreign.actions.len() == 1, "told, and left alone");
+        assert!(
+            foreign.writes().next().is_none() && foreign.actions.len() == 1,
+            "the conflict is reported and the claim is unchanged"
+        );
         own.metadata.owner_references = Some(vec![object::controller_reference(&*pod)]);
         assert!(run(vec![own]).actions.is_empty());
     }

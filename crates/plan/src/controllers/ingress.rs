@@ -116,7 +116,7 @@ fn problems(snapshot: &Snapshot) -> Vec<(&'static str, String)> {
     for (name, error) in &snapshot.unusable_secrets {
         problems.push((
             "CertificateNotUsable",
-            format!("Secret {name} {error}; clients get a self-signed certificate"),
+            format!("Secret {name} {error}; serving a self-signed certificate instead"),
         ));
     }
     let mut own: BTreeSet<String> = route_keys(ingress).into_iter().collect();
@@ -139,9 +139,9 @@ fn problems(snapshot: &Snapshot) -> Vec<(&'static str, String)> {
 fn missing_class(snapshot: &Snapshot) -> Option<(&'static str, String)> {
     let name = ingress::class_name(&snapshot.ingress)?;
     let exists = snapshot.classes.iter().any(|class| object::name(&class.metadata) == name);
-    let advice = format!("name {CLASS}, or make that class with spec.controller {CONTROLLER}");
+    let advice = format!("use class {CLASS}, or create the IngressClass with spec.controller {CONTROLLER}");
     (!exists && !snapshot.nodes.is_empty())
-        .then(|| ("ClassNotFound", format!("there is no IngressClass {name}: {advice}")))
+        .then(|| ("ClassNotFound", format!("IngressClass {name} not found: {advice}")))
 }
 
 #[cfg(test)]
@@ -198,7 +198,7 @@ mod tests {
         assert_eq!(made(&plan(&snapshot(moved.clone())))["status"], json!({"loadBalancer": {}}));
         moved.status =
             serde_json::from_value(json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}})).unwrap();
-        assert_eq!(made(&plan(&snapshot(moved))), Value::Null, "another controller's");
+        assert_eq!(made(&plan(&snapshot(moved))), Value::Null, "owned by another controller");
     }
 
     #[test]

@@ -161,7 +161,7 @@ impl<'a> Allocator<'a> {
             }
             (None, None) => {
                 let free = range.hosts().find(|address| !self.addresses.contains_key(address));
-                free.ok_or_else(|| format!("no address of the range {range} is free"))
+                free.ok_or_else(|| format!("no free address in range {range}"))
             }
         };
         let address = match address {
@@ -248,7 +248,7 @@ fn publish(plan: &mut Plan, service: &Service, assignment: Assignment, now: Time
     }
     plan.write(Write::update_status(&updated));
     if has_moved && !addresses.is_empty() {
-        let message = format!("Load balancer is at {addresses}");
+        let message = format!("Assigned load balancer addresses: {addresses}");
         plan.event(object::reference(service), Severity::Normal, "EnsuredLoadBalancer", message);
     }
     if let Some((_, message)) = assignment.problem.filter(|_| has_new_problem) {

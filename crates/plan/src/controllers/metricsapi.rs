@@ -122,6 +122,6 @@ mod tests {
         };
         assert_eq!(with(&["get", "list"]), [format!("update {READER}")]);
         assert!(with(&["get", "list", "watch"]).is_empty());
-        assert!(with(&["get"]).is_empty(), "what somebody else made of it stays");
+        assert!(with(&["get"]).is_empty(), "user changes are preserved");
     }
 }

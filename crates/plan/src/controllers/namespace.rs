@@ -301,7 +301,7 @@ mod tests {
     #[test]
     fn a_namespace_stays_while_an_extension_server_is_away() {
         let mut facts = snapshot(vec![(ResourceType::of::<Secret>(), vec![meta("s")])]);
-        facts.discovery_failures.push("tides.example.com/v1beta1: it is away".into());
+        facts.discovery_failures.push("tides.example.com/v1beta1: unavailable".into());
         assert_eq!(plan(&facts, at(10)).writes().map(Write::name).collect::<Vec<_>>(), ["s"]);
         facts.contents.clear();
         let waits = plan(&facts, at(10));
@@ -311,8 +311,8 @@ mod tests {
         assert_eq!(status, "True");
         assert_eq!(
             message,
-            "Discovery failed for some groups, 1 failing: unable to retrieve the complete list of server APIs: \
-             tides.example.com/v1beta1: it is away"
+            "Discovery failed for some groups, 1 failing: unable to retrieve the complete list of \
+             server APIs: tides.example.com/v1beta1: unavailable"
         );
     }
 

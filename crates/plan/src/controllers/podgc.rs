@@ -106,7 +106,7 @@ mod tests {
         let running = MakePod::new("a").node("n").phase("Running").build();
         let done = MakePod::new("b").node("n").phase("Succeeded").build();
         let pods = vec![running, done];
-        assert_eq!(verbs(None, pods.clone(), 39), (vec![], true), "it may come back");
+        assert_eq!(verbs(None, pods.clone(), 39), (vec![], true), "the node may recover");
         assert_eq!(verbs(None, pods.clone(), 40), (vec!["patch", "delete", "delete"], false));
         assert_eq!(verbs(node("k", "Unknown"), pods, 99), (vec![], false));
     }

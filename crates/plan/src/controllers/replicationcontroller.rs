@@ -129,7 +129,7 @@ mod tests {
         let plan = plan(&snapshot(controller(2), vec![MakePod::new("orphan").build()]), at(10));
         let writes: Vec<&Write> = plan.writes().collect();
         let [Write::Patch { patch, .. }, Write::Create { object, .. }] = &writes[..] else {
-            panic!("not one adopted and one made: {writes:?}")
+            panic!("expected one adoption and one create: {writes:?}")
         };
         assert!(format!("{patch:?}").contains("ReplicationController"));
         let owner = &object["metadata"]["ownerReferences"][0];
@@ -143,7 +143,7 @@ mod tests {
         let pods = vec![MakePod::new("a").owned_by(&controller).ready(0).build()];
         let told = plan(&snapshot(controller.clone(), pods.clone()), at(10));
         let Some(Write::Update { target, object, .. }) = told.writes().next() else {
-            panic!("no status: {told:?}")
+            panic!("expected a status update: {told:?}")
         };
         assert_eq!(target.resource.plural, "replicationcontrollers");
         assert_eq!(object["status"]["availableReplicas"], 1);

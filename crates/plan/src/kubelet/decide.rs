@@ -167,7 +167,7 @@ impl<'a> Cx<'a> {
         let record = self.latest_record(&container.name)?;
         let restart = self.view.state.restart_all.as_ref().filter(|_| self.is_outdated(record));
         if let (ContainerPhase::Running, Some(restart)) = (record.state, restart) {
-            let message = format!("Container {} ended, which restarts all containers", restart.cause);
+            let message = format!("Container {} exited, restarting all containers", restart.cause);
             return Some(ContainerAction::Stop { id: &record.id, grace_s: Some(0), message });
         }
         let outside = record.state == ContainerPhase::Running && !self.is_current(record);

@@ -67,10 +67,10 @@ pub enum EnvError {
     #[error(transparent)]
     Field(#[from] FieldError),
     /// The variables or expanded texts exceed the size limit.
-    #[error("the container's variables, or the texts that refer to them, are larger than 16 MiB")]
+    #[error("the container's environment variables or their expansions exceed 16 MiB")]
     TooLarge,
     /// An expanded path exceeds the size limit.
-    #[error("the path is longer than 4096 bytes with the values of its variables")]
+    #[error("the path exceeds 4096 bytes after variable expansion")]
     PathTooLong,
     /// The `valueFrom` source is not supported.
     #[error("environment variable {0} has a source that this kubelet does not support")]

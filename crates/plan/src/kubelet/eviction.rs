@@ -129,7 +129,11 @@ impl FromStr for Thresholds {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let one = |part: &str| {
-            let invalid = || format!("{part:?} is no threshold such as memory.available<100Mi");
+            let invalid = || {
+                format!(
+                    "invalid eviction threshold {part:?}: expected a value such as memory.available<100Mi"
+                )
+            };
             let (name, amount) = part.split_once('<').ok_or_else(invalid)?;
             let (signal, _) =
                 Signal::ALL.into_iter().find(|(_, known)| *known == name).ok_or_else(invalid)?;
@@ -315,7 +319,7 @@ mod tests {
             (pressures.memory, pressures.disk, shortage.map(|short| short.threshold.signal))
         };
         assert_eq!(look(50, 50, 0), (false, false, None));
-        assert_eq!(look(5, 50, 10), (true, false, None), "within its grace");
+        assert_eq!(look(5, 50, 10), (true, false, None), "within the grace period");
         assert_eq!(look(5, 5, 30), (true, true, Some(Signal::Memory)));
         assert_eq!(look(50, 5, 50), (true, true, Some(Signal::Disk)));
         assert_eq!(look(50, 50, 80), (true, true, None));

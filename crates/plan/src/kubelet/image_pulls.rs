@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn holders_of_the_login_or_the_secret_may_and_others_pull_again() {
         let mut pulls = Pulls::default();
-        assert!(pulls.is_accessible("id", IMAGE, &[]), "nobody needed a login");
+        assert!(pulls.is_accessible("id", IMAGE, &[]), "no credentials were needed");
         assert!(pulls.record_intent(IMAGE) && pulls.record_success(IMAGE, "id", Some(proof("s", "1", "x"))));
         for (presented, may) in [
             (None, false),
@@ -167,8 +167,8 @@ mod tests {
             pulls.is_accessible("id", "a.io/team/app@sha256:0", &same),
             "another name of the same repository"
         );
-        assert!(!pulls.is_accessible("id", "b.io/app:v1", &same), "another registry has a say of its own");
-        assert!(pulls.record_success(IMAGE, "id", None), "the registry gives it to everybody");
+        assert!(!pulls.is_accessible("id", "b.io/app:v1", &same), "each registry authorizes separately");
+        assert!(pulls.record_success(IMAGE, "id", None), "the image is public");
         assert!(pulls.is_accessible("id", IMAGE, &[]));
         assert!(
             !pulls.record_success(IMAGE, "id", None)

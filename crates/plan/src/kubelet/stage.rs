@@ -89,7 +89,7 @@ pub fn select<'a>(stages: impl IntoIterator<Item = &'a Stage>, pod: &Pod, name: 
 
 /// A stage whose start could exceed the kubelet's timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("startAfter and jitter together may be at most {} s", START_MAX.as_secs())]
+#[error("the sum of startAfter and jitter must not exceed {}s", START_MAX.as_secs())]
 pub struct StartTooSlow;
 
 impl Stage {

@@ -18,7 +18,7 @@ pub(crate) const MIRROR: &str = "kubernetes.io/config.mirror";
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
     /// It is not a `v1` Pod.
-    #[error("it holds no v1 Pod but {0}")]
+    #[error("expected a v1 Pod, found {0}")]
     Kind(String),
     /// It has no name.
     #[error("the pod has no metadata.name")]
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn what_is_wrong_is_told() {
         let told = |value: Value| from_manifest(&value, "n").unwrap_err().to_string();
-        assert_eq!(told(json!({"apiVersion": "v1", "kind": "Node"})), "it holds no v1 Pod but v1 Node");
+        assert_eq!(told(json!({"apiVersion": "v1", "kind": "Node"})), "expected a v1 Pod, found v1 Node");
         assert_eq!(told(json!({"apiVersion": "v1", "kind": "Pod"})), "the pod has no metadata.name");
         let empty =
             json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}, "spec": {"containers": []}});

@@ -188,7 +188,7 @@ impl World {
                 writeln!(out, "! {failure} failed").unwrap();
             }
         }
-        panic!("the plan does not come to an end:\n{out}");
+        panic!("the plan does not converge:\n{out}");
     }
 
     fn print_rest(&self, plan: &Plan, out: &mut String) {

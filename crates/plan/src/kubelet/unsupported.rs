@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 pub fn unsupported_fields(spec: &PodSpec) -> Vec<String> {
     let mut found = Vec::new();
     if spec.resource_claims.as_ref().is_some_and(|claims| !claims.is_empty()) {
-        found.push("spec.resourceClaims: there are no devices".to_owned());
+        found.push("spec.resourceClaims: device allocation is not supported".to_owned());
     }
     for (index, container) in spec.init_containers.iter().flatten().enumerate() {
         check_container(container, &format!("spec.initContainers[{index}]"), &mut found);
@@ -21,7 +21,7 @@ pub fn unsupported_fields(spec: &PodSpec) -> Vec<String> {
 fn check_container(container: &Container, path: &str, found: &mut Vec<String>) {
     for (index, port) in container.ports.iter().flatten().enumerate() {
         if let (Some(host_port), Some("SCTP")) = (port.host_port, port.protocol.as_deref()) {
-            found.push(format!("{path}.ports[{index}].hostPort: SCTP port {host_port} is not opened"));
+            found.push(format!("{path}.ports[{index}].hostPort: SCTP port {host_port} is not supported"));
         }
     }
 }

@@ -95,7 +95,9 @@ pub fn kind(volume: &Volume) -> VolumeKind<'_> {
     }
     match volume.empty_dir.as_ref().and_then(|dir| dir.medium.as_deref()) {
         Some("Memory") => return VolumeKind::Memory,
-        Some(medium) if !medium.is_empty() => return VolumeKind::Unsupported("emptyDir of HugePages"),
+        Some(medium) if !medium.is_empty() => {
+            return VolumeKind::Unsupported("emptyDir with medium HugePages");
+        }
         _ => {}
     }
     if volume.config_map.is_some()

@@ -122,7 +122,7 @@ fn changes_take_effect_in_any_order_and_leave_nothing_behind() {
     );
     assert!(index.allows(&ask).is_some());
     index.set_binding(Some("a"), "b", &[user("bob")], &role_ref("Role", "r"));
-    assert!(index.allows(&ask).is_none(), "the subject was taken out");
+    assert!(index.allows(&ask).is_none(), "the subject was removed");
     index.set_binding(Some("a"), "b", &[user("ann")], &role_ref("Role", "r"));
     index.remove_role(Some("a"), "r");
     assert!(index.allows(&ask).is_none());

@@ -167,7 +167,7 @@ mod tests {
         let framework = Framework::new(ALL);
         let pod = pod.info();
         let Some(Failure::Unfit(unfit)) = schedule(&framework, &cluster, &pod, &mut 0, 0).err() else {
-            panic!("it fits")
+            panic!("expected the pod to be unschedulable")
         };
         let before: Vec<usize> = cluster.nodes_from(0).map(|node| node.pod_count()).collect();
         let found = find(&framework, &mut cluster, &pod, &unfit, budgets);
@@ -193,7 +193,7 @@ mod tests {
         let (_, victims) = run(nodes(), light, &[]).unwrap();
         assert!(victims == ["a2"] || victims == ["b2"], "{victims:?}");
         assert_eq!(run(nodes(), two.clone().preemption_policy("Never"), &[]), None);
-        assert_eq!(run(nodes(), two.priority(1), &[]), None, "nobody is less important");
+        assert_eq!(run(nodes(), two.priority(1), &[]), None, "no pod has a lower priority");
     }
 
     #[test]
@@ -230,6 +230,9 @@ mod tests {
         let place = |pod: MakePod| schedule(&framework, &cluster, &pod.info(), &mut 0, 0).is_ok();
         assert!(!place(one("less", 5)) && !place(one("equal", 10)));
         assert!(place(one("more", 20)));
-        assert!(schedule(&framework, &cluster, &waiting, &mut 0, 0).is_ok(), "it is its own room");
+        assert!(
+            schedule(&framework, &cluster, &waiting, &mut 0, 0).is_ok(),
+            "the nominated pod can use its reservation"
+        );
     }
 }

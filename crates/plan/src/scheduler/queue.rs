@@ -357,7 +357,7 @@ mod tests {
         bench.put(MakePod::new("fresh"), 0);
         assert_eq!(bench.pop(0).as_deref(), Some("fresh"));
         assert!(bench.queue.is_ready(seconds(0)));
-        assert_eq!(bench.pop(0).as_deref(), Some("p"), "nobody else is to be tried");
+        assert_eq!(bench.pop(0).as_deref(), Some("p"), "no other pod is queued");
         assert!(!bench.queue.is_ready(seconds(1000)), "all are in flight");
     }
 

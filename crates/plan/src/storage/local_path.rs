@@ -31,10 +31,10 @@ pub const FINALIZER: &str = "storage.coracle.dev/local-path";
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProvisionError {
     /// The node has no local-path storage.
-    #[error("node {0:?} keeps no local volumes")]
+    #[error("node {0:?} does not provide local volumes")]
     NotOffered(String),
     /// The node has too little unreserved disk space.
-    #[error("node {node:?} has {free} of its disk left for volumes, and {requested} were asked for")]
+    #[error("insufficient volume capacity on node {node:?}: {free} available, {requested} requested")]
     NoSpace {
         /// The node.
         node: String,
@@ -44,13 +44,13 @@ pub enum ProvisionError {
         requested: String,
     },
     /// The claim requests multi-node access.
-    #[error("a directory of one node can only be {}", ACCESS_MODES.join(" or "))]
+    #[error("local-path volumes only support access mode {}", ACCESS_MODES.join(" or "))]
     AccessMode,
     /// The claim requests `volumeMode: Block`.
-    #[error("a directory is no block device: volumeMode must be Filesystem")]
+    #[error("local-path volumes do not support block mode: volumeMode must be Filesystem")]
     BlockDevice,
     /// The claim has a data source.
-    #[error("its content cannot be taken from a data source")]
+    #[error("local-path volumes do not support data sources")]
     DataSource,
 }
 
@@ -248,7 +248,7 @@ mod tests {
         let full = provision(&two("b"), &class, &node, [&first]).unwrap_err();
         assert_eq!(
             full.to_string(),
-            "node \"n\" has 1024Mi of its disk left for volumes, and 2048Mi were asked for"
+            "insufficient volume capacity on node \"n\": 1024Mi available, 2048Mi requested"
         );
     }
 
@@ -264,7 +264,7 @@ mod tests {
         };
         assert_eq!(of("Delete", &[FINALIZER], true), Some(OrphanAction::Remove));
         assert_eq!(of("Retain", &[FINALIZER], true), Some(OrphanAction::Keep));
-        assert_eq!(of("Delete", &[FINALIZER, PROTECTION], true), None, "a claim has it");
+        assert_eq!(of("Delete", &[FINALIZER, PROTECTION], true), None, "the volume is claimed");
         assert_eq!(of("Delete", &[FINALIZER], false), None);
         assert_eq!(of("Delete", &["other"], true), None);
     }

@@ -118,7 +118,7 @@ async fn pods_are_bound_and_spread() {
     let bindings = written.to("/binding");
     assert_eq!(bindings.len(), 300);
     let on_a = bindings.iter().filter(|binding| binding["target"]["name"] == "a").count();
-    assert_eq!(on_a, 150, "equal nodes share equally");
+    assert_eq!(on_a, 150, "pods spread evenly across equal nodes");
     assert_eq!(bindings[0]["target"]["kind"], "Node");
     assert!(bindings[0]["metadata"]["uid"].as_str().unwrap().starts_with("uid-p"));
 }
@@ -151,7 +151,7 @@ async fn a_refused_binding_frees_the_node_and_waits() {
     settle(&mut scheduler, 1).await;
     assert_eq!(scheduler.cluster.node("a").unwrap().requested().milli_cpu, 0);
     assert!(scheduler.queue.contains("uid-p") && !scheduler.has_work());
-    assert!(scheduler.queue.next_deadline().is_some(), "in its pause");
+    assert!(scheduler.queue.next_deadline().is_some(), "the pod is in backoff");
 }
 
 #[tokio::test]
@@ -201,7 +201,7 @@ async fn only_waiting_pods_of_this_scheduler_are_taken() {
         running
     });
     scheduler.pod_changed(&Delta::Updated { old: before, new: Arc::new(done) });
-    assert_eq!(requested(&scheduler), 0, "a finished pod takes nothing");
+    assert_eq!(requested(&scheduler), 0, "a finished pod uses no resources");
 }
 
 #[tokio::test]

@@ -28,12 +28,12 @@ pub(super) enum CallError {
 /// A failure to get a response from a component.
 #[derive(Debug, thiserror::Error)]
 enum ComponentError {
-    #[error("this API server runs no components")]
+    #[error("WebAssembly admission components are not enabled on this API server")]
     NoRuntime,
     /// The component runtime's error.
     #[error(transparent)]
     Run(#[from] PolicyRuntimeError),
-    #[error("the answer is not JSON: {0}")]
+    #[error("response is not valid JSON: {0}")]
     Json(#[from] serde_json::Error),
 }
 
@@ -50,7 +50,7 @@ enum ResponsePatchError {
     MissingPatch,
     #[error("unsupported response.patchType")]
     UnsupportedType,
-    #[error("response.patch is not in base64")]
+    #[error("response.patch is not valid base64")]
     NotBase64,
 }
 
@@ -66,7 +66,7 @@ pub(super) async fn call(
 ) -> Result<Value, CallError> {
     let failed =
         |message: &dyn Display| CallError::Failed(format!("failed to call {}: {message}", hook.noun()));
-    let version = hook.review_version().ok_or_else(|| failed(&"no known review version"))?;
+    let version = hook.review_version().ok_or_else(|| failed(&"no supported AdmissionReview version"))?;
     let uid = uuid::Uuid::new_v4().to_string();
     let mut request = review::request(attributes, &invocation.matched);
     request["uid"] = json!(uid);
@@ -103,7 +103,7 @@ pub(super) async fn call(
     }
     let response = reply["response"].take();
     if response.is_null() {
-        return Err(invalid("the response was absent".to_owned()));
+        return Err(invalid("the response field is missing".to_owned()));
     }
     if version == "v1" && text(&response, "uid") != uid {
         return Err(invalid(format!("expected response.uid={uid:?}, got {:?}", text(&response, "uid"))));

@@ -462,7 +462,7 @@ mod tests {
         for (path, item) in document["paths"].as_object().unwrap() {
             for operation in item.as_object().unwrap().values().filter(|operation| operation.is_object()) {
                 let name = operation["operationId"].as_str().unwrap();
-                assert!(names.insert(name), "{path}: {name} is there twice");
+                assert!(names.insert(name), "{path}: duplicate {name}");
             }
         }
     }
@@ -515,7 +515,7 @@ mod tests {
         assert!(document["paths"].get("/apis/stable.example.com/v1/watch/crontabs").is_none());
         let document = v2(&[source]);
         let old = &document["definitions"]["com.example.stable.v1.CronTab"]["properties"];
-        assert_eq!(old["spec"].get("type"), None, "older clients know no null");
+        assert_eq!(old["spec"].get("type"), None, "older clients do not support null");
         assert_eq!(old["pod"]["required"], json!(["kind", "apiVersion"]));
         assert_eq!(old["metadata"]["$ref"], format!("#/definitions/{META}.ObjectMeta"));
     }

@@ -229,7 +229,7 @@ impl WebhookConversion {
 
     fn convert_one(&self, object: Value, target: &VersionSchema) -> Result<Value, Status> {
         let mut converted = self.convert(vec![object], target)?;
-        converted.pop().ok_or_else(|| Status::internal("a conversion lost its object"))
+        converted.pop().ok_or_else(|| Status::internal("conversion returned no object"))
     }
 }
 

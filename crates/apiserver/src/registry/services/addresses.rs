@@ -121,7 +121,7 @@ fn address_object(registry: &Registry, address: Ipv4Addr, service: &Value) -> Re
     let index = registry.resources();
     let row = index
         .find(GROUP, "v1", PLURAL)
-        .ok_or_else(|| Status::internal("there is no resource for addresses"))?;
+        .ok_or_else(|| Status::internal("the ipaddresses resource is not registered"))?;
     let parent = json!({"resource": "services", "namespace": meta::namespace(service),
         "name": meta::name(service)});
     let mut object = InternalObject(json!({

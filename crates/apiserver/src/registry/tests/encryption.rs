@@ -153,7 +153,10 @@ async fn a_key_service_guards_the_keys() {
     // An unhealthy plugin is reported, and its cached keys keep working.
     *key_id.lock() = "";
     key_rotation::refresh_keys(&second, later).await;
-    assert_eq!(second.0.encryption.health_error().unwrap(), "kms provider \"guard\": it is not well: no key");
+    assert_eq!(
+        second.0.encryption.health_error().unwrap(),
+        "KMS provider \"guard\": KMS plugin is unhealthy: no key"
+    );
     server.abort();
     key_rotation::refresh_keys(&first, later).await;
     assert!(first.0.encryption.health_error().is_some());

@@ -12,12 +12,12 @@ async fn a_patch_leaves_an_object_of_its_kind() {
         let refused = send(&registry, Method::PATCH, &uri, patch).await.unwrap_err();
         let details = refused.details.unwrap();
         assert_eq!((refused.code, details.causes[0].field.as_str()), (422, "patch"));
-        assert_eq!((details.kind.as_str(), details.name.as_str()), ("", ""), "it is the patch that is wrong");
+        assert_eq!((details.kind.as_str(), details.name.as_str()), ("", ""), "the error refers to the patch");
     }
     let mut strategic = call(Method::PATCH, &uri, &json!({"kind": "Secret"}));
     strategic.content_type = Some("application/strategic-merge-patch+json".to_owned());
     let Rendered::Object { body, .. } = rendered(&registry, &strategic).await.unwrap() else {
-        panic!("a watch")
+        panic!("unexpected watch response")
     };
     assert_eq!(serde_json::from_slice::<Value>(&body.into_bytes()).unwrap(), made);
 }

@@ -150,7 +150,7 @@ async fn a_watch_repeats_nothing_that_a_read_of_the_store_showed() {
     store.flowing.send_replace(false);
     send(&registry, Method::POST, MAPS, map("b", "1")).await.unwrap();
     let list = get(&registry, MAPS).await.unwrap();
-    assert_eq!(names(&list), ["a", "b"], "the store has what the caches have not heard of");
+    assert_eq!(names(&list), ["a", "b"], "the store is ahead of the caches");
     let known = version_of(&list);
     let mut after = watch(&registry, &format!("{MAPS}?watch=true&resourceVersion={known}")).await;
     let mut all = watch(&registry, &format!("{MAPS}?watch=true")).await;

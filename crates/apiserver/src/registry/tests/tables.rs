@@ -20,7 +20,7 @@ async fn a_scale_is_shown_as_a_table() {
     let all = "/apis/apps/v1/namespaces/ns/deployments";
     send(&registry, Method::POST, all, json!({"metadata": {"name": "d"}, "spec": spec})).await.unwrap();
     let shown = rendered(&registry, &table_call(&format!("{all}/d/scale"))).await.unwrap();
-    let Rendered::Object { body, .. } = shown else { panic!("a watch") };
+    let Rendered::Object { body, .. } = shown else { panic!("unexpected watch response") };
     let table: Value = serde_json::from_slice(&body.into_bytes()).unwrap();
     assert_eq!(table["columnDefinitions"][1]["name"], "Desired");
     assert_eq!((&table["rows"][0]["cells"][0], &table["rows"][0]["cells"][1]), (&json!("d"), &json!(2)));
@@ -31,7 +31,7 @@ async fn a_bookmark_is_a_table_too() {
     let (registry, _shutdown) = registry().await;
     let query = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let watching = rendered(&registry, &table_call(&format!("{MAPS}?{query}"))).await.unwrap();
-    let Rendered::Watch { mut frames, .. } = watching else { panic!("no watch") };
+    let Rendered::Watch { mut frames, .. } = watching else { panic!("expected a watch response") };
     let event: Value = serde_json::from_slice(&frames.next().await.unwrap()).unwrap();
     let (table, row) = (&event["object"], &event["object"]["rows"][0]);
     assert_eq!((&event["type"], &table["kind"]), (&json!("BOOKMARK"), &json!("Table")));
@@ -46,7 +46,9 @@ async fn what_stands_beside_the_cells_is_of_the_version_that_was_asked_for() {
     send(&registry, Method::POST, MAPS, json!({"metadata": {"name": "m"}})).await.unwrap();
     let mut call = table_call(MAPS);
     call.format.shape = Shape::Table { version: MetaVersion::V1Beta1, include: Include::Metadata };
-    let Rendered::Object { body, .. } = rendered(&registry, &call).await.unwrap() else { panic!("a watch") };
+    let Rendered::Object { body, .. } = rendered(&registry, &call).await.unwrap() else {
+        panic!("unexpected watch response")
+    };
     let table: Value = serde_json::from_slice(&body.into_bytes()).unwrap();
     assert_eq!(table["rows"][0]["object"]["apiVersion"], "meta.k8s.io/v1beta1");
 }

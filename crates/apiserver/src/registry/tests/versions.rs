@@ -138,7 +138,7 @@ async fn names_that_are_freed_go_to_who_waits_for_them() {
         send(&registry, Method::POST, uri, lamps(plural)).await.unwrap();
     }
     let lights = "/apis/gold.test/v1/namespaces/ns/lights";
-    assert_eq!(get(&registry, lights).await.unwrap_err().code, 404, "there is a kind of that name");
+    assert_eq!(get(&registry, lights).await.unwrap_err().code, 404, "the kind name is already in use");
     send(&registry, Method::DELETE, &format!("{uri}/lamps.gold.test"), Value::Null).await.unwrap();
     while get(&registry, lights).await.is_err() {
         tokio::task::yield_now().await;

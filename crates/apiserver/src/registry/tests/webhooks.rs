@@ -284,7 +284,7 @@ async fn rights_beside_the_request_may_be_a_webhooks_too() {
 /// Allows everyone the verb `sail`.
 fn allow_sail(_: &str, _: &str, review: &Value) -> Value {
     let is_granted = review["spec"]["resourceAttributes"]["verb"] == "sail";
-    json!({"status": {"allowed": is_granted, "reason": "the harbour server says so"}})
+    json!({"status": {"allowed": is_granted, "reason": "allowed by the test webhook"}})
 }
 
 #[tokio::test]
@@ -296,7 +296,7 @@ async fn expressions_ask_the_webhook_for_rights_too() {
     let check = |verb: &str| format!("authorizer.group('').resource('boats').check({verb})");
     let rows = [
         (format!("{}.allowed()", check("'sail'")), None),
-        (format!("{}.reason() == 'the harbour server says so'", check("'sink'")), None),
+        (format!("{}.reason() == 'allowed by the test webhook'", check("'sink'")), None),
         (
             format!("{}.allowed() && {}.allowed()", check("'sail'"), check("'sink'")),
             Some("failed expression"),

@@ -23,8 +23,8 @@ pub(super) fn namespaces() -> Vec<RequiredObject> {
 /// The two system classes, which rank above all user-defined ones.
 pub(super) fn priority_classes() -> Vec<RequiredObject> {
     let classes = [
-        ("system-cluster-critical", 2_000_000_000, "For pods that the cluster cannot do without."),
-        ("system-node-critical", 2_000_001_000, "For pods that their node cannot do without."),
+        ("system-cluster-critical", 2_000_000_000, "Priority for pods that are critical to the cluster."),
+        ("system-node-critical", 2_000_001_000, "Priority for pods that are critical to their node."),
     ];
     classes
         .into_iter()

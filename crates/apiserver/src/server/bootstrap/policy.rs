@@ -340,7 +340,7 @@ mod tests {
         assert_eq!(add_rules(&desired, &desired), None);
         let mut more = desired.clone();
         more["rules"] = json!(parse_rules("get list watch | core | pods nodes"));
-        assert_eq!(add_rules(&more, &desired), None, "an operator's rules stay");
+        assert_eq!(add_rules(&more, &desired), None, "administrator-added rules are preserved");
         let mut less = cluster_role("r", None, &parse_rules("get | core | pods"));
         assert_eq!(rules_of(&add_rules(&less, &desired).unwrap()).len(), 2);
         less["metadata"]["annotations"][AUTOUPDATE] = "false".into();

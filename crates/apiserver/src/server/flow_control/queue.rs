@@ -153,14 +153,14 @@ mod tests {
     fn seat(entry: Result<SeatOrWait, QueueFull>) -> Seat {
         match entry {
             Ok(SeatOrWait::Seat(seat)) => seat,
-            _ => panic!("no seat"),
+            _ => panic!("expected a seat"),
         }
     }
 
     fn wait(entry: Result<SeatOrWait, QueueFull>) -> oneshot::Receiver<Seat> {
         match entry {
             Ok(SeatOrWait::Wait(wait)) => wait,
-            _ => panic!("no wait"),
+            _ => panic!("expected to be queued"),
         }
     }
 
@@ -187,7 +187,7 @@ mod tests {
             greedy.remove(at.unwrap());
             served += 1;
         }
-        assert!(served <= 1, "{served} were served before him");
+        assert!(served <= 1, "{served} requests were served first");
     }
 
     #[test]

@@ -35,7 +35,7 @@ pub(super) async fn read_body(parts: &Parts, body: Body) -> Result<Bytes, Status
         match Limited::new(&mut body, BODY_BYTES_MAX).collect().await {
             Ok(body) => return Ok(body.to_bytes()),
             Err(error) if error.downcast_ref::<LengthLimitError>().is_some() => {}
-            Err(error) => return Err(Status::bad_request(format!("reading the body failed: {error}"))),
+            Err(error) => return Err(Status::bad_request(format!("failed to read request body: {error}"))),
         }
     }
     // A client that sent `Expect` has not started sending.
@@ -165,7 +165,7 @@ mod tests {
     fn options_of_writes_are_checked() {
         assert_eq!(options(Method::PUT, ""), Ok(false));
         assert_eq!(options(Method::PUT, "dryRun=All&fieldValidation=Strict"), Ok(true));
-        assert_eq!(options(Method::DELETE, "dryRun=x"), Ok(false), "deletions have options of their own");
+        assert_eq!(options(Method::DELETE, "dryRun=x"), Ok(false), "DeleteOptions are validated separately");
         assert_eq!(
             options(Method::PATCH, "dryRun=None").unwrap_err(),
             "PatchOptions.meta.k8s.io \"\" is invalid: dryRun: Unsupported value: [\"None\"]: supported values: \"All\""

@@ -207,7 +207,7 @@ async fn call_extension(
         Value::Null
     } else {
         serde_json::from_slice(&body)
-            .map_err(|e| Status::bad_request(format!("the body is not JSON: {e}")))?
+            .map_err(|e| Status::bad_request(format!("request body is not valid JSON: {e}")))?
     };
     let (code, response) = extension.handle(parts.method.clone(), user, body).await?;
     Ok(respond::object(code, &response, format))

@@ -60,7 +60,7 @@ mod tests {
         assert_eq!(length(200, Body::from("four"), None).as_deref(), Some("4"));
         assert_eq!(length(404, Body::from("four"), None).as_deref(), Some("4"));
         assert_eq!(length(200, stream(), None), None);
-        assert_eq!(length(200, Body::empty(), Some(7)).as_deref(), Some("7"), "another server's answer");
+        assert_eq!(length(200, Body::empty(), Some(7)).as_deref(), Some("7"), "proxied response");
         assert_eq!(length(304, Body::empty(), None), None);
     }
 }

@@ -48,7 +48,7 @@ impl HandlerChain {
                 .await?;
             if !own.is_some_and(|own| has_certificates(&own)) {
                 let message = format!(
-                    "this node gets no certificates of gateways; see the label {GATEWAY_CERTIFICATES}"
+                    "this node may not read gateway certificates; see the label {GATEWAY_CERTIFICATES}"
                 );
                 return Err(Status::forbidden("", "secrets", "", message));
             }

@@ -329,7 +329,7 @@ pub(super) fn relay_response(parts: &Parts, mut response: Response<Incoming>) ->
             let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
             let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
             if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut server).await {
-                tracing::debug!(%error, "a proxied stream broke off");
+                tracing::debug!(%error, "proxied stream closed with an error");
             }
         });
     }
@@ -412,7 +412,7 @@ mod tests {
         user.extra.insert("example.com/scope".into(), vec!["x".into()]);
         let headers = identity_headers(&user);
         assert_eq!(headers["x-remote-user"], "ann");
-        assert_eq!(headers.get_all("x-remote-group").iter().count(), 3, "and authenticated");
+        assert_eq!(headers.get_all("x-remote-group").iter().count(), 3, "includes system:authenticated");
         assert_eq!(headers["x-remote-extra-example.com%2fscope"], "x");
     }
 

@@ -206,7 +206,7 @@ impl Caches {
                 Some(Ok(WatchMessage::Events { revision, events })) => self.dispatch(revision, events),
                 Some(Ok(WatchMessage::Progress { revision })) => self.advance(revision),
                 Some(Err(error)) => {
-                    tracing::warn!(%error, "the watch of the store ended");
+                    tracing::warn!(%error, "store watch closed");
                     stream = self.reopen().await;
                 }
                 None => stream = self.reopen().await,
@@ -223,7 +223,7 @@ impl Caches {
             };
             match opened {
                 Ok(stream) => return stream,
-                Err(error) => tracing::warn!(%error, "the store cannot be watched; trying again"),
+                Err(error) => tracing::warn!(%error, "failed to watch the store, retrying"),
             }
         }
     }

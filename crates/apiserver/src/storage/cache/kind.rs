@@ -338,7 +338,7 @@ impl KindCache {
                 Some(Object::new(tail, event_type, &stored, kv.mod_revision, attributes))
             }
             Err(error) => {
-                tracing::error!(key = %String::from_utf8_lossy(&kv.key), %error, "unreadable object in the store");
+                tracing::error!(key = %String::from_utf8_lossy(&kv.key), %error, "failed to decode stored object");
                 None
             }
         }

@@ -147,7 +147,7 @@ pub(crate) fn protobuf_frame_of(event_type: EventType, body: &[u8]) -> Option<By
     match protobuf::encode_object(&object) {
         Ok(sealed) => Some(protobuf::watch_event(event_type.as_str(), &sealed).into()),
         Err(error) => {
-            tracing::error!(%error, "an object that is watched cannot be written as protobuf");
+            tracing::error!(%error, "failed to encode watch event as protobuf");
             None
         }
     }

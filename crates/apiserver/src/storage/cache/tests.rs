@@ -65,5 +65,5 @@ fn only_those_concerned_hear_and_the_slow_are_unhooked() {
     for _ in 0..=QUEUE_EVENTS_MAX {
         watchers.deliver(&event);
     }
-    assert_eq!(watchers.len(), 1, "full queues are unhooked");
+    assert_eq!(watchers.len(), 1, "watchers with full queues are dropped");
 }

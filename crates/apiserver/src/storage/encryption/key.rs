@@ -51,7 +51,7 @@ impl Method {
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// The secret has the wrong length.
-    #[error("has {bytes} bytes, not {expected}")]
+    #[error("expected {expected} bytes, found {bytes}")]
     Length {
         /// The actual length.
         bytes: usize,
@@ -59,7 +59,7 @@ pub enum KeyError {
         expected: &'static str,
     },
     /// The cipher refuses it.
-    #[error("cannot be used")]
+    #[error("failed to initialize the cipher")]
     Unusable,
 }
 

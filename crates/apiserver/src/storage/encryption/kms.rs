@@ -55,7 +55,7 @@ pub(super) struct Settings {
 
 /// Invalid settings of a `kms` provider.
 #[derive(Debug, thiserror::Error)]
-#[error("kms provider {name:?}: {rule}")]
+#[error("invalid KMS provider {name:?}: {rule}")]
 pub struct ProviderError {
     /// The provider's name.
     name: String,
@@ -65,19 +65,19 @@ pub struct ProviderError {
 /// A failed key refresh.
 #[derive(Debug, thiserror::Error)]
 enum PluginError {
-    #[error("it has not answered yet")]
+    #[error("KMS plugin has not responded yet")]
     NotPolled,
-    #[error("no answer within {limit:?}")]
+    #[error("KMS plugin did not respond within {limit:?}")]
     Timeout { limit: Duration },
     #[error("{}: {}", .0.code(), .0.message())]
     Rpc(#[from] tonic::Status),
-    #[error("it speaks version {version:?}, not v2")]
+    #[error("unsupported KMS plugin version {version:?}: expected v2")]
     Version { version: String },
-    #[error("it is not well: {healthz}")]
+    #[error("KMS plugin is unhealthy: {healthz}")]
     Unhealthy { healthz: String },
-    #[error("its key has changed meanwhile")]
+    #[error("KMS key ID changed during encryption")]
     KeyChanged,
-    #[error("none of the keys in the store can be opened")]
+    #[error("failed to decrypt any stored key seed")]
     NoSeeds,
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -135,13 +135,13 @@ impl KmsProvider {
         let Settings { api_version, name, endpoint, timeout } = settings;
         let invalid = |rule| ProviderError { name: name.clone(), rule };
         if api_version != "v2" {
-            return Err(invalid("only apiVersion v2 is offered"));
+            return Err(invalid("only apiVersion v2 is supported"));
         }
         if name.is_empty() || name.contains('/') {
-            return Err(invalid("its name must not be empty or contain a slash"));
+            return Err(invalid("name must not be empty or contain a slash"));
         }
         let path = endpoint.strip_prefix("unix://").filter(|path| path.starts_with('/'));
-        let path = path.ok_or_else(|| invalid("endpoint must be unix:// and an absolute path"))?;
+        let path = path.ok_or_else(|| invalid("endpoint must be unix:// followed by an absolute path"))?;
         let timeout = Duration::try_from(timeout.unwrap_or(TIMEOUT)).ok().filter(|time| !time.is_zero());
         let timeout = timeout.ok_or_else(|| invalid("timeout must be positive"))?;
         let channel = coracle_cri::connect_lazy(path.as_ref());
@@ -168,7 +168,7 @@ impl KmsProvider {
 
     /// The error of the last refresh, if it failed.
     pub(crate) fn health_error(&self) -> Option<String> {
-        self.last_error.lock().as_ref().map(|why| format!("kms provider {:?}: {why}", self.name))
+        self.last_error.lock().as_ref().map(|why| format!("KMS provider {:?}: {why}", self.name))
     }
 
     /// Polls the plugin's key ID, creates a seed for it if there is none, and decrypts new stored seeds.
@@ -199,7 +199,7 @@ impl KmsProvider {
             let value = serde_json::to_vec(&record)?;
             let written = storage::put(kv, storage_key.clone().into(), 0, value.into()).await?;
             if let TxnOutcome::Conflict(_) = written {
-                tracing::debug!(provider = self.name, "another server was first to make a seed");
+                tracing::debug!(provider = self.name, "another server already created the key seed");
             }
             records = self.records(kv, &prefix).await?;
         }
@@ -272,7 +272,12 @@ impl KmsProvider {
             Err(why) => {
                 if self.undecryptable.lock().insert(storage_key.clone()) {
                     let why = why.to_string();
-                    tracing::warn!(provider = self.name, key = record.key_id, why, "a seed cannot be opened");
+                    tracing::warn!(
+                        provider = self.name,
+                        key = record.key_id,
+                        why,
+                        "failed to decrypt key seed"
+                    );
                 }
                 None
             }

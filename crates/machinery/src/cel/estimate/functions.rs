@@ -84,7 +84,7 @@ impl Cost {
     clippy::cast_precision_loss,
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "as cel-go"
+    reason = "matches cel-go"
 )]
 fn scaled(count: u64, factor: f64) -> u64 {
     (count as f64 * factor).ceil() as u64

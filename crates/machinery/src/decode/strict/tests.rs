@@ -71,7 +71,7 @@ fn a_custom_resource_is_read_before_it_is_pruned() {
     assert_eq!(warnings_and_error(body, Format::Json, &schema).0, want);
     let twice = br#"{"spec": {"foo": "1"}, "spec": {"list": []}}"#;
     let decoded = object(twice, Format::Json, &schema, FieldValidation::Warn).unwrap();
-    assert_eq!(decoded.value["spec"], json!({"list": []}), "the later one counts");
+    assert_eq!(decoded.value["spec"], json!({"list": []}), "the last value wins");
 }
 
 #[test]

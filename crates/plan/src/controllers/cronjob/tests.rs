@@ -52,7 +52,7 @@ fn step(cron_job: &mut CronJob, jobs: &[Job], now: &str) -> (Plan, Vec<String>) 
             }
             Action::Write(write) => summary.push(format!("{} {}", write.verb(), write.name())),
             Action::Event { reason, .. } => summary.push((*reason).to_owned()),
-            Action::Batch(_) => panic!("one after the other"),
+            Action::Batch(_) => panic!("expected sequential writes"),
         }
     }
     (plan, summary)
@@ -121,7 +121,7 @@ fn a_job_that_still_runs_is_joined_waited_for_or_replaced() {
         assert_eq!(step(&mut one, &[running], "2026-03-01T14:00:01Z").1, expected, "{policy}");
         if policy == "Replace" {
             let summary = step(&mut one, &[], "2026-03-01T14:00:02Z").1;
-            assert_eq!(summary, Vec::<String>::new(), "nobody misses what was replaced");
+            assert_eq!(summary, Vec::<String>::new(), "a replaced Job is not reported missing");
         }
         // The skipped run starts once the active Job has finished.
         if policy == "Forbid" {

@@ -119,7 +119,7 @@ fn nodes_are_chosen_by_selector_and_taints() {
     fixture.taint(0, "gpu", "NoSchedule");
     fixture.taint(1, "other", "NoSchedule");
     fixture.taint(2, "node.kubernetes.io/unschedulable", "NoSchedule");
-    assert_eq!(fixture.settle(), ["create a", "create c"], "daemons do not mind cordons");
+    assert_eq!(fixture.settle(), ["create a", "create c"], "daemon pods tolerate cordons");
     // `NoSchedule` leaves an existing pod running; `NoExecute` deletes it.
     fixture.taint(0, "other", "NoSchedule");
     assert!(fixture.settle().is_empty());
@@ -157,8 +157,8 @@ fn a_new_template_replaces_as_many_as_may_be_away() {
         assert_eq!(first.len(), at_once, "{unavailable}: {first:?}");
         assert!(first.iter().all(|line| line.starts_with("delete ")));
         assert_eq!(fixture.status().observed_generation, Some(2));
-        assert_eq!(fixture.step().len(), at_once, "their successors");
-        assert!(fixture.step().is_empty(), "which are not ready yet");
+        assert_eq!(fixture.step().len(), at_once, "replacement pods are created");
+        assert!(fixture.step().is_empty(), "replacement pods are not ready yet");
         fixture.settle();
         assert_eq!(fixture.status().updated_number_scheduled, Some(4));
     }
@@ -170,7 +170,7 @@ fn a_surge_makes_the_new_pod_first() {
     fixture.settle();
     fixture.image("v2");
     assert_eq!(fixture.step(), ["create a"]);
-    assert!(fixture.step().is_empty(), "the old one serves until the new one can");
+    assert!(fixture.step().is_empty(), "the old pod runs until the new one is ready");
     fixture.world.ready(0);
     assert_eq!(fixture.step(), ["delete a"]);
     assert_eq!(fixture.settle(), ["create b", "delete b"]);
@@ -199,7 +199,7 @@ fn broken_pods_are_replaced_first_and_failed_ones_not_at_once() {
     assert_eq!(fixture.step(), ["create a"]);
     assert!(fixture.step().is_empty());
     fixture.image("v3");
-    assert_eq!(fixture.step(), ["delete a"], "b serves until a does");
+    assert_eq!(fixture.step(), ["delete a"], "b runs until a is ready");
 
     let mut failed = Fixture::new(&["a"], |_| {});
     failed.step();

@@ -99,7 +99,7 @@ fn the_first_revision_is_made_at_full_size() {
     assert!(said.starts_with("ScalingReplicaSet: Scaled up replica set web-"), "{said}");
     assert!(said.ends_with("from 0 to 3"), "{said}");
     let Some(Write::Update { part, object, .. }) = plan.writes().last() else { panic!("{plan:?}") };
-    assert_eq!(*part, WrittenPart::Status, "or the generation would count it");
+    assert_eq!(*part, WrittenPart::Status, "a main resource update would increment the generation");
     assert_eq!(object["metadata"]["annotations"][REVISION], "1");
 }
 

@@ -139,7 +139,7 @@ fn an_owner_of_another_namespace_is_none() {
         (observed.enqueue.as_slice(), messages(&observed)),
         (&["uid-child".to_owned()][..], vec![said.into()])
     );
-    assert!(messages(&graph.observe(&pods(), &child)).is_empty(), "told once");
+    assert!(messages(&graph.observe(&pods(), &child)).is_empty(), "reported once");
     assert_eq!(graph.unknown_owners("uid-child", &gone(&[])).len(), 1);
     assert!(writes(&decide(&graph, "uid-child", &gone(&[]))).is_empty());
     assert_eq!(writes(&decide(&graph, "uid-child", &gone(&["owner"]))), ["delete child"]);
@@ -151,7 +151,11 @@ fn an_owner_of_another_namespace_is_none() {
 
     let mut graph = Graph::default();
     graph.observe(&pods(), &of_cluster(meta("owner")));
-    assert_eq!(graph.observe(&pods(), &child), Observed::default(), "one of the cluster has no namespace");
+    assert_eq!(
+        graph.observe(&pods(), &child),
+        Observed::default(),
+        "a cluster-scoped object has no namespace"
+    );
 }
 
 #[test]

@@ -224,7 +224,8 @@ impl<'a> ReplicaCalculator<'a> {
                 MetricValueStatus { value: Some(to_quantity(total)), ..MetricValueStatus::default() },
             ));
         }
-        let target_value = target.average_value.as_ref().and_then(milli).ok_or("it has no target")?;
+        let target_value =
+            target.average_value.as_ref().and_then(milli).ok_or("metric has no target value")?;
         let each = total / i64::from(self.observed.max(1));
         let size = if self.observed > 0
             && self.is_within_tolerance(ratio(total, target_value.saturating_mul(self.observed.into())))
@@ -268,7 +269,7 @@ pub(super) fn propose_replicas(
     } else if let Some(source) = &metric.pods {
         let outcome = response_body(response).and_then(|list| {
             let target_value =
-                source.target.average_value.as_ref().and_then(milli).ok_or("it has no target")?;
+                source.target.average_value.as_ref().and_then(milli).ok_or("metric has no target value")?;
             let (size, usage) = calculator.replicas_for_pods(
                 &pod_samples(list),
                 &PodTarget::AverageValue(target_value),
@@ -340,9 +341,9 @@ fn resource_replicas(
             requests = per_pod.collect::<Result<ByPod<'_>, String>>()?;
             PodTarget::Utilization(share.into(), &requests)
         }
-        None => {
-            PodTarget::AverageValue(target.average_value.as_ref().and_then(milli).ok_or("it has no target")?)
-        }
+        None => PodTarget::AverageValue(
+            target.average_value.as_ref().and_then(milli).ok_or("metric has no target value")?,
+        ),
     };
     let (size, usage) = calculator.replicas_for_pods(&samples, &pod_target, resource == "cpu")?;
     let current = MetricValueStatus {

@@ -270,7 +270,7 @@ fn each_index_has_its_own_failures() {
     let (_, writes) = step(&mut two, vec![released(first), second.clone(), other.clone()], 121);
     assert_eq!(writes, ["update-status job", "patch c"]);
     assert_eq!(two.status.as_ref().unwrap().failed_indexes.as_deref(), Some("0"));
-    assert!(conditions(&two).is_empty(), "the other index goes on");
+    assert!(conditions(&two).is_empty(), "the other index continues");
 
     let done = other.phase("Succeeded");
     step(&mut two, vec![released(second.clone()), done.clone()], 130);

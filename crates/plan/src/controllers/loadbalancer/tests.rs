@@ -107,7 +107,7 @@ fn addresses_of_a_range_are_kept_requested_and_used_up() {
     add(&mut snapshot, "b", "80", json!({"loadBalancerIP": "192.0.2.1"}));
     add(&mut snapshot, "c", "80", json!({"loadBalancerIP": "192.0.3.1"}));
     let expected = [
-        "no address of the range 192.0.2.0/30 is free",
+        "no free address in range 192.0.2.0/30",
         "loadBalancerIP 192.0.2.1 is in use by Service ns/y",
         "loadBalancerIP 192.0.3.1 is not in the range 192.0.2.0/30",
     ];

@@ -254,16 +254,16 @@ impl Zones {
 fn withheld_event(name: &str, zone: &Zone) -> Option<(&'static str, String)> {
     let (reason, cause) = match (zone.state, zone.interval) {
         (ZoneState::FullDisruption, None) => {
-            ("EvictionsStopped", "no node of the cluster is ready".to_owned())
+            ("EvictionsStopped", "no nodes in the cluster are ready".to_owned())
         }
         (ZoneState::PartialDisruption, interval) => {
-            let cause = format!("{} of {} nodes of its zone are not ready", zone.unready, zone.size);
+            let cause = format!("{} of {} nodes in its zone are not ready", zone.unready, zone.size);
             (if interval.is_some() { "EvictionsSlowed" } else { "EvictionsStopped" }, cause)
         }
         _ => return None,
     };
-    let what = if reason == "EvictionsSlowed" { "are evicted later" } else { "are not evicted" };
-    Some((reason, format!("Node {name} is not ready, but its pods {what}: {cause}")))
+    let what = if reason == "EvictionsSlowed" { "is delayed" } else { "is paused" };
+    Some((reason, format!("Node {name} is not ready, but pod eviction {what}: {cause}")))
 }
 
 fn is_ready(node: &Node) -> bool {
@@ -355,17 +355,17 @@ mod tests {
         let EvictionPermit::Withheld { until: None, event: Some((reason, message)) } =
             zones.request_permit(&dead[0], at(100))
         else {
-            panic!("the admission of before is taken back")
+            panic!("the earlier admission should be revoked")
         };
         assert_eq!(reason, "EvictionsStopped");
         assert_eq!(
             message,
-            "Node a0 is not ready, but its pods are not evicted: no node of the cluster is ready"
+            "Node a0 is not ready, but pod eviction is paused: no nodes in the cluster are ready"
         );
         assert_eq!(
             zones.request_permit(&dead[0], at(101)),
             EvictionPermit::Withheld { until: None, event: None },
-            "told once"
+            "reported once"
         );
         assert_eq!(zones.update_eviction_rates(&dead, at(105)), DisruptionChange::Steady);
         assert!(admitted(&mut zones, &dead, 100, 1000).is_empty());

@@ -50,7 +50,7 @@ fn a_claim_takes_what_there_is() {
     assert_eq!(of_claim(view(claim("c", json!({})), vec![])), ["event FailedBinding"]);
     let named = || claim("c", json!({"volumeName": "v"}));
     assert_eq!(of_claim(view(named(), vec![free()])), BINDING);
-    assert!(of_claim(view(named(), vec![])).is_empty(), "it may still come");
+    assert!(of_claim(view(named(), vec![])).is_empty(), "the volume may be created later");
     let small = volume("v", "1Mi", json!({}));
     assert_eq!(of_claim(view(named(), vec![small])), ["event VolumeMismatch"]);
     let taken = volume("v", "2Gi", json!({"claimRef": {"namespace": "ns", "name": "other", "uid": "x"}}));
@@ -76,7 +76,10 @@ fn both_sides_refer_to_each_other() {
     assert_eq!(objects[1]["spec"]["volumeName"], "v");
     assert_eq!(objects[1]["metadata"]["annotations"][BIND_COMPLETED], "yes");
     assert_eq!(objects[2]["status"]["phase"], "Bound");
-    assert_eq!(objects[2]["status"]["capacity"]["storage"], "2Gi", "what it got, not what it asked for");
+    assert_eq!(
+        objects[2]["status"]["capacity"]["storage"], "2Gi",
+        "reports actual capacity, not the request"
+    );
 }
 
 const BOUND_BY_CONTROLLER_KEY: &str = crate::storage::BOUND_BY_CONTROLLER;
@@ -95,7 +98,11 @@ fn a_class_decides_who_makes_the_volume() {
     let placed = annotated(fast(), SELECTED_NODE, "n");
     assert_eq!(of_claim(with(class("a/b", "WaitForFirstConsumer"), placed)), asked);
     let late = ClaimView { default_class: Some("fast".into()), ..view(claim("c", json!({})), vec![]) };
-    assert_eq!(of_claim(late), ["update PersistentVolumeClaim c"], "the default class came later");
+    assert_eq!(
+        of_claim(late),
+        ["update PersistentVolumeClaim c"],
+        "the default class is assigned retroactively"
+    );
     let none = claim("c", json!({"storageClassName": ""}));
     let none = ClaimView { default_class: Some("fast".into()), ..view(none, vec![]) };
     assert_eq!(of_claim(none), ["event FailedBinding"]);
@@ -192,7 +199,7 @@ fn a_local_volume_grows_with_its_claim() {
 
     let mut foreign = growing("2Gi", json!({}));
     Arc::make_mut(&mut foreign.volumes[0]).metadata.annotations = None;
-    assert!(of_claim(foreign).is_empty(), "others have their own resizers");
+    assert!(of_claim(foreign).is_empty(), "other provisioners use external resizers");
 }
 
 #[test]
@@ -203,11 +210,8 @@ fn a_claim_may_give_up_growing_beyond_the_disk() {
     let status = patches(&refused)[0]["status"].clone();
     assert_eq!(status["allocatedResourceStatuses"]["storage"], "ControllerResizeInfeasible");
     let message = status["conditions"][0]["message"].as_str().unwrap();
-    assert!(
-        message.ends_with("has 2048Mi of its disk left for volumes, and 3072Mi were asked for"),
-        "{message}"
-    );
-    assert!(of_claim(growing("4Gi", status.clone())).is_empty(), "told once");
+    assert!(message.ends_with("2048Mi available, 3072Mi requested"), "{message}");
+    assert!(of_claim(growing("4Gi", status.clone())).is_empty(), "reported once");
 
     let back = plan(&Snapshot::Claim(growing("1Gi", status.clone())), at(1));
     assert_eq!(patches(&back)[0]["status"]["conditions"], json!([]));
@@ -252,7 +256,7 @@ fn volumes_follow_their_claims() {
     let local = Some(local_path::PROVISIONER);
     assert_eq!(run(of("Delete", local), None), [patch, "delete PersistentVolume v"]);
     assert_eq!(run(of("Retain", local), None), [patch]);
-    assert_eq!(run(of("Delete", Some("a/b")), None), [patch], "its maker removes it");
+    assert_eq!(run(of("Delete", Some("a/b")), None), [patch], "its provisioner deletes it");
     assert_eq!(run(of("Delete", None), None), [patch, "event VolumeFailedDelete"]);
     assert_eq!(run(of("Recycle", None), None), [patch, "event VolumeFailedRecycle"]);
     let mine = claim("c", json!({"volumeName": "v"}));

@@ -49,7 +49,7 @@ fn reclaim(volume: &PersistentVolume, plan: &mut Plan) {
             fail(volume, "VolumeFailedDelete", message, plan);
         }
         ("Recycle", _) => {
-            let message = "no recyclable volume plugin matched: delete the volume and make it anew";
+            let message = "no recyclable volume plugin matched: delete and recreate the volume";
             fail(volume, "VolumeFailedRecycle", message, plan);
         }
         _ => set_phase(volume, "Released", None, plan),

@@ -20,7 +20,7 @@ fn the_missing_are_created_in_one_batch() {
     let plan = plan(&snapshot(replica_set("web", 3), vec![]), at(10));
     assert_eq!(writes(&plan), ["create web-", "create web-", "create web-"]);
     assert!(matches!(&plan.actions[..], [Action::Batch(batch)] if batch.len() == 3));
-    let Some(Write::Create { object, .. }) = plan.writes().next() else { panic!("no creation") };
+    let Some(Write::Create { object, .. }) = plan.writes().next() else { panic!("expected a create") };
     assert_eq!(object["metadata"]["ownerReferences"][0]["uid"], "uid-web");
     assert_eq!(object["metadata"]["labels"]["app"], "web");
     assert_eq!(object["spec"]["containers"][0]["image"], "v1");
@@ -91,7 +91,7 @@ fn the_status_counts_pods_and_waits_for_availability() {
     let plan = plan(&snapshot(set.clone(), pods.clone()), at(40));
     assert_eq!(plan.requeue_at, Some(at(50)));
     let Some(Write::Update { part: WrittenPart::Status, object, .. }) = plan.writes().next() else {
-        panic!("no status: {plan:?}")
+        panic!("expected a status update: {plan:?}")
     };
     let status = &object["status"];
     assert_eq!(status["replicas"], 3);
@@ -108,6 +108,6 @@ fn a_failure_is_told_before_it_is_repeated() {
     facts.failure = Some(ManageFailure { creating: true, message: "exceeded quota".into() });
     let plan = plan(&facts, at(10));
     assert_eq!(writes(&plan), ["update-status web", "create web-"]);
-    let Some(Write::Update { object, .. }) = plan.writes().next() else { panic!("no status") };
+    let Some(Write::Update { object, .. }) = plan.writes().next() else { panic!("expected a status update") };
     assert_eq!(object["status"]["conditions"][0]["reason"], "FailedCreate");
 }

@@ -63,8 +63,10 @@ pub fn plan_workload(snapshot: &WorkloadSnapshot, now: Timestamp) -> WorkloadPla
     if desired != workload.replicas {
         match snapshot.concurrency {
             Some(concurrency) => rescale(&mut plan, workload, desired, concurrency),
-            None => problems
-                .push("not scaled: no Service with a cluster IP and a TCP port selects its pods".into()),
+            None => problems.push(
+                "cannot scale: no Service with a cluster IP and a TCP port selects the workload's pods"
+                    .into(),
+            ),
         }
     }
     let warning = (!problems.is_empty()).then(|| problems.join("; "));
@@ -151,7 +153,7 @@ fn rescale(plan: &mut Plan, workload: &Workload, replicas: i32, concurrency: u64
         patch: Patch::Merge(patch),
     });
     let (reason, cause) = match (workload.replicas, replicas) {
-        (_, 0) => ("ScaledToZero", "no load for the idle time".to_owned()),
+        (_, 0) => ("ScaledToZero", "idle timeout elapsed".to_owned()),
         (0, _) => ("Activated", format!("concurrency is {concurrency}")),
         _ => ("SuccessfulRescale", format!("concurrency is {concurrency}")),
     };

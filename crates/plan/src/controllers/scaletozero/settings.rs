@@ -66,11 +66,11 @@ impl Settings {
                 let (paths, others) = list(value).partition(|path| path.starts_with('/'));
                 self.activation.ignored_paths = paths;
                 if let Some(other) = others.first() {
-                    return Err(format!("{other:?} does not begin with a slash"));
+                    return Err(format!("invalid path {other:?}: expected a leading slash"));
                 }
             }
             "ignored-user-agents" => self.activation.ignored_user_agents = list(value).collect(),
-            _ => return Err("no such setting".to_owned()),
+            _ => return Err("unknown setting".to_owned()),
         }
         Ok(())
     }
@@ -78,7 +78,8 @@ impl Settings {
 
 fn duration(text: &str, min: Duration, max: Duration) -> Result<Duration, String> {
     let parsed = text.parse::<SignedDuration>().ok().and_then(|time| Duration::try_from(time).ok());
-    let parsed = parsed.ok_or_else(|| format!("{text:?} is not a duration such as 30s or 5m"))?;
+    let parsed =
+        parsed.ok_or_else(|| format!("invalid duration {text:?}: expected a value such as 30s or 5m"))?;
     if parsed < min || parsed > max {
         return Err(format!("{text:?} is not between {min:?} and {max:?}"));
     }

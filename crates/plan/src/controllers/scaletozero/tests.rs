@@ -79,7 +79,7 @@ fn the_size_follows_the_load() {
         ("the maximum", 1, None, vec![(0, 1000)], vec![(0, 5)]),
         ("a dip", 0, None, vec![(0, 40), (10, 1), (69, 40)], vec![(0, 4)]),
         (
-            "the window's most",
+            "the window's peak",
             0,
             None,
             vec![(0, 50), (10, 1), (20, 30), (30, 1)],
@@ -122,11 +122,11 @@ fn what_nothing_could_wake_keeps_its_pods() {
 #[test]
 fn a_bad_value_is_told_and_the_workload_still_wakes() {
     for (name, value, problem) in [
-        ("idle-time", "soon", "\"soon\" is not a duration such as 30s or 5m"),
+        ("idle-time", "soon", "invalid duration \"soon\": expected a value such as 30s or 5m"),
         ("activation-timeout", "1h", "\"1h\" is not between 1s and 600s"),
         ("target-concurrency", "0", "\"0\" is not a positive number"),
-        ("ignored-paths", "/a, b", "\"b\" does not begin with a slash"),
-        ("min-replicas", "1", "no such setting"),
+        ("ignored-paths", "/a, b", "invalid path \"b\": expected a leading slash"),
+        ("min-replicas", "1", "unknown setting"),
     ] {
         let snapshot =
             WorkloadSnapshot { concurrency: Some(1), ..snapshot(workload(0, &[(name, value)], json!([]))) };

@@ -313,7 +313,7 @@ fn only_pods_with_its_names_are_its_own() {
     assert_eq!(fixture.step(), ["create web-0"]);
     let mut adopting = Fixture::new(1, |_| {});
     adopting.world.pods.push(Pod::clone(&MakePod::new("web-0").ready(0).build()));
-    assert_eq!(adopting.step(), ["patch Pod web-0", "delete web-0"], "it is of no revision");
+    assert_eq!(adopting.step(), ["patch Pod web-0", "delete web-0"], "the pod belongs to no revision");
 }
 
 #[test]
@@ -325,7 +325,7 @@ fn claims_go_with_what_the_policy_says() {
         let claim = PersistentVolumeClaim { metadata: meta(name), ..PersistentVolumeClaim::default() };
         fixture.claims.insert(name.to_owned(), Arc::new(claim));
     }
-    assert!(fixture.step().is_empty(), "they stay unless somebody says otherwise");
+    assert!(fixture.step().is_empty(), "claims are retained by default");
     let owners = |fixture: &Fixture| -> Vec<String> {
         let snapshot = Snapshot {
             set: Arc::new(fixture.set.clone()),
@@ -363,7 +363,7 @@ fn claims_go_with_what_the_policy_says() {
     fixture.claims.insert("data-web-1".into(), Arc::new(going));
     assert_eq!(fixture.settle(), ["delete web-1"]);
     fixture.spec().replicas = Some(2);
-    assert!(fixture.step().is_empty(), "the new web-1 waits for the old one's claim to be gone");
+    assert!(fixture.step().is_empty(), "the new web-1 waits for the old one's claim to be deleted");
     fixture.claims.remove("data-web-1");
     assert_eq!(fixture.step(), ["create PersistentVolumeClaim data-web-1", "create web-1"]);
 }

@@ -64,7 +64,7 @@ impl<'a> Assignments<'a> {
 pub(super) fn address_pool(class: &GatewayClass) -> Result<Option<IpNet>, Fault> {
     let parse = |text: &str| {
         let range = text.parse::<Ipv4Net>().ok().filter(|range| !range.network().is_unspecified());
-        let message = || format!("The class's {RANGE} must be a range of IPv4, such as 127.0.2.0/24");
+        let message = || format!("The GatewayClass's {RANGE} must be an IPv4 CIDR, such as 127.0.2.0/24");
         range.map(IpNet::V4).ok_or_else(|| Fault::new("InvalidParameters", message()))
     };
     annotation(&class.metadata, RANGE).map(parse).transpose()

@@ -121,7 +121,7 @@ impl<'a> Policies<'a> {
             } else if section.is_some() && ports(service).all(|port| port.name.as_deref() != section) {
                 policy.reject(
                     parent.gateway,
-                    Fault::new("TargetNotFound", "The Service has no port of that name"),
+                    Fault::new("TargetNotFound", "The Service has no port matching sectionName"),
                 );
             } else if chosen == Some(position) {
                 tls = Some(settings);
@@ -131,7 +131,7 @@ impl<'a> Policies<'a> {
             (None, _)
                 if port.is_some_and(|port| port.app_protocol.as_deref() == Some("kubernetes.io/wss")) =>
             {
-                let message = format!("Service {}/{} speaks TLS and has no BackendTLSPolicy", key.0, key.1);
+                let message = format!("Service {}/{} requires TLS but has no BackendTLSPolicy", key.0, key.1);
                 Err(Fault::new("UnsupportedProtocol", message))
             }
             (None, _) => Ok(Some(target)),
@@ -160,9 +160,10 @@ impl<'a> ResolvedPolicy<'a> {
         let trust = match validation.well_known_ca_certificates.as_deref() {
             Some("System") => Ok(Trust::System),
             Some(_) => Err(Fault::new("Invalid", "wellKnownCACertificates must be System")),
-            None if authorities.is_empty() => {
-                Err(Fault::new("NoValidCACertificate", "There is no valid authority to verify backends with"))
-            }
+            None if authorities.is_empty() => Err(Fault::new(
+                "NoValidCACertificate",
+                "No valid CA certificate is available to verify backends",
+            )),
             None => Ok(Trust::Authorities(authorities)),
         };
         let trust = trust.map_err(|fault| self.reject(gateway, fault)).ok()?;

@@ -48,7 +48,7 @@ fn header_changes(spec: &HeaderModifier) -> Result<HeaderChanges, Fault> {
         if value.bytes().any(|byte| byte.is_ascii_control() && byte != b'\t') {
             return Err(Fault::new(
                 "UnsupportedValue",
-                format!("The value of header {name} has a control character"),
+                format!("The value of header {name} contains a control character"),
             ));
         }
         Ok((name.to_ascii_lowercase(), value.clone()))
@@ -71,7 +71,7 @@ fn path_change(spec: &PathModifier) -> Result<Option<PathChange>, Fault> {
         if is_absolute && path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte)) {
             return Ok(path.clone());
         }
-        Err(Fault::new("UnsupportedValue", format!("{path:?} is not the path of a URL")))
+        Err(Fault::new("UnsupportedValue", format!("{path:?} is not a valid URL path")))
     };
     let full = spec.replace_full_path.as_ref().map(|path| checked(path).map(PathChange::Full));
     full.or_else(|| spec.replace_prefix_match.as_ref().map(|path| checked(path).map(PathChange::Prefix)))

@@ -76,7 +76,7 @@ fn conflict(
     let is_same_protocol = served.spec.protocol == listener.spec.protocol;
     let is_same_host = served.host == listener.host;
     if !is_same_protocol && (is_same_host || !has_tls(served) || !has_tls(listener)) {
-        let message = format!("Another listener speaks {} at port {port}", served.spec.protocol);
+        let message = format!("Another listener uses protocol {} on port {port}", served.spec.protocol);
         return Some(Fault::new("ProtocolConflict", message));
     }
     // A listener that is already invalid reports its own error instead.
@@ -84,7 +84,7 @@ fn conflict(
         !a.shares_gateway_with(b)
             && (!listener.is_served() || served.client_validation() == listener.client_validation())
     };
-    let message = || format!("Another listener has this host name at port {port}");
+    let message = || format!("Another listener uses this hostname on port {port}");
     (is_same_host && !can_merge()).then(|| Fault::new("HostnameConflict", message()))
 }
 
@@ -134,7 +134,10 @@ impl<'a> ResolvedListener<'a> {
         let is_allowed = |kind: &&str| requested.is_empty() || requested.iter().any(|it| it.is(GROUP, kind));
         self.kinds = supported.iter().copied().filter(is_allowed).collect();
         if let Some(other) = requested.iter().find(|it| !supported.iter().any(|kind| it.is(GROUP, kind))) {
-            let message = format!("A listener of protocol {} takes no {}", self.spec.protocol, other.kind);
+            let message = format!(
+                "Listener protocol {} does not support route kind {}",
+                self.spec.protocol, other.kind
+            );
             self.unresolved = Some(Fault::new("InvalidRouteKinds", message));
         }
     }
@@ -157,7 +160,7 @@ impl<'a> ResolvedListener<'a> {
                 self.resolve(from, &validation.ca_certificate_refs, Purpose::Authority, resolver);
             tls.allows_unverified_clients = validation.mode == "AllowInsecureFallback";
             if tls.client_authorities.is_empty() {
-                let message = "There is no valid authority to verify clients with";
+                let message = "No valid CA certificate is available to verify clients";
                 self.rejection = Some(Fault::new("NoValidCACertificate", message));
             }
         }

@@ -108,9 +108,8 @@ fn group(pattern: &str) -> Result<String, Fault> {
     let group = format!("(?:{pattern})");
     match Regex::new(pattern).and_then(|_| Regex::new(&group)) {
         Ok(_) => Ok(group),
-        Err(_) => Err(Fault::new(
-            "UnsupportedValue",
-            format!("{pattern:?} is no regular expression in RE2's syntax"),
-        )),
+        Err(_) => {
+            Err(Fault::new("UnsupportedValue", format!("{pattern:?} is not a valid RE2 regular expression")))
+        }
     }
 }

@@ -54,7 +54,7 @@ pub(super) fn collect<'a>(objects: &'a Objects, resolver: &mut Resolver<'_>) -> 
 
 /// Why a class of ours is not accepted.
 pub(super) fn class_rejection(class: &GatewayClass) -> Option<Fault> {
-    let message = "Coracle's gateway takes no parameters: remove the parametersRef of the GatewayClass";
+    let message = "Parameters are not supported: remove parametersRef from the GatewayClass";
     let parameters = class.spec.parameters_ref.as_ref().map(|_| Fault::new("InvalidParameters", message));
     parameters.or_else(|| addresses::address_pool(class).err())
 }
@@ -67,9 +67,10 @@ impl<'a> Parent<'a> {
         resolver: &mut Resolver<'_>,
     ) -> Self {
         let (addresses, range) = (assignments.addresses(gateway, class), addresses::address_pool(class));
-        let parameters = gateway.spec.infrastructure.parameters_ref.as_ref().map(|_| {
-            Fault::new("InvalidParameters", "Coracle's gateway takes no parameters: remove the parametersRef")
-        });
+        let parameters =
+            gateway.spec.infrastructure.parameters_ref.as_ref().map(|_| {
+                Fault::new("InvalidParameters", "Parameters are not supported: remove parametersRef")
+            });
         let from = Referrer { kind: "Gateway", namespace: gateway.namespace() };
         let certificate = gateway.spec.tls.backend.client_certificate_ref.as_ref();
         let certificate =

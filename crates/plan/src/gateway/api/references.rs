@@ -71,7 +71,7 @@ impl Resolver<'_> {
             ("", "Secret", _) => ReferenceKind::Secret,
             ("", "ConfigMap", Purpose::Authority) => ReferenceKind::ConfigMap,
             (group, kind, _) => {
-                let message = format!("A certificate cannot be read from kind {kind} of group {group:?}");
+                let message = format!("Unsupported certificate reference: kind {kind} in group {group:?}");
                 return Err(Fault::new(reasons.wrong_kind, message));
             }
         };
@@ -80,7 +80,7 @@ impl Resolver<'_> {
         self.certificates.insert(reference.clone());
         let problem = match ((self.validity)(&reference, purpose), purpose) {
             (Some(true), _) => return Ok(reference),
-            (Some(false), Purpose::Identity) => "has no certificate in tls.crt with its key in tls.key",
+            (Some(false), Purpose::Identity) => "does not contain a valid key pair in tls.crt and tls.key",
             (Some(false), Purpose::Authority) => "has no certificate in ca.crt",
             (None, _) => "was not found",
         };

@@ -122,13 +122,13 @@ impl<'a> ResolvedRoute<'a> {
             self.hosts.iter().any(|host| hosts::intersection(host, &listener.host).is_some())
         };
         narrow(&|_| true, "NoMatchingParent", "The parent is not accepted")?;
-        narrow(&is_named, "NoMatchingParent", "The parent has no listener of that name and port")?;
+        narrow(&is_named, "NoMatchingParent", "The parent has no listener matching sectionName and port")?;
         narrow(
             &allows,
             "NotAllowedByListeners",
             "No listener allows routes of this kind from this namespace",
         )?;
-        narrow(&shares_host, "NoMatchingListenerHostname", "No listener has one of the route's host names")?;
+        narrow(&shares_host, "NoMatchingListenerHostname", "No listener matches the route's hostnames")?;
         Ok(listeners.into_iter().map(|(index, _)| index).collect())
     }
 }
@@ -193,7 +193,7 @@ impl RuleTranslator<'_, '_, '_> {
             } else if let Some(filter) = filters::translate(spec)? {
                 filters.push(filter);
             } else {
-                let message = format!("Coracle's gateway has no filters of type {}", spec.r#type);
+                let message = format!("Filter type {} is not supported", spec.r#type);
                 self.rules.unresolved.get_or_insert(Fault::new("InvalidKind", message));
                 return Ok(None);
             }

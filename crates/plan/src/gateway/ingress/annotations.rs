@@ -157,10 +157,10 @@ impl Reader<'_> {
         self.flag("enable-cors").filter(|enabled| *enabled)?;
         // An invalid list must not fall back to the default, which allows every origin.
         let named = self.unread.contains_key("cors-allow-origin");
-        let origins = self.take("cors-allow-origin", "a list with commas, of 64 at most", list);
+        let origins = self.take("cors-allow-origin", "a comma-separated list of at most 64 items", list);
         let origins = origins.or_else(|| list(if named { "" } else { "*" }))?;
         let mut words = |name, default| {
-            self.take(name, "a list with commas, of 64 at most", list).or_else(|| list(default))
+            self.take(name, "a comma-separated list of at most 64 items", list).or_else(|| list(default))
         };
         let mut cors = Cors {
             origins,
@@ -221,7 +221,7 @@ impl Reader<'_> {
     fn take<T>(&mut self, name: &str, expected: &str, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
         let text = self.unread.remove(name)?;
         if text.len() > VALUE_BYTES_MAX {
-            let message = format!("{PREFIX}{name} is ignored: it has more than {VALUE_BYTES_MAX} bytes");
+            let message = format!("{PREFIX}{name} is ignored: the value exceeds {VALUE_BYTES_MAX} bytes");
             self.problems.push(Problem { reason: "InvalidAnnotation", message });
             return None;
         }
@@ -238,12 +238,12 @@ impl Reader<'_> {
             self.unread.keys().partition(|name| ACCESS_CONTROL.contains(name));
         let mut report = |names: Vec<&str>, reason, consequence| {
             if !names.is_empty() {
-                let message = format!("annotations of {PREFIX} {consequence}: {}", names.join(", "));
+                let message = format!("unsupported {PREFIX} annotations {consequence}: {}", names.join(", "));
                 self.problems.push(Problem { reason, message });
             }
         };
-        report(guards, "UnsupportedAccessControl", "that are not enforced, so that every request gets 503");
-        report(others, "UnsupportedAnnotation", "that have no effect");
+        report(guards, "UnsupportedAccessControl", "restrict access, so all requests are rejected with 503");
+        report(others, "UnsupportedAnnotation", "have no effect");
         self.problems
     }
 }

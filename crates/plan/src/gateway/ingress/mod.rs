@@ -162,7 +162,7 @@ impl Translator<'_> {
             }
             _ if self.annotations.uses_regex => match annotations::path_regex(text) {
                 Ok(regex) => PathMatch::Regex(regex),
-                Err(error) => return self.report("InvalidPath", format!("path {text} is left out: {error}")),
+                Err(error) => return self.report("InvalidPath", format!("path {text} is ignored: {error}")),
             },
             "Prefix" => PathMatch::Prefix(text.trim_end_matches('/').to_owned()),
             _ => PathMatch::StartsWith(text.to_owned()),
@@ -224,7 +224,7 @@ impl Translator<'_> {
     }
 
     fn service_port(&self, backend: &IngressBackend) -> Result<ServicePort, String> {
-        let backend = backend.service.as_ref().ok_or("only Services can be backends, not other resources")?;
+        let backend = backend.service.as_ref().ok_or("only Service backends are supported")?;
         let (namespace, name) = (self.namespace(), &backend.name);
         let service =
             (self.services)(namespace, name).ok_or_else(|| format!("Service {name} does not exist"))?;

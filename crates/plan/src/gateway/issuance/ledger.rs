@@ -13,9 +13,9 @@ const WEEK_S: i64 = 7 * 24 * HOUR_S;
 /// A rate limit: maximum orders, window in seconds, and its description in events.
 struct Limit(usize, i64, &'static str);
 
-const ORDERS: Limit = Limit(300, 3 * HOUR_S, "orders of the account");
+const ORDERS: Limit = Limit(300, 3 * HOUR_S, "orders for this account");
 const FAILURES_PER_HOST: Limit = Limit(5, HOUR_S, "failures for one host");
-const CERTIFICATES_PER_SET: Limit = Limit(5, WEEK_S, "certificates for these very hosts");
+const CERTIFICATES_PER_SET: Limit = Limit(5, WEEK_S, "certificates for this exact set of hosts");
 /// Renewals are exempt.
 const CERTIFICATES_PER_DOMAIN: Limit = Limit(50, WEEK_S, "new certificates for one domain");
 

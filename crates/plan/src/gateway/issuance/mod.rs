@@ -182,7 +182,7 @@ impl Request {
             Err(message) => {
                 return IssuanceDecision::Refuse(
                     "CannotIssue",
-                    format!("No certificate for Secret {}: {message}", self.secret),
+                    format!("Failed to issue a certificate for Secret {}: {message}", self.secret),
                 );
             }
         };
@@ -191,7 +191,7 @@ impl Request {
             secret.data.as_ref().and_then(|data| data.get(CERTIFICATE)).map_or(&[][..], |chain| &chain.0);
         if annotation(&secret.metadata, DIGEST) != Some(&digest(chain)) {
             let message = format!(
-                "Secret {} has a certificate of somebody else's; delete it to get one issued",
+                "Secret {} contains a certificate not issued by Coracle; delete the Secret to request one",
                 self.secret
             );
             return IssuanceDecision::Refuse("SecretNotOwned", message);
@@ -209,23 +209,21 @@ impl Request {
     fn check<'a>(&self, authority: Option<Authority<'a>>) -> Result<Authority<'a>, String> {
         let authority = authority.ok_or_else(|| match &self.issuer {
             Ok(Issuer::Acme) => "the controllers were started without --acme-directory".to_owned(),
-            Ok(Issuer::Cluster) => {
-                "the controllers do not have the key of the cluster's authority".to_owned()
-            }
+            Ok(Issuer::Cluster) => "the controllers do not have the cluster CA key".to_owned(),
             Err(other) => format!("{ISSUER} must be acme or cluster, not {other:?}"),
         })?;
         if self.hosts.is_empty() || self.hosts.len() > HOSTS_MAX {
-            return Err(format!("it must be named for 1 to {HOSTS_MAX} hosts"));
+            return Err(format!("a certificate must list 1 to {HOSTS_MAX} hosts"));
         }
         for host in &self.hosts {
             if authority.issuer == Issuer::Cluster && !DEVELOPMENT_DOMAINS.iter().any(|it| host.ends_with(it))
             {
                 return Err(format!(
-                    "the cluster's authority signs only names under .localhost and .test, not {host}"
+                    "the cluster CA signs only names under .localhost and .test, not {host}"
                 ));
             }
             if host.starts_with('*') && !authority.has_wildcards {
-                return Err(format!("{host} needs controllers that were started with --acme-dns-webhook"));
+                return Err(format!("{host} requires starting the controllers with --acme-dns-webhook"));
             }
         }
         Ok(authority)

@@ -37,7 +37,7 @@ fn inspect(chain: &[u8]) -> Option<CertificateInfo> {
 fn stored(names: &str, authority: Authority<'_>) -> Secret {
     let issued = Issued { chain_pem: names.into(), key_pem: "key".into(), authority_pem: String::new() };
     let Write::Create { object, .. } = request(names).write_secret(authority, None, &issued) else {
-        panic!("no creation")
+        panic!("expected a create")
     };
     serde_json::from_value(object).unwrap()
 }
@@ -78,7 +78,7 @@ fn a_certificate_is_issued_when_it_is_missing_due_or_does_not_fit() {
         ("has more names", Some(stored("a b c", ACME)), 59, keep),
         ("due", Some(stored("a b", ACME)), 60, Some(IssuanceDecision::Issue { is_renewal: true })),
         ("lacks a name", Some(stored("a", ACME)), 0, new.clone()),
-        ("of another authority", Some(stored("a b", CLUSTER)), 0, new),
+        ("issued by another CA", Some(stored("a b", CLUSTER)), 0, new),
         ("the user's", Some(Secret::default()), 99, None),
         ("replaced by the user", Some(replaced), 99, None),
     ] {
@@ -138,7 +138,7 @@ fn orders_stay_within_the_limits() {
     assert_eq!(
         order_times(6, same, |_, _| {})[5],
         7 * DAY_S,
-        "orders whose end nobody saw may have been issued"
+        "orders with an unknown result may have been issued"
     );
     assert_eq!(
         order_times(51, |index| format!("{index}.example.com"), Ledger::record_success)[49..],

@@ -9,8 +9,8 @@ use crate::scheduler::pod_info::PodInfo;
 
 const NAME: &str = "DynamicResources";
 /// Kubernetes' message, followed by advice for the user.
-const REASON: &str = "cannot allocate all claims: this cluster's nodes have no devices to give, and only a pod \
-                      without spec.resourceClaims can run";
+const REASON: &str =
+    "cannot allocate all claims: device allocation is not supported; remove spec.resourceClaims from the pod";
 
 /// The plugin.
 pub(super) struct DynamicResources;

@@ -263,7 +263,7 @@ mod tests {
         let here = cluster(vec![("a1", app("web"))]);
         assert_eq!(fits(&here, loner("other")), ["b1"]);
         let there = cluster(vec![("a1", loner("other"))]);
-        assert_eq!(fits(&there, app("web")), ["b1"], "the one that is there wants it away");
+        assert_eq!(fits(&there, app("web")), ["b1"], "the existing pod's anti-affinity rejects it");
         assert_eq!(fits(&there, app("db")).len(), 3);
     }
 

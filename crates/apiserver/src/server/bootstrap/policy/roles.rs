@@ -341,7 +341,7 @@ mod tests {
                 ];
                 assert!(
                     lists.iter().all(|list| list.is_sorted()),
-                    "the real ones are sorted: {name}: {rule:?}"
+                    "upstream rules are sorted: {name}: {rule:?}"
                 );
             }
         }

@@ -28,7 +28,7 @@ pub(super) fn reject_same_origin_code(parts: &Parts) -> Result<(), Status> {
         return Err(Status::failure(
             403,
             "Forbidden",
-            "pages of the API server take no code through its proxy",
+            "API server pages may not load scripts, styles or workers through the proxy",
         ));
     }
     Ok(())

@@ -108,11 +108,12 @@ fn closed_port(listener: &ResolvedListener<'_>, parent: &Parent<'_>, nodes: &[Ga
     // A node that has not tried yet has no entry, which orders before a failure.
     match nodes.iter().map(|node| node.ports.0.get(&port)).max().flatten() {
         Some(Some(_)) => None,
-        Some(None) => Some(Fault::new("AddressNotUsable", format!("No node can open port {port}"))),
+        Some(None) => Some(Fault::new("AddressNotUsable", format!("No node can listen on port {port}"))),
         None => {
-            let hint = parent.range.map(|range| format!("; its machine must have the range {range}"));
+            let hint =
+                parent.range.map(|range| format!("; the range {range} must be assigned to the node's host"));
             let hint = hint.unwrap_or_default();
-            Some(Fault::new("Pending", format!("No node has opened port {port} yet{hint}")))
+            Some(Fault::new("Pending", format!("No node is listening on port {port} yet{hint}")))
         }
     }
 }
@@ -120,7 +121,7 @@ fn closed_port(listener: &ResolvedListener<'_>, parent: &Parent<'_>, nodes: &[Ga
 /// The addresses to publish. A requested one must be a node's, in the class's range, or loopback.
 fn addresses(parent: &Parent<'_>, nodes: &[GatewayNode]) -> Result<BTreeSet<IpAddr>, Fault> {
     if parent.addresses.is_empty() {
-        return Err(Fault::new("AddressNotAssigned", "No address of the class's range is free"));
+        return Err(Fault::new("AddressNotAssigned", "No free address in the GatewayClass's address range"));
     }
     // Pool addresses are published even while no node is Ready: the status is their only record.
     let is_in_range = |it: &IpAddr| parent.range.is_some_and(|range| range.contains(it));
@@ -129,7 +130,7 @@ fn addresses(parent: &Parent<'_>, nodes: &[GatewayNode]) -> Result<BTreeSet<IpAd
     for requested in &parent.addresses {
         match requested {
             None if nodes.is_empty() => {
-                return Err(Fault::new("AddressNotAssigned", "No node that is Ready runs a gateway"));
+                return Err(Fault::new("AddressNotAssigned", "No Ready node is running a gateway"));
             }
             None => addresses.extend(nodes.iter().map(|node| node.address)),
             Some(address) if is_in_range(address) || is_node_address(address) => {
@@ -138,7 +139,7 @@ fn addresses(parent: &Parent<'_>, nodes: &[GatewayNode]) -> Result<BTreeSet<IpAd
             Some(address) => {
                 return Err(Fault::new(
                     "AddressNotUsable",
-                    format!("No node with a gateway has the address {address}"),
+                    format!("No gateway node has the address {address}"),
                 ));
             }
         }
@@ -157,7 +158,7 @@ fn insecure_mode(gateway: &Gateway) -> Option<Value> {
     let frontend = &gateway.spec.tls.frontend;
     let settings = frontend.per_port.iter().map(|it| &it.tls).chain([&frontend.default]);
     settings.filter_map(|it| it.validation.as_ref()).find(|it| it.mode == "AllowInsecureFallback")?;
-    let message = "Clients without a valid certificate are served";
+    let message = "Clients without a valid certificate are allowed";
     Some(condition("InsecureFrontendValidationMode", true, "ConfigurationChanged", message))
 }
 
@@ -177,6 +178,6 @@ fn overlap(translation: &Translation<'_>, listener: &ResolvedListener<'_>) -> Op
             && hosts::intersection(&other.host, &listener.host).is_some()
     };
     let other = translation.listeners.iter().find(overlaps)?;
-    let message = format!("The host names overlap with those of listener {}", other.spec.name);
+    let message = format!("The hostnames overlap with those of listener {}", other.spec.name);
     Some(condition("OverlappingTLSConfig", true, "OverlappingHostnames", &message))
 }
