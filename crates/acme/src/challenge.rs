@@ -1,4 +1,4 @@
-//! Challenges, and the answers to them: HTTP-01 and DNS-01 (RFC 8555, section 8), and TLS-ALPN-01 (RFC 8737).
+//! Challenges and their responses: HTTP-01 and DNS-01 (RFC 8555, section 8), and TLS-ALPN-01 (RFC 8737).
 
 use std::net::SocketAddr;
 

@@ -123,7 +123,7 @@ impl Order {
         Ok(self.0.poll_certificate(&POLLING).await?)
     }
 
-    /// An invalid order seldom says why; its challenges do.
+    /// An invalid order rarely includes the reason, but its challenges do.
     async fn failed_challenge(&mut self) -> Result<Option<Error>, Error> {
         let mut authorizations = self.0.authorizations();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {

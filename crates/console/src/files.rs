@@ -32,7 +32,7 @@ const NOT_BUILT_MESSAGE: &str = "This coracle was built without its console.\n\n
 pub enum Files {
     /// Embedded in the binary, by path; empty if built without the console. `NAME.gz` may replace `NAME`.
     Embedded(&'static [(&'static str, &'static [u8])]),
-    /// In a folder, which is read at each request.
+    /// A directory that is read on each request.
     Dir(PathBuf),
 }
 
@@ -109,7 +109,7 @@ impl Files {
     }
 }
 
-/// Whether a path stays inside its folder, and names nothing hidden.
+/// Whether a path stays inside its directory and has no hidden components.
 fn is_safe_path(path: &str) -> bool {
     path.split('/').all(|segment| !segment.is_empty() && !segment.starts_with('.'))
 }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn files_come_as_the_browser_takes_them_and_only_from_their_folder() {
+    async fn negotiates_encoding_and_rejects_path_traversal() {
         let dir = tempfile::tempdir().unwrap();
         let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         packed.write_all(b"script").unwrap();

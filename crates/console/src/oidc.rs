@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_header_cannot_bring_another_path() {
+    fn host_header_cannot_inject_a_path() {
         let passes = |host: &str| {
             let (parts, ()) = Request::get("/").header(header::HOST, host).body(()).unwrap().into_parts();
             check_redirect(&parts, &format!("https://{host}{CALLBACK}")).is_ok()

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_has_a_host_of_its_own_where_there_is_one() {
+    fn page_gets_a_dedicated_host_when_available() {
         for (host, origin, want) in [
             ("127.0.0.1:6443", "http://127.0.0.1:6443", "http://T.localhost:6443/"),
             ("127.0.0.1:6443", "https://127.0.0.1:6443", "https://127.0.0.1:6443/ui/pages/T/"),
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_at_the_host_of_a_page_is_the_page() {
+    fn all_paths_on_a_page_host_route_to_the_page() {
         let ticket = &vault::new_secret("ann");
         let own = parts(&format!("{ticket}.localhost:1"), "", "/ui/pages/x/");
         assert_eq!(TicketedRequest::parse(&own), Some(TicketedRequest { ticket, prefix: "" }));

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_session_ends_with_its_certificate_and_the_first_code_is_good_once() {
+    async fn session_expires_with_its_certificate_and_startup_code_is_single_use() {
         let store = Embedded::open(EmbeddedConfig::default()).await.unwrap();
         let sessions = Sessions::new(Vault(store));
         let ann = UserInfo::new("ann", ["team"]);

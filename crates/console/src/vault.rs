@@ -113,7 +113,8 @@ impl Vault {
         Ok(Some(value))
     }
 
-    /// Revokes a lease and its key, so that leases do not outnumber secrets. On failure it expires by itself.
+    /// Revokes a lease and its key, so that leases do not outnumber secrets. If that fails, the lease still
+    /// expires.
     async fn revoke(&self, lease: i64) {
         if let Err(error) = self.0.lease_revoke(lease).await {
             tracing::debug!(%error, "failed to revoke console secret lease");
@@ -158,7 +159,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_secret_is_good_for_one_purpose_and_a_while() {
+    async fn secrets_are_bound_to_a_purpose_and_expire() {
         let vault = Vault(Embedded::open(EmbeddedConfig::default()).await.unwrap());
         let issue =
             async |user, expires| vault.issue(Purpose::Code, user, "the token", expires).await.unwrap();
@@ -176,7 +177,7 @@ mod tests {
         for _ in 0..PER_OWNER_MAX {
             issue("ann", later).await;
         }
-        assert_eq!(get(Purpose::Code, &first).await, None, "the oldest made room");
+        assert_eq!(get(Purpose::Code, &first).await, None, "the oldest secret was evicted");
         let takers = (0..8).map(|_| vault.take::<String>(Purpose::Code, &bob));
         let taken = futures::future::try_join_all(takers).await.unwrap();
         assert_eq!(taken.iter().flatten().count(), 1);

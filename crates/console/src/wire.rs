@@ -98,7 +98,7 @@ pub(crate) fn now_s() -> i64 {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn names_cannot_leave_their_place() {
+    fn names_cannot_escape_their_path_segment() {
         assert!(super::valid_name("web-0.example").is_ok());
         for text in ["", "..", "a/b", "a%2Fb", "a\"}", "a?b", "a:80"] {
             assert!(super::valid_name(text).is_err(), "{text}");

@@ -81,13 +81,13 @@ mod tests {
             &self,
             request: Request<HealthCheckRequest>,
         ) -> Result<Response<HealthCheckResponse>, Status> {
-            assert!(request.into_inner().service.is_empty(), "more than it can bear");
+            assert!(request.into_inner().service.is_empty(), "simulated panic");
             Ok(Response::new(HealthCheckResponse::default()))
         }
     }
 
     #[tokio::test]
-    async fn a_call_that_panics_fails_alone() {
+    async fn panic_fails_only_the_current_call() {
         let channel = Channel::Direct(Routes::new(HealthServer::new(Frail)).prepare());
         let mut client = HealthClient::new(channel);
         let failed = client.check(HealthCheckRequest { service: "x".to_owned() }).await;

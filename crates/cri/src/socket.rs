@@ -1,8 +1,8 @@
 //! Both ends of the runtime's unix socket: a tonic channel for clients, a stream of
 //! accepted connections for servers.
 //!
-//! The socket file is private to its owner (mode 0600): whoever can open it can run
-//! code on the node.
+//! The socket file is private to its owner (mode 0600), because any user who can open it can run code on the
+//! node.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -30,7 +30,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The socket could not be reached.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// Nobody listens there, or the file may not be opened by this user.
+    /// No process is listening on the socket, or this user lacks permission to open it.
     #[error("failed to connect to the container runtime at {path}")]
     Unreachable {
         /// The socket's path.
@@ -44,7 +44,7 @@ pub enum ConnectError {
 /// The socket could not be opened for serving.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// Another process answers on the socket.
+    /// Another process is listening on the socket.
     #[error("socket {path} is in use by another process; stop that process or choose another socket")]
     InUse {
         /// The socket's path.
@@ -62,11 +62,10 @@ pub enum BindError {
     },
 }
 
-/// Connects to a runtime and waits until it answers. `endpoint` is a path, with or
-/// without the `unix://` that kubelets put before it.
+/// Connects to a runtime and waits until it responds. `endpoint` is a path with an optional `unix://` prefix.
 ///
 /// # Errors
-/// [`ConnectError::Unreachable`] when nobody accepts within five seconds.
+/// [`ConnectError::Unreachable`] if the connection is not accepted within five seconds.
 pub async fn connect(endpoint: impl AsRef<Path>) -> Result<Channel, ConnectError> {
     let path = socket_path(endpoint.as_ref());
     let connector = Connector::new(path.clone());
@@ -92,7 +91,7 @@ where
     Endpoint::from_static("http://stream").connect_with_connector(once).await
 }
 
-/// A channel that connects at its first call, and again after the runtime was gone.
+/// Returns a channel that connects on its first call and reconnects after the runtime restarts.
 pub fn connect_lazy(endpoint: &Path) -> Channel {
     // Not generic, or each caller's crate would compile an HTTP/2 client of its own.
     let connector = Connector::new(socket_path(endpoint));
@@ -103,7 +102,7 @@ pub fn connect_lazy(endpoint: &Path) -> Channel {
 /// result is what `tonic::transport::Server::serve_with_incoming` wants.
 ///
 /// # Errors
-/// [`BindError::InUse`] when a live process answers there, else [`BindError::Io`].
+/// [`BindError::InUse`] when a live process is listening there, else [`BindError::Io`].
 pub async fn bind(path: impl AsRef<Path>) -> Result<Incoming, BindError> {
     let path = path.as_ref().to_path_buf();
     let io_error = |source| BindError::Io { path: path.clone(), source };
@@ -160,7 +159,7 @@ impl Drop for Incoming {
     }
 }
 
-/// Opens the socket anew for every (re)connection of a channel.
+/// Opens the socket each time a channel connects or reconnects.
 #[derive(Clone)]
 struct Connector {
     path: PathBuf,
@@ -193,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoint_forms_name_the_same_socket() {
+    fn endpoint_formats_resolve_to_the_same_socket() {
         for form in ["/run/r.sock", "unix:///run/r.sock"] {
             assert_eq!(socket_path(Path::new(form)), Path::new("/run/r.sock"));
         }
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_absent_runtime_is_named() {
+    async fn connect_error_includes_socket_path() {
         let error = connect("unix:///nonexistent/r.sock").await.unwrap_err();
         assert_eq!(error.to_string(), "failed to connect to the container runtime at /nonexistent/r.sock");
     }

@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_is_no_archive_is_called_so() {
+    fn rejects_file_that_is_not_an_archive() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("noise");
         std::fs::write(&path, [0xd7; 5000]).unwrap();

@@ -33,9 +33,9 @@ pub const CODE_BYTES_MAX: u64 = 2 << 30;
 /// A compilation target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompilationTarget {
-    /// The processor and its features, as part of a file's name: `x86_64.avx2.bmi2`.
+    /// The CPU architecture and features, as used in file names: `x86_64.avx2.bmi2`.
     pub processor: String,
-    /// A hash of the compiler, its settings and the processor. Code is only usable with the same hash.
+    /// A hash of the compiler, its settings and the target CPU. Code is only usable with the same hash.
     pub engine: Digest,
 }
 
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_this_key_signed_is_given_out() {
+    fn returns_only_code_signed_with_the_cache_key() {
         let dir = tempfile::tempdir().unwrap();
         let (module, engine) = (Digest::of(b"m"), target(b"e"));
         let cache = CodeCache::open(Some(dir.path())).unwrap();
@@ -234,13 +234,13 @@ mod tests {
         fs::write(&path, &good[..20]).unwrap();
         assert_eq!(cache.get(&module, &engine), None);
 
-        // The file of one engine under the name of another.
+        // Store one engine's code under another engine's file name.
         fs::rename(&path, cache.disk.as_ref().unwrap().path(&module, &target(b"m"))).unwrap();
         assert_eq!(cache.get(&module, &target(b"m")), None);
     }
 
     #[test]
-    fn the_key_is_private_and_a_new_one_disowns_old_code() {
+    fn key_is_private_and_a_new_key_invalidates_cached_code() {
         let dir = tempfile::tempdir().unwrap();
         let (module, engine) = (Digest::of(b"m"), target(b"e"));
         let cache = CodeCache::open(Some(dir.path())).unwrap();
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_code_goes_when_there_is_too_much() {
+    fn evicts_oldest_code_when_full() {
         let dir = tempfile::tempdir().unwrap();
         let disk = Some(Arc::new(OnDisk::open(dir.path(), 200).unwrap()));
         let cache = CodeCache { disk };

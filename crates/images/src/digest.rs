@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_and_back() {
+    fn digest_round_trips_as_text() {
         let digest = Digest::of(b"coracle");
         assert_eq!(digest.to_string().parse(), Ok(digest));
         for bad in ["", "sha256:", "sha256:00", "md5:00", &digest.to_hex()] {

@@ -1,4 +1,4 @@
-//! Crash-safe file writes (write a temporary file, fsync, rename), and the lock that serialises a directory's
+//! Crash-safe file writes (write a temporary file, fsync, rename), and the lock that serializes a directory's
 //! writers.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};

@@ -1,7 +1,7 @@
 //! Classifies an image from its manifest and configuration, before any layer is fetched. Registries hold
 //! WebAssembly in these formats:
 //!
-//! | form | recognised by |
+//! | form | recognized by |
 //! |---|---|
 //! | CNCF artifact | configuration `application/vnd.wasm.config.v0+json`, one layer `application/wasm` |
 //! | runwasi | layers `application/vnd.bytecodealliance.wasm.component.layer.v0+wasm` |
@@ -24,7 +24,7 @@ pub enum Purpose {
     Files,
 }
 
-/// What a layer holds.
+/// The content type of a layer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LayerKind {
     /// A raw module or component.
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_in_the_wild_is_known() {
+    fn detects_known_image_formats() {
         let linux = br#"{"os":"linux","architecture":"amd64"}"#;
         for (layer, kind) in [
             ("application/wasm", LayerKind::Module),
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_best_of_an_index_is_chosen() {
+    fn selects_best_manifest_from_index() {
         let index = |platforms: &[(&str, &str)]| ImageIndex {
             schema_version: 2,
             media_type: String::new(),

@@ -82,7 +82,7 @@ fn layer() {
         let limits = Limits { bytes: 1 << 20, members: 100 };
         let mut unpacker = Unpacker::new(dir.path().join("scratch"), limits).unwrap();
         let root = dir.path().join("root");
-        // The file system may still refuse a name, as one that is too long.
+        // The file system may still reject a name, for example one that is too long.
         if unpacker.apply_layer(data).is_ok()
             && unpacker.apply_layer(data).is_ok()
             && unpacker.write(&root).is_ok()

@@ -87,8 +87,8 @@ struct IndexRow {
     is_local: bool,
 }
 
-/// Refuses a directory that a newer version wrote and this one may not read; marks a new or older
-/// one as ours.
+/// Rejects a directory written by an incompatible newer version, and marks a new or older directory with the
+/// current format.
 pub(crate) fn check_version(dir: &Path) -> Result<(), OpenError> {
     let path = dir.join("VERSION");
     let own = VersionFile { format: FORMAT, oldest_reader: OLDEST_READER };

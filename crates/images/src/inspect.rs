@@ -65,7 +65,7 @@ impl ModuleReport {
     fn read(wasm: &[u8]) -> wasmparser::Result<Self> {
         let mut facts = Self { kind: "module", ..Self::default() };
         let (mut languages, mut tools) = (BTreeSet::new(), BTreeSet::new());
-        // Modules and components within a component have sections of their own.
+        // Nested modules and components have their own sections.
         let mut depth = 0_u32;
         for payload in Parser::new(0).parse_all(wasm) {
             match payload? {
@@ -154,7 +154,7 @@ mod tests {
     use crate::samples::ALL;
 
     #[test]
-    fn samples_say_what_they_are() {
+    fn reports_metadata_of_samples() {
         let of = |name: &str| {
             ModuleReport::of(ALL.iter().find(|sample| sample.name == name).unwrap().module).unwrap()
         };
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_module_is_an_error() {
+    fn rejects_invalid_modules() {
         assert!(ModuleReport::of(b"hello").is_err());
         let empty = ModuleReport::of(b"\0asm\x01\0\0\0").unwrap();
         assert_eq!((empty.kind, empty.wasi.as_str()), ("module", "none"));

@@ -1,7 +1,7 @@
 //! Container images: WebAssembly stored under image references, and the native code compiled from it.
 //!
 //! - [`Reference`] is an image name, parsed and completed as container tools do.
-//! - [`Store`] keeps images by digest, on disk or in memory, beside those that are built into the
+//! - [`Store`] keeps images by digest, on disk or in memory, alongside those that are built into the
 //!   program: single modules that were loaded as they are, and images with a manifest, whose files
 //!   are unpacked once for all containers.
 //! - [`Puller`] pulls from and pushes to registries, and loads archives; [`save`] writes them. See `form` for

@@ -1,5 +1,5 @@
-//! Manifests, indexes and configurations as registries send them: those of the OCI image
-//! specification 1.1 and of Docker's schema 2, which say the same in other media types.
+//! Manifests, indexes and configurations of the OCI image specification 1.1 and Docker schema 2, which differ
+//! only in their media types.
 //!
 //! This is untrusted input. Sizes are bounded and values validated; unneeded fields are ignored, and harmless
 //! oddities are tolerated.
@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::Digest;
 
-/// Largest manifest, index or configuration that is read, in bytes (as of other registries and
-/// runtimes). A larger one is refused.
+/// Maximum size of a manifest, index or configuration, in bytes, as in other registries and runtimes. Larger
+/// documents are rejected.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 4 << 20;
-/// Most layers of an image (Docker's limit is 127); more are refused.
+/// Maximum layers per image (Docker's limit is 127). Images with more are rejected.
 const LAYERS_MAX: usize = 128;
-/// Most manifests of an index; more are refused.
+/// Maximum manifests per index. Indexes with more are rejected.
 const MANIFESTS_MAX: usize = 1024;
 
 /// Media types of what is fetched and written.
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn images_and_indexes_are_told_apart() {
+    fn distinguishes_images_from_indexes() {
         let image = json!({"schemaVersion": 2, "config": blob(), "layers": [blob()], "annotations": null});
         assert!(matches!(parse(&image), Ok(Document::Image(m)) if m.layers.len() == 1));
         let index = json!({"schemaVersion": 2, "mediaType": media::DOCKER_LIST, "manifests": [blob()]});
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_manifest_says_why() {
+    fn rejects_invalid_manifests() {
         let both = json!({"schemaVersion": 2, "config": blob(), "manifests": []});
         assert!(matches!(parse(&both), Err(ManifestError::Ambiguous)));
         let other = json!({"schemaVersion": 2, "mediaType": media::INDEX, "config": blob()});
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_of_docker_is_read() {
+    fn parses_docker_image_config() {
         let text = br#"{"architecture":"wasm","os":"wasip1","config":{"Entrypoint":["/app.wasm"],"Cmd":null,
             "Env":["A=1"],"User":"65532"},"rootfs":{"type":"layers","diff_ids":["sha256:x"]}}"#;
         let config = ImageConfig::parse(text).unwrap();

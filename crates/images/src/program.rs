@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_name_modules() {
+    fn resolves_commands_to_modules() {
         let several = image(&["/app.wasm", "/usr/bin/tool.wasm", "/srv/x"]);
         for (command, found) in [
             ("/app.wasm", Some("/app.wasm")),

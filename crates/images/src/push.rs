@@ -199,7 +199,7 @@ mod tests {
     use crate::oci::Document;
 
     #[test]
-    fn a_module_is_always_the_same_artifact() {
+    fn module_artifact_is_deterministic() {
         let module = Bytes::from_static(b"\0asm\x01\0\0\0");
         let parts = OciImage::of_module(module.clone());
         assert_eq!(parts.digest, OciImage::of_module(module.clone()).digest);

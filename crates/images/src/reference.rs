@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use crate::Digest;
 
-/// Longest name (domain and path), in bytes; longer ones are refused, as by registries.
+/// Maximum name length (domain and path), in bytes. Registries also reject longer names.
 const NAME_BYTES_MAX: usize = 255;
 /// The [`InvalidReference::problem`] of a name that exceeds the limit.
 pub(crate) const NAME_TOO_LONG: &str = "name is longer than 255 characters";
@@ -33,7 +33,7 @@ pub struct Reference {
 pub struct InvalidReference {
     /// The text, cut to a length that fits a message.
     pub text: String,
-    /// What is wrong with it.
+    /// The reason the name is invalid.
     pub problem: &'static str,
 }
 
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_completed() {
+    fn normalizes_references() {
         let digest = Digest::of(b"x");
         for (text, full) in [
             ("busybox", "docker.io/library/busybox:latest".to_owned()),
@@ -205,12 +205,12 @@ mod tests {
         ] {
             let reference: Reference = text.parse().unwrap();
             assert_eq!(reference.to_string(), full, "{text}");
-            assert_eq!(full.parse::<Reference>().unwrap(), reference, "{text} again");
+            assert_eq!(full.parse::<Reference>().unwrap(), reference, "{text} round-trips");
         }
     }
 
     #[test]
-    fn names_that_are_none() {
+    fn rejects_invalid_references() {
         let long = "a".repeat(300);
         for text in [
             "",

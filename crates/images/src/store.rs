@@ -487,8 +487,7 @@ fn image(images: &mut HashMap<Digest, ImageInfo>, id: Digest, size: u64) -> &mut
     })
 }
 
-/// Parses and validates the whole module, so that what does not run is refused here and
-/// not on a node.
+/// Parses and validates the whole module, so that an invalid module is rejected before it reaches a node.
 pub(crate) fn check_module(module: &[u8], name: &str) -> Result<(), LoadError> {
     if module.len() > MODULE_BYTES_MAX {
         return Err(LoadError::TooLarge { name: name.to_owned(), size: module.len() });

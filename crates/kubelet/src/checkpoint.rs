@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_are_kept_with_what_they_were_given() {
+    fn checkpoints_pods_and_their_environment() {
         let temp = tempfile::tempdir().unwrap();
         let config = Config { state_dir: temp.path().to_owned(), ..Config::default() };
         for uid in ["a", "../b"] {
@@ -84,7 +84,7 @@ mod tests {
         assert_eq!(load_environment(&config, "a", "web"), Some(given));
         assert_eq!(load_environment(&config, "a", "other"), None);
         fs::write(config.pod_dir("a").join(POD), "{").unwrap();
-        assert!(load_pods(&config).is_empty(), "half a file is none");
+        assert!(load_pods(&config).is_empty(), "a truncated checkpoint is ignored");
         assert_eq!(load_pod_cidr(&config), None);
         save_pod_cidr(&config, "10.0.0.0/24");
         assert_eq!(load_pod_cidr(&config).as_deref(), Some("10.0.0.0/24"));

@@ -37,8 +37,8 @@ pub struct Config {
     /// The node's connection to a server. The node API is served through it too, and while it lives that server
     /// renews the node's Lease.
     pub uplink: Option<coracle_uplink::Uplink>,
-    /// TLS of the node API. Client certificates must be verified against the cluster's
-    /// authority but may be absent.
+    /// TLS configuration of the node API. Client certificates are optional, but must be verified against the
+    /// cluster CA.
     pub tls: Arc<ServerConfig>,
     /// The CRI socket, with or without `unix://`.
     pub runtime_endpoint: PathBuf,
@@ -160,7 +160,7 @@ impl Add for Reserved {
 
 impl Default for Config {
     /// A node called `localhost`, whose node API has no certificate yet and therefore
-    /// refuses every handshake.
+    /// rejects every handshake.
     fn default() -> Self {
         Self {
             node_name: "localhost".to_owned(),
@@ -286,7 +286,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reservations_are_read_and_add_up() {
+    fn parses_and_sums_reservations() {
         let one: Reserved = "cpu=100m,memory=1Mi".parse().unwrap();
         let other: Reserved = "memory=1Mi,ephemeral-storage=5".parse().unwrap();
         assert_eq!(one + other, Reserved { cpu_milli: 100, memory_bytes: 2 << 20, disk_bytes: 5 });

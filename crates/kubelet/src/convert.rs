@@ -339,13 +339,17 @@ mod tests {
         let limits = json!({"containers": [], "resources": {"limits": {"memory": "1Gi", "cpu": "1"}}});
         let spec: PodSpec = serde_json::from_value(limits).unwrap();
         let out = resources(&spec, &Container::default());
-        assert_eq!((out.cpu_quota, out.memory_limit_in_bytes), (100_000, 1 << 30), "those of the pod");
+        assert_eq!(
+            (out.cpu_quota, out.memory_limit_in_bytes),
+            (100_000, 1 << 30),
+            "falls back to the pod's limits"
+        );
         let together = pod_limits(&spec);
         assert_eq!((&*together["cpu.max"], &*together["memory.max"]), ("100000 100000", "1073741824"));
     }
 
     #[test]
-    fn what_is_made_is_recognised_again() {
+    fn cri_conversion_round_trips() {
         let pod: Pod = serde_json::from_value(json!({
             "metadata": {"name": "p", "namespace": "ns", "uid": "u"},
             "spec": {"containers": [{"name": "c", "image": "i", "ports": [{"containerPort": 80}]}]}

@@ -191,14 +191,14 @@ impl Runtime {
         Ok(reply.pod_sandbox_id)
     }
 
-    /// Stops a sandbox; one that is gone counts as stopped.
+    /// Stops a sandbox. Succeeds if it does not exist.
     pub(crate) async fn stop_sandbox(&self, id: &str) -> Result<()> {
         let request = cri::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() };
         let response = self.runtime.stop_pod_sandbox(Request::new(request));
         ignore_not_found(call("StopPodSandbox", LIFECYCLE_TIMEOUT, response).await)
     }
 
-    /// Removes a sandbox with its containers; one that is gone counts as removed.
+    /// Removes a sandbox and its containers. Succeeds if it does not exist.
     pub(crate) async fn remove_sandbox(&self, id: &str) -> Result<()> {
         let request = cri::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() };
         let response = self.runtime.remove_pod_sandbox(Request::new(request));
@@ -242,7 +242,7 @@ impl Runtime {
         Ok(())
     }
 
-    /// Stops a container; one that is gone counts as stopped.
+    /// Stops a container. Succeeds if it does not exist.
     pub(crate) async fn stop_container(&self, id: &str, grace_s: i64) -> Result<()> {
         let request = cri::StopContainerRequest { container_id: id.to_owned(), timeout: grace_s };
         let timeout = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0)) + STOP_MARGIN;
@@ -259,7 +259,7 @@ impl Runtime {
         Ok(())
     }
 
-    /// Removes a container; one that is gone counts as removed.
+    /// Removes a container. Succeeds if it does not exist.
     pub(crate) async fn remove_container(&self, id: &str) -> Result<()> {
         let request = cri::RemoveContainerRequest { container_id: id.to_owned() };
         let response = self.runtime.remove_container(Request::new(request));
@@ -407,11 +407,11 @@ mod tests {
     use super::*;
 
     async fn frail() -> std::result::Result<Response<()>, Status> {
-        panic!("more than it can bear")
+        panic!("simulated panic")
     }
 
     #[tokio::test]
-    async fn a_call_that_panics_fails_alone() {
+    async fn panic_fails_only_the_current_call() {
         let failed = call("Version", QUERY_TIMEOUT, frail()).await.unwrap_err();
         assert!(matches!(failed, CallError::Rpc { code: Code::Internal, .. }), "{failed}");
     }

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_character_device_cannot_be_allocated() {
+    fn only_character_devices_are_allocatable() {
         let devices =
             ["a=/dev/null,readonly,shares=3", "b=/dev/unplugged", "c=/"].map(|it| it.parse().unwrap());
         let amounts = |all: BTreeMap<String, Quantity>| all.into_values().map(|it| it.0).collect::<Vec<_>>();

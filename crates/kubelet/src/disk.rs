@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_guest_has_closed_is_removed() {
+    fn removes_directories_without_permissions() {
         let temp = tempfile::tempdir().unwrap();
         let volume = temp.path().join("volume");
         fs::create_dir_all(volume.join("closed/deep")).unwrap();

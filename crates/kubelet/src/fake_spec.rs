@@ -1,4 +1,4 @@
-//! User configuration of fake nodes: capacity, zones and container behaviour.
+//! User configuration of fake nodes: capacity, zones and container behavior.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -21,7 +21,7 @@ pub struct FakeSpec {
     pub nodes: Vec<NodeGroup>,
     /// Zones, assigned round-robin.
     pub zones: Vec<String>,
-    /// Simulated container behaviour.
+    /// Simulated container behavior.
     pub stages: Vec<Stage>,
 }
 
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mistakes_are_named() {
+    fn reports_invalid_specs() {
         for (text, complaint) in [
             ("node: []", "unknown field `node`"),
             ("nodes: [{pods: 254}]", "at most 253 pods"),

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_has_the_pods_names_and_its_aliases() {
+    fn hosts_file_contains_pod_names_and_aliases() {
         let dir = tempfile::tempdir().unwrap();
         let config = Config {
             state_dir: dir.path().to_owned(),

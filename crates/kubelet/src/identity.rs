@@ -63,7 +63,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_host_name_has_its_domain_on_request() {
+    fn hostname_is_fqdn_when_requested() {
         let shown = |spec: serde_json::Value| {
             let pod = json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": spec});
             let pod: Pod = serde_json::from_value(pod).unwrap();

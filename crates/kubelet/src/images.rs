@@ -54,7 +54,7 @@ impl ImageGc {
         self.collect_once(policy).await.unwrap_or(0) > 0
     }
 
-    /// The policy's smallest non-zero age. It caps the interval, so that short ages are honoured.
+    /// The policy's smallest non-zero age. It caps the interval, so that short ages are honored.
     fn shortest_age(&self) -> Duration {
         let policy = self.config.settings.image_gc;
         let ages = [policy.min_age_s, policy.max_age_s];

@@ -274,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cache_never_serves_what_was_asked_for_before_the_pod_came() {
+    fn cache_never_serves_objects_fetched_before_the_pod_arrived() {
         let cache: Cache<u32> = Cache::new();
         let key = ("ns".to_owned(), "cm".to_owned());
         let before = Instant::now();

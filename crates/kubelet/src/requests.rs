@@ -72,13 +72,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_failure_is_no_event() {
+    fn single_failure_emits_no_event() {
         let mut observed = HashMap::new();
         let mut look = |failed: u64| {
             persistently_failing(&mut observed, HashMap::from([("c".to_owned(), failed)])).len()
         };
         assert_eq!([0, 1, 1, 5, 6, 7, 7, 8].map(&mut look), [0, 0, 0, 0, 1, 1, 0, 0]);
         assert!(persistently_failing(&mut observed, HashMap::new()).is_empty());
-        assert!(observed.is_empty(), "containers that are gone are forgotten");
+        assert!(observed.is_empty(), "removed containers are no longer tracked");
     }
 }

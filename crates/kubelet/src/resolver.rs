@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_adds_to_what_its_policy_gives() {
+    fn merges_dns_config_with_dns_policy() {
         let overrides = json!({"nameservers": ["1.1.1.1", "1.1.1.1"], "searches": ["svc.c.local", "example.org"],
             "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]});
         let cases = [
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_file_is_read_as_resolvers_do() {
+    fn parses_node_resolv_conf() {
         let text = "# none\nsearch a b\nnameserver 10.1.1.1 \nnameserver\tfe80::1\nsearch b\n\
                     options rotate trust-ad\n";
         let dns = parse_resolv_conf(text);

@@ -28,7 +28,7 @@ pub(crate) fn security_context(spec: &PodSpec, container: &Container) -> cri::Li
     }
 }
 
-/// Whether a context has a group but no user, which runtimes refuse.
+/// Whether a context has a group but no user, which runtimes reject.
 pub(crate) fn lacks_user(context: &cri::LinuxContainerSecurityContext) -> bool {
     context.run_as_group.is_some() && context.run_as_user.is_none()
 }
@@ -74,7 +74,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_group_alone_gets_the_user_of_the_image() {
+    fn group_without_user_falls_back_to_image_user() {
         let id = |value| cri::Int64Value { value };
         for (uid, name, expected) in
             [(Some(7), "", (Some(7), "")), (None, "www", (None, "www")), (None, "", (Some(0), ""))]
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_container_speaks_before_its_pod() {
+    fn container_security_context_overrides_pod() {
         let spec: PodSpec = serde_json::from_value(json!({
             "securityContext": {"runAsUser": 1, "runAsGroup": 2, "fsGroup": 3, "supplementalGroups": [4],
                 "runAsNonRoot": true},
@@ -107,7 +107,7 @@ mod tests {
             assert_eq!(context.supplemental_groups, [4, 3]);
             [context.run_as_user, context.run_as_group].map(|id| id.map_or(0, |id| id.value))
         };
-        let [first, second] = spec.containers.as_slice() else { panic!("two containers") };
+        let [first, second] = spec.containers.as_slice() else { panic!("expected two containers") };
         assert_eq!((who(first), who(second)), ([1, 2], [5, 2]));
         let told = annotations(&spec, first);
         assert_eq!(told[0].0, NON_ROOT);

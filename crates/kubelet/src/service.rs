@@ -106,7 +106,7 @@ async fn serve(service: Box<Service>, shutdown: CancellationToken) -> Result<(),
         (Box::new(kubelet), queue, node, pods)
     };
 
-    // A task of its own, so that workers start while this one is busy.
+    // Use a separate task, so that workers can start while this task is busy.
     let _workers = AbortOnDropHandle::new(tokio::spawn(Arc::new(kubelet.pod_workers()).run(queue)));
     let end = async {
         shutdown.cancelled().await;

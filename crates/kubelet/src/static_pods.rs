@@ -103,7 +103,7 @@ impl MirrorPods {
         Ok(created)
     }
 
-    /// Deletes the mirror pod of a static pod that is gone.
+    /// Deletes the mirror pod of a removed static pod.
     pub(crate) async fn remove(&self, pod: &Pod) {
         let known = self.cache.lock().get(&key(pod)).cloned();
         if let Some(mirror) = known
@@ -271,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_and_problems_are_told_apart() {
+    fn loads_valid_manifests_and_reports_invalid_ones() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
         write(

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_are_told_where_there_are_any() {
+    fn annotates_only_containers_with_storage_limits() {
         let spec: PodSpec = serde_json::from_value(json!({
             "volumes": [
                 {"name": "disk", "emptyDir": {}},

@@ -23,7 +23,7 @@ use crate::volumes;
 
 /// How long a starting kubelet waits for the API server before falling back to its checkpoints.
 const API_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same on an autonomous node, whose pods nobody has replaced meanwhile.
+/// The sync timeout on an autonomous node, whose pods are not replaced while it is offline.
 const AUTONOMOUS_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time that existing pods are held back until the node has reported Ready.
 const NODE_READY_TIMEOUT: Duration = Duration::from_secs(1);

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_is_the_file_or_the_end_of_the_log() {
+    async fn reads_message_from_file_or_log_tail() {
         let dir = tempfile::tempdir().unwrap();
         let config = Config {
             state_dir: dir.path().join("state"),

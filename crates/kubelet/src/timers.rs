@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn calls_come_in_order_and_the_last_setting_counts() {
+    async fn timers_fire_in_order_and_the_latest_deadline_wins() {
         let timers = Timers::new();
         timers.set("late", Duration::from_millis(30));
         timers.set("moved", Duration::from_secs(60));

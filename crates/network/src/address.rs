@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn skips_the_reserved_ones_and_runs_out() {
+    fn skips_reserved_addresses_and_reports_exhaustion() {
         let mut pool = addresses("10.128.0.0/29");
         assert_eq!(pool.node_ip().to_string(), "10.128.0.1");
         let all: Vec<String> = (0..5).map(|_| pool.allocate(None).unwrap().to_string()).collect();
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_freed_address_rests_until_the_others_were_used() {
+    fn freed_address_is_reused_last() {
         let mut pool = addresses("10.128.0.0/29");
         let first = pool.allocate(None).unwrap();
         pool.release(first);
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn honours_requests() {
+    fn allocates_requested_address() {
         let mut pool = addresses("10.128.0.0/29");
         let wanted = "10.128.0.4".parse().unwrap();
         assert_eq!(pool.allocate(Some(wanted)).unwrap(), wanted);

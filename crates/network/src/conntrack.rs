@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_last_while_somebody_speaks_and_are_bounded() {
+    fn entries_expire_when_idle_and_are_bounded() {
         let (conntrack, start) = (ConntrackTable::default(), Instant::now());
         let key = |number: u16| (53, SocketAddr::from(([10, 128, 0, 9], number)));
         let soon = start + UDP_FLOW_TIMEOUT / 2;

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_itself_is_always_out_of_bounds() {
+    fn always_denies_egress_to_the_host() {
         let addresses = [
             "127.0.0.1",
             "127.8.9.1",
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn other_hosts_by_policy_and_cluster_ranges_never() {
+    fn applies_egress_policy_and_never_forwards_cluster_ranges() {
         let cluster = ["10.0.0.0/16".parse().unwrap()];
         let outside = "93.184.216.34:443".parse().unwrap();
         let inside = "10.0.9.9:443".parse().unwrap();

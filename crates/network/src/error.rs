@@ -99,7 +99,7 @@ pub enum Error {
         /// The OS error.
         source: io::Error,
     },
-    /// The fabric was created outside of a Tokio runtime, or its runtime is gone.
+    /// The fabric was created outside of a Tokio runtime, or its runtime has shut down.
     #[error("the node network requires a running Tokio runtime")]
     NoRuntime,
 }

@@ -88,7 +88,7 @@ struct Inner {
     routes: ArcSwap<Routes>,
     node_ports: NodePorts,
     tunnels: Option<Arc<Tunnels>>,
-    /// Serialises syncs.
+    /// Serializes syncs.
     sync_lock: Mutex<()>,
     /// Publishes the generation of each sync.
     syncs: watch::Sender<u64>,

@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_as_cluster_dns_does() {
+    fn resolves_names_like_cluster_dns() {
         let names = names();
         let cases = [
             ("web", "default", "10.0.0.9"),
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_have_names() {
+    fn resolves_addresses_to_names() {
         let names = names();
         for (address, expected) in [
             ("10.0.0.9", "web.default.svc.cluster.local"),

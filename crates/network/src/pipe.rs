@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_pipe_makes_the_writer_wait() {
+    async fn full_pipe_blocks_the_writer() {
         let (mut a, mut b) = pair();
         let big = vec![7; PIPE_BYTES_MAX + 1];
         assert_eq!(write(&mut a, &big).await.unwrap(), PIPE_BYTES_MAX);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dropped_end_is_an_end_of_file_and_then_a_reset_for_the_writer() {
+    async fn drop_causes_eof_for_the_reader_and_reset_for_the_writer() {
         let (mut a, mut b) = pair();
         write(&mut a, b"bye").await.unwrap();
         drop(a);

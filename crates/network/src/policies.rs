@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_for_who_is_isolated() {
+    fn rules_apply_only_to_isolated_pods() {
         let policies = Policies::build(&request()).unwrap();
         let (web, new) = (pod("default", "web"), pod("default", "new"));
         let sharing = AttachSpec { host_network: true, ..new.clone() };
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn names_outside_are_for_who_may_ask_somebody() {
+    fn external_lookups_require_dns_egress() {
         let range = |port| wire::PortRange { protocol: Protocol::Udp.into(), first: port, last: port };
         let rule = |ports| wire::PolicyRule { peers: 0, ports };
         // The rules' peers are 10.128.0.9 and an external block.
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_speaks_for_the_pod_of_another_namespace() {
+    fn pod_cannot_impersonate_a_pod_in_another_namespace() {
         let mut request = request();
         request.namespaces.push("other".into());
         request.pods.push(wire::PodPolicy { uid: "uid-web".into(), ..held("other", "impostor", None) });
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_it_cannot_mean() {
+    fn rejects_invalid_policies() {
         let breakers: [fn(&mut wire::Policies); 4] = [
             |request| request.peers.clear(),
             |request| request.peers[0].addresses[0] = "ten".into(),

@@ -84,7 +84,7 @@ impl<T> Ports<T> {
         exact.or_else(wildcard)?.queue.clone()
     }
 
-    /// Ends every listener and refuses further binds.
+    /// Closes all listeners and rejects further binds.
     pub(crate) fn close(&self) {
         let mut table = self.table.lock();
         table.closed = true;
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exact_listener_wins_over_none_elsewhere() {
+    fn listener_matches_only_its_bound_address() {
         let ports = Ports::<()>::new();
         let loopback = ports.bind(ip("127.0.0.1"), 80).unwrap();
         let _accepted = loopback.listen(1).unwrap();
@@ -214,13 +214,13 @@ mod tests {
         let leases: Vec<_> = EPHEMERAL.map(|_| ports.bind(ip("10.0.0.5"), 0).unwrap()).collect();
         assert!(leases.iter().all(|lease| EPHEMERAL.contains(&lease.port())));
         assert!(matches!(ports.bind(ip("10.0.0.5"), 0), Err(Error::PortsExhausted(_))));
-        assert!(ports.bind(ip("127.0.0.1"), 0).is_ok(), "another address has its own");
+        assert!(ports.bind(ip("127.0.0.1"), 0).is_ok(), "each address has a separate port range");
         drop(leases);
         assert!(ports.bind(ip("10.0.0.5"), 0).is_ok());
     }
 
     #[test]
-    fn a_closed_table_refuses() {
+    fn closed_table_rejects_binds() {
         let ports = Ports::<()>::new();
         let lease = ports.bind(ip("10.0.0.5"), 80).unwrap();
         ports.close();

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_completed_as_resolv_conf_says() {
+    fn applies_search_domains_and_ndots() {
         let own = Resolver { searches: vec!["Example.org.".to_owned(), ".".to_owned()], ndots: 1 };
         let cluster = Resolver::for_namespace("ns", "local");
         let cases = [

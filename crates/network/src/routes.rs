@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_what_the_request_said() {
+    fn builds_routes_from_sync_request() {
         let routes = build(&request()).unwrap();
         let web = routes.service(&"10.0.0.9:80".parse().unwrap()).unwrap();
         assert_eq!(web.endpoints.load().internal, ["10.128.0.5:8080".parse().unwrap()]);
@@ -540,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn services_claim_addresses_outside_but_none_of_the_cluster() {
+    fn external_ips_cannot_claim_cluster_addresses() {
         let mut request = request();
         let external_ip = ["192.0.2.7", "10.0.0.9", "10.128.0.5", "10.127.255.1"];
         request.services[0].external_ips = external_ip.map(String::from).to_vec();
@@ -552,11 +552,14 @@ mod tests {
         let outside: Vec<_> =
             routes.service_ports_at("192.0.2.7".parse().unwrap()).map(|(port, _)| port).collect();
         assert_eq!(outside, [(Protocol::Tcp, 6443)]);
-        assert!(!routes.is_service_ip(&"192.0.2.7".parse().unwrap()), "other ports are whose they were");
+        assert!(
+            !routes.is_service_ip(&"192.0.2.7".parse().unwrap()),
+            "other ports of the address are unaffected"
+        );
     }
 
     #[test]
-    fn names_lead_to_whom_the_service_publishes() {
+    fn names_resolve_to_published_endpoints() {
         let mut request = request();
         request.services[0].cluster_ips.clear();
         for (ready, publish_not_ready, is_found) in
@@ -580,7 +583,7 @@ mod tests {
     }
 
     #[test]
-    fn local_policies_see_this_node_only() {
+    fn local_traffic_policy_uses_only_local_endpoints() {
         let mut request = request();
         request.services[0].external_local = true;
         request.services[0].ports[0].endpoints[0].node = "b".into();
@@ -591,7 +594,7 @@ mod tests {
     }
 
     #[test]
-    fn protocols_have_routes_of_their_own() {
+    fn routes_are_separate_per_protocol() {
         let mut request = request();
         request.services[0].ports[0].protocol = Protocol::Sctp.into();
         let routes = build(&request).unwrap();
@@ -607,7 +610,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_it_cannot_mean() {
+    fn rejects_invalid_sync_requests() {
         let breakers: [fn(&mut wire::SyncRequest); 6] = [
             |request| request.services[0].cluster_ips[0] = "ten".into(),
             |request| request.services[0].ports[0].port = 70_000,

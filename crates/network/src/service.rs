@@ -17,7 +17,7 @@ use crate::load::LoadCounter;
 /// used.
 const AFFINITY_CLIENTS_MAX: usize = 4096;
 
-/// What identifies a Service port from one sync to the next.
+/// Identifies a Service port across syncs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct PortId {
     pub(crate) namespace: String,
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn ready_first_then_serving_while_terminating() {
+    fn prefers_ready_over_terminating_endpoints() {
         let all = [endpoint(1, "rs"), endpoint(2, "st"), endpoint(3, ""), endpoint(4, "lrs")];
         assert_eq!(ports(&all, TrafficPolicy::Cluster), [1, 4]);
         assert_eq!(ports(&all, TrafficPolicy::Local), [4]);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn every_endpoint_has_its_turn() {
+    fn picks_endpoints_round_robin() {
         let route = route(0, &[1, 2, 3]);
         let client = "10.128.0.2".parse().unwrap();
         let mut seen: Vec<u16> =
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn affinity_lasts_until_its_timeout_or_the_endpoint_goes() {
+    fn affinity_lasts_until_timeout_or_endpoint_removal() {
         let route = route(10, &[1, 2]);
         let client = "10.128.0.2".parse().unwrap();
         let start = Instant::now();
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn remembered_clients_are_bounded() {
+    fn affinity_table_is_bounded() {
         let route = route(3600, &[1]);
         let now = Instant::now();
         for number in 0..AFFINITY_CLIENTS_MAX as u32 + 10 {
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn no_endpoint_no_answer() {
+    fn picks_nothing_without_endpoints() {
         let client = "10.128.0.2".parse().unwrap();
         assert_eq!(route(0, &[]).pick(Origin::Internal, client, Instant::now()), None);
     }

@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_load_gives_the_same_authority() {
+    fn reload_returns_the_same_ca() {
         let dir = tempfile::tempdir().unwrap();
         let first = Pki::load_or_create(Some(dir.path())).unwrap();
         let second = Pki::load_or_create(Some(dir.path())).unwrap();
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn another_server_gets_the_same_keys() {
+    fn exported_keys_can_be_imported_by_another_server() {
         let first = Pki::load_or_create(None).unwrap();
         let dir = tempfile::tempdir().unwrap();
         Pki::import(dir.path(), &first.export_keys()).unwrap();
@@ -548,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_pair_is_refused() {
+    fn rejects_incomplete_key_pair() {
         let dir = tempfile::tempdir().unwrap();
         Pki::load_or_create(Some(dir.path())).unwrap();
         fs::remove_file(dir.path().join("ca.key")).unwrap();
@@ -557,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_not_pem_names_its_file() {
+    fn invalid_key_error_includes_file_name() {
         let dir = tempfile::tempdir().unwrap();
         Pki::load_or_create(Some(dir.path())).unwrap();
         fs::write(dir.path().join("ca.key"), "not a key").unwrap();
@@ -566,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_signed_for_whoever_keeps_the_key() {
+    fn signed_certificate_matches_the_requester_key() {
         let pki = Pki::load_or_create(None).unwrap();
         let wanted = CertRequest {
             sans: vec!["n1".into()],
@@ -579,7 +579,10 @@ mod tests {
         let identity = tls::Identity::new(&Credential { cert_pem: cert_pem.clone(), key_pem }).unwrap();
         let another = pki.issue(&wanted).unwrap();
         identity.replace(&another).unwrap();
-        assert!(identity.replace(&Credential { cert_pem, key_pem: another.key_pem }).is_err(), "not a pair");
+        assert!(
+            identity.replace(&Credential { cert_pem, key_pem: another.key_pem }).is_err(),
+            "the key does not match the certificate"
+        );
         assert!(pki.sign("nonsense", Usage::Client, 60).is_err());
     }
 }

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_is_for_one_module_target_code_and_cluster() {
+    fn signature_is_bound_to_module_target_code_and_cluster() {
         let (pki, other) = (Pki::load_or_create(None).unwrap(), Pki::load_or_create(None).unwrap());
         let signed = CompiledCode { module: &[1; 32], target: "aarch64", code: b"code" };
         let signature = signed.sign(&pki).unwrap();

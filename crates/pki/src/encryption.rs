@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_key_comes_in_front() {
+    fn prepends_new_key() {
         let keys = |text: &str| -> Vec<Value> {
             serde_json::from_str::<Value>(text).unwrap().pointer(KEYS).unwrap().as_array().unwrap().clone()
         };

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-/// What went wrong, with the file or object concerned.
+/// A PKI error, with the affected file or object.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// An unknown cipher suite.
@@ -16,7 +16,7 @@ pub enum Error {
     /// A file of the PKI directory cannot be read or written.
     #[error("failed to {action} {}", path.display())]
     Io {
-        /// What was tried: `read`, `write`, `create`.
+        /// The failed operation: `read`, `write` or `create`.
         action: &'static str,
         /// The file.
         path: PathBuf,

@@ -1,7 +1,7 @@
 //! The cluster's PKI: certificate authorities, the certificates they issue, TLS configurations, kubeconfigs,
 //! and ServiceAccount tokens.
 //!
-//! [`Pki`] owns the authorities' keys and the token signing key; they live in one directory
+//! [`Pki`] owns the CA keys and the token signing key; they live in one directory
 //! (0700, files 0600) or, for ephemeral clusters, only in memory. Certificates of components are
 //! signed at start and never stored, so there is nothing to rotate on disk but the CA.
 //!

@@ -18,7 +18,7 @@ use crate::{Error, Subject, tls};
 /// [`Pki::sign`](crate::Pki::sign) verifies the CSR's signature.
 ///
 /// # Errors
-/// [`Error::Refused`], [`Error::Tls`] for a certificate of another authority or usage, [`Error::Pem`].
+/// [`Error::Refused`], [`Error::Tls`] for a certificate from another CA or for another usage, [`Error::Pem`].
 pub fn validate_renewal(ca_pem: &str, cert_pem: &str, request_pem: &str) -> Result<Subject, Error> {
     let unreadable = || Error::Pem { what: "certificate" };
     let der = CertificateDer::from_pem_slice(cert_pem.as_bytes()).map_err(|_| unreadable())?;
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_chooses_neither_its_uid_nor_a_second_name() {
+    fn csr_cannot_set_a_uid_or_second_common_name() {
         let pki = Pki::load_or_create(None).unwrap();
         let own = (DnType::CommonName, "system:node:a");
         let with_uid = request_of(&[own.clone(), (DnType::CustomDnType(UID_OID.to_vec()), "chosen")]);

@@ -87,7 +87,7 @@ pub fn self_signed(name: &str) -> Option<CertifiedKey> {
 /// `client_ca_pem`, client certificates are optional, but must chain to that CA when present.
 ///
 /// # Errors
-/// When the PEM texts hold no certificate or key, or rustls refuses them.
+/// When the PEM texts hold no certificate or key, or rustls rejects them.
 pub fn server(credential: &Credential, client_ca_pem: Option<&str>) -> Result<ServerConfig, Error> {
     rotating_server(&Identity::new(credential)?, client_ca_pem, &TlsPolicy::default())
 }
@@ -95,7 +95,7 @@ pub fn server(credential: &Credential, client_ca_pem: Option<&str>) -> Result<Se
 /// What a server requires of a handshake.
 #[derive(Debug, Clone, Default)]
 pub struct TlsPolicy {
-    /// Whether TLS 1.2 is refused.
+    /// Whether TLS 1.2 is rejected.
     pub only_tls13: bool,
     /// Cipher suites by their IANA names; empty for all that rustls has.
     pub cipher_suites: Vec<String>,
@@ -253,7 +253,7 @@ pub fn system_roots() -> RootCertStore {
 /// insecure. Authenticates with `identity`, if given.
 ///
 /// # Errors
-/// When rustls refuses the settings.
+/// When rustls rejects the settings.
 pub fn insecure_client(identity: Option<&Arc<Identity>>) -> Result<ClientConfig, Error> {
     let verifier = PolicyVerifier { policy: TrustPolicy::Any, provider: provider() };
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
@@ -265,7 +265,7 @@ pub fn insecure_client(identity: Option<&Arc<Identity>>) -> Result<ClientConfig,
 /// The server's chain must contain that CA and a leaf issued by it. Used for joining, before the CA is known.
 ///
 /// # Errors
-/// When rustls refuses the settings.
+/// When rustls rejects the settings.
 pub fn pinned_client(fingerprint: [u8; 32]) -> Result<ClientConfig, Error> {
     let verifier = PolicyVerifier { policy: TrustPolicy::Fingerprint(fingerprint), provider: provider() };
     let mut config = ClientConfig::builder_with_provider(provider())
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn client_certificates_are_optional_but_must_be_ours() {
+    async fn client_certificates_are_optional_but_must_be_trusted() {
         let pki = Pki::load_or_create(None).unwrap();
         let other = Pki::load_or_create(None).unwrap();
         let serve = || server(&server_credential(&pki), Some(pki.ca_pem())).unwrap();
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_certificate_proves_no_client() {
+    async fn rejects_server_certificate_for_client_auth() {
         let pki = Pki::load_or_create(None).unwrap();
         let serve = server(&server_credential(&pki), Some(pki.ca_pem())).unwrap();
         let misused = server_credential(&pki);
@@ -514,14 +514,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_authority_is_known_by_its_fingerprint() {
+    async fn pins_ca_by_fingerprint() {
         let pki = Pki::load_or_create(None).unwrap();
         let mut presented = server_credential(&pki);
         let bare = server(&presented, None).unwrap();
         presented.cert_pem.push_str(pki.ca_pem());
         let pin = fingerprint(pki.ca_pem()).unwrap();
         assert!(handshake(server(&presented, None).unwrap(), pinned_client(pin).unwrap()).await.0);
-        assert!(!handshake(bare, pinned_client(pin).unwrap()).await.0, "it does not show its authority");
+        assert!(!handshake(bare, pinned_client(pin).unwrap()).await.0, "the chain does not include the CA");
 
         // A man in the middle presents the real CA with a leaf from another one.
         let other = Pki::load_or_create(None).unwrap();
@@ -532,7 +532,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn strict_servers_refuse_other_names() {
+    async fn strict_sni_rejects_other_names() {
         let pki = Pki::load_or_create(None).unwrap();
         let identity = Identity::new(&server_credential(&pki)).unwrap();
         let shakes = async |name: &'static str, strict_sni: bool| {
@@ -549,7 +549,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_certificate_may_be_trusted_itself() {
+    async fn leaf_certificate_can_be_trusted_directly() {
         let key = rcgen::KeyPair::generate().unwrap();
         let signed = |name: &str| {
             let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
@@ -563,15 +563,15 @@ mod tests {
             handshake(server, third_party_client(None, &known.cert_pem).unwrap())
         };
         assert!(presented(&right, &right).await.0);
-        assert!(!presented(&wrong, &wrong).await.0, "it has another name");
-        assert!(!presented(&right, &wrong).await.0, "nobody knows it");
+        assert!(!presented(&wrong, &wrong).await.0, "name mismatch");
+        assert!(!presented(&right, &wrong).await.0, "untrusted certificate");
         let pki = Pki::load_or_create(None).unwrap();
         let client = third_party_client(None, pki.ca_pem()).unwrap();
         assert!(handshake(server(&server_credential(&pki), None).unwrap(), client).await.0);
     }
 
     #[tokio::test]
-    async fn peers_without_a_certificate_are_refused() {
+    async fn rejects_peers_without_a_certificate() {
         let pki = Pki::load_or_create(None).unwrap();
         let serve = mutual_server(&server_credential(&pki), pki.ca_pem()).unwrap();
         let (_, accepted) = handshake(serve, client(None, pki.ca_pem()).unwrap()).await;

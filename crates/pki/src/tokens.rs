@@ -159,7 +159,7 @@ impl Signer {
     /// Signs a token that is valid from `now_s` (Unix seconds) on.
     ///
     /// # Errors
-    /// When the cryptography library refuses the key.
+    /// When the cryptography library rejects the key.
     pub fn issue(&self, spec: TokenSpec, now_s: i64) -> Result<(String, Claims), Error> {
         let TokenSpec { kubernetes, audiences, ttl_s, id } = spec;
         let claims = Claims {
@@ -179,7 +179,7 @@ impl Signer {
     /// Signs a token to be kept in a Secret.
     ///
     /// # Errors
-    /// When the cryptography library refuses the key.
+    /// When the cryptography library rejects the key.
     pub fn issue_legacy(&self, claims: &LegacyClaims) -> Result<String, Error> {
         self.sign(claims)
     }
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signed_token_is_believed() {
+    fn accepts_valid_token() {
         let (signer, verifier) = pair();
         let (token, claims) = signer.issue(spec(), NOW).unwrap();
         assert_eq!(verifier.verify(&token, &["api"], NOW + 599).unwrap(), claims);
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_tokens_are_refused() {
+    fn rejects_invalid_tokens() {
         let (signer, verifier) = pair();
         let (other, _) = pair();
         let (token, _) = signer.issue(spec(), NOW).unwrap();
@@ -429,14 +429,14 @@ mod tests {
     }
 
     #[test]
-    fn tokens_of_secrets_and_bound_ones_do_not_pass_for_each_other() {
+    fn legacy_and_bound_tokens_are_not_interchangeable() {
         let (signer, verifier) = pair();
         let claims = LegacyClaims::new("team", "deployer-token", "deployer", "u1");
         let token = signer.issue_legacy(&claims).unwrap();
         assert_eq!(unverified_issuer(&token).as_deref(), Some(LEGACY_ISSUER));
         assert_eq!(verifier.verify_legacy(&token).unwrap(), claims);
         assert!(verifier.verify(&token, &["api", LEGACY_ISSUER], NOW).is_err());
-        assert!(pair().1.verify_legacy(&token).is_err(), "of another cluster");
+        assert!(pair().1.verify_legacy(&token).is_err(), "token from another cluster");
         let (bound, _) = signer.issue(spec(), NOW).unwrap();
         assert!(verifier.verify_legacy(&bound).is_err());
         for wrong in [
@@ -451,7 +451,7 @@ mod tests {
     const RSA: &str = include_str!("../testdata/rsa.pem");
 
     #[test]
-    fn given_keys_sign_and_old_ones_are_still_believed() {
+    fn signs_with_provided_key_and_verifies_with_old_keys() {
         let (old, _) = pair();
         let new = Signer::new(RSA, "https://k").unwrap();
         let verifier = Verifier::new([RSA], "https://k").unwrap();
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_stands_for_its_key() {
+    fn accepts_certificate_as_verification_key() {
         let (certificate, key) = crate::Pki::load_or_create(None).unwrap().export_keys().ca;
         let (token, claims) = Signer::new(&key, "https://k").unwrap().issue(spec(), NOW).unwrap();
         let verifier = Verifier::new([certificate.as_str()], "https://k").unwrap();
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_of_others_are_judged_by_their_published_keys() {
+    fn verifies_external_tokens_against_jwks() {
         let issuer = Signer::new(RSA, "https://id").unwrap();
         let keys = Verifier::new([RSA], "https://id").unwrap().key_set();
         let keys = OidcKeys::parse(&keys).unwrap();

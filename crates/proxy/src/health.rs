@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_without_endpoints_is_not_to_be_used() {
+    fn node_without_endpoints_reports_unhealthy() {
         let check =
             |local_endpoints| HealthCheck { namespace: "ns".into(), service: "web".into(), local_endpoints };
         let (none, two) = (health_response(&check(0)), health_response(&check(2)));

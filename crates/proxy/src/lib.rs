@@ -1,11 +1,10 @@
 //! kube-proxy: watches Services, EndpointSlices, Nodes and NetworkPolicies and programs a node's
 //! network over the node network API, always with the full state and a growing generation.
 //!
-//! Changes are coalesced: the first one is sent at once, those that come while a sync is
-//! under way or shortly after go together in the next. Nothing is sent while the routing is
-//! the same. A network that was restarted is noticed and gets everything again. A node port
-//! that cannot be opened becomes an event on its Service, and is tried again. The ports at which load
-//! balancers ask for a node's health are served here.
+//! Changes are coalesced: the first is sent immediately, and those that arrive during or shortly after a sync
+//! are batched into the next. Nothing is sent while the routing is unchanged. A restarted network receives
+//! the full state again. A node port that cannot be opened is reported as an event on its Service and
+//! retried. The proxy also serves the health check node ports that load balancers probe.
 //!
 //! Services that scale to zero cannot wait for that: their endpoints are sent one Service at a time, without a pause and
 //! at a cost that does not grow with the cluster. Their load goes the other way, from the network to the controller.
@@ -469,7 +468,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generations_grow() {
+    fn generations_increase() {
         let first = next_generation(0);
         assert!(first > 0);
         assert!(next_generation(first) > first);
@@ -477,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn retries_slow_down_to_a_limit() {
+    fn retry_backoff_is_capped() {
         assert_eq!(retry_delay(1), RETRY_MIN);
         assert_eq!(retry_delay(2), RETRY_MIN * 2);
         assert_eq!(retry_delay(100), RETRY_MAX);

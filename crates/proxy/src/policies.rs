@@ -206,7 +206,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn news_of_containers_do_not_matter() {
+    fn ignores_container_status_changes() {
         let read = |version: &str, app: &str| -> Arc<PolicyPod> {
             let text = format!(
                 r#"{{"metadata": {{"name": "a", "uid": "u", "resourceVersion": "{version}", "labels": {{"app": "{app}"}}}},

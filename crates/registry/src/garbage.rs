@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn what_tags_lead_to_stays_with_all_it_names() {
+    fn retains_everything_reachable_from_tags() {
         let d = |name: &str| Digest::of(name.as_bytes());
         let blob = |name: &str| json!({"digest": d(name), "size": 1, "mediaType": "x"});
         let image =

@@ -171,7 +171,7 @@ mod tests {
     use http::Request;
 
     #[test]
-    fn ranges() {
+    fn parses_range_header() {
         for (text, range) in [
             ("bytes=5-", Some((5, None))),
             ("bytes=0-9", Some((0, Some(9)))),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lists_come_in_pages() {
+    fn paginates_long_lists() {
         let names = || ["a", "b", "c"].map(str::to_owned).to_vec();
         let ask = |query: &str| {
             let (parts, ()) = Request::get(format!("/x?{query}")).body(()).unwrap().into_parts();

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_taken_apart() {
+    fn parses_request_paths() {
         let digest = Digest::of(b"");
         let name = |name: &str| Repository::parse(name).unwrap();
         let tag = |tag: &str| ManifestReference::Tag(tag.to_owned());

@@ -65,7 +65,7 @@ pub(crate) struct Inner {
     pub(crate) metadata: MetadataStore,
     pub(crate) blobs: Blobs,
     pub(crate) peers: Arc<dyn Peers>,
-    /// Serialises peer fetches, so that each blob is fetched only once.
+    /// Serializes peer fetches, so that each blob is fetched only once.
     pub(crate) fetch_lock: tokio::sync::Mutex<()>,
     last_gc: Mutex<Option<Instant>>,
 }

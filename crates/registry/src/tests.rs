@@ -24,7 +24,7 @@ impl Peers for Alone {
     }
 }
 
-/// May do everything, except in the namespace `secret`.
+/// Allows everything, except in the namespace `secret`.
 struct User;
 
 impl Access for User {
@@ -108,7 +108,7 @@ impl Registry {
 }
 
 #[tokio::test]
-async fn a_blob_comes_in_pieces_and_goes_in_pieces() {
+async fn supports_chunked_uploads_and_range_requests() {
     let registry = Registry::new(1 << 20).await;
     let (code, begun, _) = registry.ask("POST", "/v2/a/blobs/uploads/", "").await;
     let upload = begun.headers()["location"].to_str().unwrap().to_owned();
@@ -139,12 +139,16 @@ async fn a_blob_comes_in_pieces_and_goes_in_pieces() {
 }
 
 #[tokio::test]
-async fn a_digest_opens_no_other_repository() {
+async fn digest_does_not_grant_access_to_other_repositories() {
     let registry = Registry::new(1 << 20).await;
     let digest = registry.push_blob("a", b"mine").await;
     assert_eq!(registry.ask("GET", &format!("/v2/b/blobs/{digest}"), "").await.0, 404);
     let mount = |from: &str| format!("/v2/b/blobs/uploads/?mount={digest}&from={from}");
-    assert_eq!(registry.ask("POST", &mount("secret/a"), "").await.0, 202, "not mounted: an upload begins");
+    assert_eq!(
+        registry.ask("POST", &mount("secret/a"), "").await.0,
+        202,
+        "an upload starts instead of a mount"
+    );
     assert_eq!(registry.ask("GET", "/v2/secret/a/tags/list", "").await.0, 403);
     assert_eq!(registry.ask("POST", &mount("a"), "").await.0, 201);
     assert_eq!(registry.ask("HEAD", &format!("/v2/b/blobs/{digest}"), "").await.0, 200);
@@ -155,7 +159,7 @@ async fn a_digest_opens_no_other_repository() {
 }
 
 #[tokio::test]
-async fn what_is_deleted_makes_room_when_the_disk_is_full() {
+async fn deleting_images_frees_quota() {
     let registry = Registry::new(100).await;
     assert_eq!(registry.push("a", "v1", &[1; 60]).await, 201);
     assert_eq!(registry.push("a", "v2", &[2; 30]).await, 201);
@@ -168,11 +172,11 @@ async fn what_is_deleted_makes_room_when_the_disk_is_full() {
     assert_eq!(registry.ask("DELETE", "/v2/a/manifests/v1", "").await.0, 202);
     assert_eq!(registry.ask("GET", "/v2/a/manifests/v1", "").await.0, 404);
     registry.age();
-    // Its manifest is young: a pull may be under way.
+    // The manifest is within its grace period, because a pull may be in flight.
     registry.service.remove_unreferenced(3600).await.unwrap();
     assert_eq!(registry.blobs(), 3);
     registry.service.remove_unreferenced(0).await.unwrap();
-    assert_eq!(registry.blobs(), 3, "its blobs are linked for a while");
+    assert_eq!(registry.blobs(), 3, "blobs stay linked during the grace period");
     let (code, ..) = registry.ask("DELETE", &format!("/v2/a/blobs/{}", Digest::of(&[1; 60])), "").await;
     assert_eq!(code, 202);
     registry.service.remove_unreferenced(0).await.unwrap();
@@ -181,7 +185,7 @@ async fn what_is_deleted_makes_room_when_the_disk_is_full() {
 }
 
 #[tokio::test]
-async fn a_refused_chunk_does_not_declare_an_empty_body() {
+async fn rejected_chunk_does_not_declare_an_empty_body() {
     let registry = Registry::new(100).await;
     let (_, begun, _) = registry.ask("POST", "/v2/a/blobs/uploads/", "").await;
     let upload = begun.headers()["location"].to_str().unwrap();

@@ -36,7 +36,7 @@ async fn main() {
     node.stop().await;
 }
 
-/// Starts many containers, each in a sandbox of its own, one after the other.
+/// Starts many containers sequentially, each in its own sandbox.
 async fn starts(node: &mut Node, sample: &str, count: usize) {
     let before = memory_kib();
     let mut times = Vec::new();

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_keep_the_compiler_busy_is_refused() {
+    fn rejects_modules_that_are_too_expensive_to_compile() {
         assert!((20_000..60_000).contains(&check_compile_cost(&module(500, 5_000)).unwrap()));
         check_compile_cost(&module(40_000, 1)).unwrap();
         assert!(matches!(check_compile_cost(&module(2_000, 10_000)), Err(CostError::Function(0, 2_000))));

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_read_what_the_network_does() {
+    fn resolv_conf_matches_resolver_config() {
         let dns = DnsConfig {
             servers: vec!["10.0.0.10".to_owned(), "1.1.1.1".to_owned()],
             searches: vec!["ns.svc.cluster.local".to_owned(), "example.org".to_owned()],
@@ -59,7 +59,7 @@ mod tests {
         };
         assert_eq!(resolver(&dns), Resolver { searches: dns.searches.clone(), ndots: 2 });
         let mounted = resolv_conf_mount(&dns, &[]).unwrap();
-        let MountSource::Text(text) = &mounted.source else { panic!("a text") };
+        let MountSource::Text(text) = &mounted.source else { panic!("expected a text mount") };
         let expected = "search ns.svc.cluster.local example.org\nnameserver 10.0.0.10\nnameserver 1.1.1.1\n\
                         options ndots:5 edns0 ndots:2\n";
         assert_eq!(text, expected);

@@ -122,7 +122,7 @@ fn processor() -> String {
     std::iter::once(std::env::consts::ARCH).chain(features).collect::<Vec<_>>().join(".")
 }
 
-/// Precompiles a module or component into its serialised form. Blocking.
+/// Precompiles a module or component into its serialized form. Blocking.
 ///
 /// # Errors
 /// If `wasm` is invalid.
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_identity_is_the_same_for_every_engine_of_this_build() {
+    fn engine_identity_is_stable_within_a_build() {
         let first = Engine::new(&compile_config()).unwrap();
         let second = Engine::new(&config(Some(2 * SLOTS_MIN))).unwrap();
         assert_eq!(target(&first), target(&second));

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_and_reasons() {
+    fn maps_results_to_exit_codes_and_reasons() {
         let exit = |code| wasmtime::Error::from(I32Exit(code));
         for (result, code, reason) in [
             (Ok(Ok(())), 0, "Completed"),
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn long_messages_are_cut_between_characters() {
+    fn truncates_long_messages_at_char_boundary() {
         let exit = Exit::new(1, "Error", "é".repeat(MESSAGE_BYTES_MAX));
         assert_eq!(exit.message.len(), MESSAGE_BYTES_MAX);
     }

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_policy_answers_what_it_reads() {
+    async fn policy_module_responds_to_its_input() {
         let review = r#"{"kind":"AdmissionReview","apiVersion":"admission.k8s.io/v1","settings":{"allowedImages":["a/"]},
             "request":{"uid":"u","object":{"spec":{"containers":[{"image":"a/x"},{"image":"b/y"}]}}}}"#;
         let answer = functions().call("coracle.local/samples/policy", review.into(), LIMITS).await.unwrap();
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_overruns_or_traps_is_an_error() {
+    async fn exceeded_limits_and_traps_are_errors() {
         let functions = functions();
         let call = |name: &str, limits: Limits| {
             let (functions, image) = (functions.clone(), format!("coracle.local/samples/{name}"));
@@ -189,8 +189,8 @@ mod tests {
         assert!(matches!(call("spin", short).await, FunctionError::TimedOut(_)));
         let small = Limits { memory_bytes: 8 << 20, ..LIMITS };
         assert!(call("memhog", small).await.to_string().contains("memory"));
-        assert!(matches!(call("policy", LIMITS).await, FunctionError::Failed { .. }), "nothing to read");
-        assert!(matches!(call("hello", LIMITS).await, FunctionError::Program { .. }), "no command");
+        assert!(matches!(call("policy", LIMITS).await, FunctionError::Failed { .. }), "empty input");
+        assert!(matches!(call("hello", LIMITS).await, FunctionError::Program { .. }), "not a WASI command");
         assert!(matches!(call("nobody", LIMITS).await, FunctionError::NoImage(_)));
     }
 }

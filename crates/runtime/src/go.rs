@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn two_functions_change_and_nothing_else() {
+    fn patches_exactly_two_functions() {
         let wasm = guest();
         let (patched, bodies) = (without_signal_loop(&wasm), GoModule::read(&wasm).unwrap().bodies);
         let changed: Vec<_> =
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_table_changes_nothing() {
+    fn corrupt_table_leaves_module_unpatched() {
         let wasm = guest();
         let mut module = GoModule::read(&wasm).unwrap();
         let table = memmem::find(&module.memory, &TABLE_MAGIC).unwrap();

@@ -95,7 +95,7 @@ mod tests {
     use coracle_images::{Digest, RunConfig};
 
     #[test]
-    fn the_configuration_speaks_before_the_image() {
+    fn container_config_overrides_image_user() {
         let image = |user: &str| Image {
             id: Digest::of(b""),
             modules: Vec::new(),

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn the_container_speaks_before_the_image() {
+    fn container_command_overrides_image_entrypoint() {
         let run = RunConfig {
             entrypoint: vec!["/a.wasm".into(), "-e".into()],
             cmd: vec!["cmd".into()],

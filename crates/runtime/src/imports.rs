@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn interfaces() {
+    fn checks_component_imports() {
         for good in [
             "wasi:cli/environment@0.2.0",
             "wasi:sockets/tcp@0.2.12",
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn core_modules() {
+    fn checks_core_module_imports() {
         assert_eq!(check_core("wasi_snapshot_preview1", "fd_write"), Ok(()));
         assert_eq!(check_core("wasi_unstable", "fd_write"), Ok(()));
         let error = check_core("wasi:http/types@0.2.0", "x").unwrap_err().to_string();

@@ -2,7 +2,7 @@
 //! containerd is to Linux containers, for modules and components.
 //!
 //! A [`Service`] serves, on one unix socket, `runtime.v1.RuntimeService` and
-//! `ImageService` to a kubelet, and `coracle.network.v1.NodeNetwork` to whoever programs
+//! `ImageService` to a kubelet, and `coracle.network.v1.NodeNetwork` to the proxy that programs
 //! the node's network. It learns about pods only from CRI fields and from annotations:
 //! `io.kubernetes.container.ports`, which real kubelets send as well, and a few that it can do without.
 //!

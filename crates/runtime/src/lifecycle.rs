@@ -11,7 +11,7 @@ use crate::process::Signals;
 
 const INTERFACE: &str = "coracle:lifecycle/stop@0.1.0";
 
-/// A pollable that becomes ready when the container is asked to stop.
+/// A pollable that becomes ready when the container receives a stop request.
 struct Stop(CancellationToken);
 
 #[async_trait]

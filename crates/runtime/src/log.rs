@@ -198,7 +198,7 @@ fn push_record(out: &mut Vec<u8>, source: LogStream, full: bool, text: &[u8]) {
 mod tests {
     use super::*;
 
-    /// The file's records without their times.
+    /// Returns the file's records without timestamps.
     fn records(path: &Path) -> Vec<String> {
         let text = std::fs::read_to_string(path).unwrap();
         text.lines()
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_whole_and_in_pieces() {
+    fn logs_full_and_partial_lines() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("c/0.log");
         let log = ContainerLog::open(Some(&path)).unwrap();
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lines_come_in_pieces() {
+    fn splits_long_lines() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
         let log = ContainerLog::open(Some(&path)).unwrap();
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_on_after_a_rename_and_rotates_by_itself_when_nobody_does() {
+    fn continues_after_rename_and_rotates_automatically() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
         let log = ContainerLog::open(Some(&path)).unwrap();
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_on_when_a_new_file_could_not_be_made_at_first() {
+    fn recovers_from_failed_reopen() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
         let older = dir.path().join("0.log.1");
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn no_path_no_file() {
+    fn creates_no_file_without_a_log_path() {
         ContainerLog::open(None).unwrap().write(LogStream::Stdout, b"gone\n");
     }
 }

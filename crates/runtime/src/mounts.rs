@@ -144,7 +144,7 @@ fn annotation<T: for<'a> Deserialize<'a>>(
     text.transpose().map_err(|error| SpecError::Annotation { name, problem: error.to_string() })
 }
 
-/// Normalises a mount path. Rejects relative paths, `..` and the root itself.
+/// Normalizes a mount path. Rejects relative paths, `..` and the root itself.
 fn mount_path(path: &str) -> Result<String, SpecError> {
     let invalid = || SpecError::MountPath(path.to_owned());
     let mut clean = String::new();
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn files_stay_what_they_were() {
+    fn file_mount_is_unaffected_by_replacing_the_source() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("key"), "old").unwrap();
         let found = points(dir.path(), vec![mount(&dir.path().join("key"), "/etc//./key")]).unwrap();
@@ -250,14 +250,14 @@ mod tests {
         fs::rename(dir.path().join("new"), dir.path().join("key")).unwrap();
         // The result is the same the second time, when the container starts.
         for _ in 0..2 {
-            let MountSource::File(path) = &found[0].source else { panic!("a file") };
+            let MountSource::File(path) = &found[0].source else { panic!("expected a file mount") };
             assert_eq!(fs::read_to_string(path).unwrap(), "old");
             points(dir.path(), vec![mount(&dir.path().join("key"), "/etc/key")]).unwrap();
         }
     }
 
     #[test]
-    fn a_file_that_lasts_is_used_where_it_is() {
+    fn lasting_file_is_mounted_from_its_original_path() {
         let dir = tempfile::tempdir().unwrap();
         let key = dir.path().join("key");
         fs::write(&key, "").unwrap();
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_not_there_is_made() {
+    fn creates_missing_source_directory() {
         let dir = tempfile::tempdir().unwrap();
         let absent = dir.path().join("some/where");
         let found = points(dir.path(), vec![mount(&absent, "/x")]).unwrap();
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn links_that_a_guest_may_have_made_are_not_followed() {
+    fn does_not_follow_symlinks_in_guest_writable_directories() {
         let dir = tempfile::tempdir().unwrap();
         let (shared, own) = (dir.path().join("shared"), dir.path().join("own"));
         fs::create_dir_all(shared.join("deep")).unwrap();
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_mounted_says_why() {
+    fn reports_invalid_mounts() {
         let dir = tempfile::tempdir().unwrap();
         for path in ["etc", "/a/../b", "/", ""] {
             let refused = points(dir.path(), vec![mount(dir.path(), path)]);

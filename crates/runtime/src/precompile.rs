@@ -8,7 +8,7 @@ use crate::program::ProgramError;
 /// An image cannot be compiled.
 #[derive(Debug, thiserror::Error)]
 pub enum CompileError {
-    /// The wasm host could not be initialised.
+    /// The wasm host could not be initialized.
     #[error(transparent)]
     Host(#[from] HostError),
     /// There is no such image.

@@ -18,7 +18,7 @@ use crate::preview1;
 
 /// The function that starts a module.
 const START: &str = "_start";
-/// A reactor module's initialiser, called before any entry point other than [`START`].
+/// A reactor module's initializer, called before any entry point other than [`START`].
 const INITIALIZE: &str = "_initialize";
 
 /// A module that can be started, in at least one of two ways.
@@ -219,7 +219,7 @@ fn link_error(error: wasmtime::Error) -> ProgramError {
 }
 
 impl Code {
-    /// Precompiles a module into its serialised form. Blocking.
+    /// Precompiles a module into its serialized form. Blocking.
     ///
     /// # Errors
     /// If `wasm` is invalid.

@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_record_of_each_survives() {
+    fn latest_record_per_id_is_persisted() {
         let dir = tempfile::tempdir().unwrap();
         let records = Records::open(dir.path()).unwrap();
         records.put_sandbox(&sandbox("a", true)).unwrap();
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_added_leaves_the_rest_as_it_was() {
+    fn patch_preserves_other_fields() {
         let dir = tempfile::tempdir().unwrap();
         let records = Records::open(dir.path()).unwrap();
         let record = |id: &str| ContainerRecord { id: id.to_owned(), ..Default::default() };
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_end_is_forgotten() {
+    fn ignores_torn_final_record() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(JOURNAL);
         let records = Records::open(dir.path()).unwrap();
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn it_does_not_grow_for_ever() {
+    fn compaction_bounds_journal_size() {
         let dir = tempfile::tempdir().unwrap();
         let records = Records::open(dir.path()).unwrap();
         let mut record = sandbox("a", true);
@@ -522,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_left_alone() {
+    fn does_not_modify_state_from_a_newer_version() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("VERSION"), r#"{"format":7,"oldest_reader":7}"#).unwrap();
         assert!(matches!(Records::open(dir.path()), Err(StateError::Newer(_))));
@@ -530,7 +530,7 @@ mod tests {
 
     /// Bytes of a record of format 1, which later versions must read.
     #[test]
-    fn a_record_of_format_1_is_taken_over() {
+    fn migrates_format_1_record() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("sandboxes")).unwrap();
         fs::write(dir.path().join("VERSION"), r#"{"format":1,"oldest_reader":1}"#).unwrap();
@@ -547,7 +547,7 @@ mod tests {
 
     /// Bytes of a journal of format 2, which later versions must read.
     #[test]
-    fn a_journal_of_format_2_is_read() {
+    fn reads_format_2_journal() {
         let journal = b"\x06\0\0\0\xe9\x32\xdd\xeb\x01\x0a\x01a\x28\x01";
         let found: Vec<_> = replay(journal).into_keys().collect();
         assert_eq!(found, [(RecordType::Sandbox, "a".to_owned())]);
@@ -555,7 +555,7 @@ mod tests {
 
     /// Bytes of a journal of format 3, which later versions must read.
     #[test]
-    fn a_journal_of_format_3_is_read() {
+    fn reads_format_3_journal() {
         let journal =
             b"\x04\0\0\0\xce\xf2\x74\xa5\x02\x0a\x01a\x06\0\0\0\x14\x33\x87\xa3\x05\x0a\x01a\x38\x02";
         let found: Vec<_> = replay(journal).into_values().collect();

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_a_compiler_for_either_processor() {
+    fn compiles_for_both_architectures() {
         // The ELF header's `e_machine`: EM_X86_64 and EM_AARCH64.
         for (processor, machine) in
             [("x86_64.sse42.avx.avx2.avx512", [62, 0]), ("aarch64.lse.paca.fp16", [183, 0])]
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn other_versions_processors_and_features_are_refused() {
+    fn rejects_unknown_versions_architectures_and_features() {
         for processor in ["", "s390x", "aarch64.avx", "x86_64/../x", "x86_64.avx..avx"] {
             assert!(ForeignTarget::parse(&format!("{}+{processor}", engine::FORMAT)).is_err(), "{processor}");
         }

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_a_number_of_revisions() {
+    fn retains_configured_number_of_revisions() {
         let mut compactor = AutoCompactor::new(AutoCompaction::Revisions(100));
         assert_eq!(compactor.observe(Duration::ZERO, 100), None);
         assert_eq!(compactor.observe(Duration::ZERO, 101), Some(1));
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_a_period() {
+    fn retains_configured_period() {
         const HOUR: u64 = 3_600;
         for (hours, first, between) in [(1, 1, 1), (10, 10, 1)] {
             let mut compactor = AutoCompactor::new(AutoCompaction::Period(Duration::from_secs(hours * HOUR)));
@@ -96,7 +96,10 @@ mod tests {
                 // A revision per second.
                 if let Some(target) = compactor.observe(Duration::from_secs(now), now as i64) {
                     compactions.push((now, target));
-                    assert!(now as i64 - target >= (hours * HOUR) as i64, "nothing younger goes");
+                    assert!(
+                        now as i64 - target >= (hours * HOUR) as i64,
+                        "revisions within the retention period are not compacted"
+                    );
                 }
             }
             assert_eq!(compactions[0].0, first * HOUR);

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn one_change_per_key() {
+    fn rejects_duplicate_key_writes() {
         let cases = [
             (vec![put("a"), put("b")], Ok(())),
             (vec![put("a"), put("a")], Err(Error::DuplicateKey)),
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn limits() {
+    fn enforces_request_limits() {
         let many = |n: usize| (0..n).map(|i| put(&i.to_string())).collect::<Vec<_>>();
         assert_eq!(check(many(TXN_OPS_MAX)), Ok(()));
         assert_eq!(check(many(TXN_OPS_MAX + 1)), Err(Error::TooManyOps));

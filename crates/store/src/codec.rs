@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-/// A record that cannot be decoded: damaged, or written by a newer version.
+/// A record that cannot be decoded: corrupt, or written by a newer version.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("failed to decode {what}: {reason}")]
 pub(crate) struct DecodeError {
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_and_bytes_survive() {
+    fn integers_and_bytes_round_trip() {
         let mut out = Vec::new();
         for n in [0, 1, 127, 128, 300, u64::from(u32::MAX), u64::MAX] {
             put_varint(&mut out, n);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_an_error() {
+    fn rejects_corrupt_input() {
         type Fails = fn(&mut Reader) -> bool;
         let cases: [(&[u8], Fails); 5] = [
             (b"", |r| r.u8().is_err()),

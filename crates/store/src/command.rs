@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_survive() {
+    fn commands_round_trip() {
         round_trip(&Command::Txn(every_op()));
         round_trip(&Command::LeaseGrant { id: 5, ttl_s: 60 });
         round_trip(&Command::LeaseRevoke { id: -5 });
@@ -514,14 +514,14 @@ mod tests {
     }
 
     #[test]
-    fn damaged_commands_are_errors() {
+    fn rejects_corrupt_commands() {
         let mut out = Vec::new();
         Command::Txn(every_op()).encode(&mut out);
         for cut in 0..out.len() {
             let mut reader = Reader::new("command", Bytes::copy_from_slice(&out[..cut]));
-            assert!(Command::decode(&mut reader).is_err(), "cut at {cut}");
+            assert!(Command::decode(&mut reader).is_err(), "truncated at {cut}");
         }
-        // A bomb of nested transactions must not exhaust the stack.
+        // Deeply nested transactions must not exhaust the stack.
         let bomb: Vec<u8> = std::iter::once(1).chain([0, 1, 3].into_iter().cycle().take(1 << 20)).collect();
         assert!(Command::decode(&mut Reader::new("command", bomb.into())).is_err());
     }

@@ -64,7 +64,7 @@ pub enum OpenError {
     Damaged {
         /// The directory or the file in it.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the corruption.
         reason: String,
     },
     /// Raft failed to start.
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_versions_are_refused_unless_they_say_otherwise() {
+    fn rejects_newer_format_unless_marked_compatible() {
         let scratch = scratch();
         let check = |text: &str| {
             fs::write(scratch.path().join(VERSION), text).unwrap();
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_the_way_is_named() {
+    fn reports_path_that_is_not_a_directory() {
         let scratch = scratch();
         let path = scratch.path().join("file");
         fs::write(&path, "").unwrap();

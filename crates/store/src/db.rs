@@ -39,7 +39,7 @@ impl DatabaseSource {
         Self::Backend(Box::new(SparseMemory::default()))
     }
 
-    /// Opens or creates the storage. A new file is staged: call `rename_into_place` once it is initialised.
+    /// Opens or creates the storage. A new file is staged: call `rename_into_place` once it is initialized.
     pub(crate) fn open(self) -> io::Result<(SharedBackend, Option<StagedFile>)> {
         let mut staged = None;
         let syncs = !matches!(self, Self::Unsynced(_));
@@ -66,7 +66,7 @@ impl DatabaseSource {
     }
 }
 
-/// A new file that is renamed into place once initialised. Otherwise a power loss during creation could not
+/// A new file that is renamed into place once initialized. Otherwise a power loss during creation could not
 /// be distinguished from corruption.
 pub(crate) struct StagedFile {
     temp_path: PathBuf,
@@ -87,7 +87,7 @@ impl StagedFile {
 /// Length of the non-zero magic number at the start of every database.
 const MAGIC_BYTES: usize = 9;
 
-/// Truncates storage whose initialisation was interrupted by a power loss. The magic number is written last,
+/// Truncates storage whose initialization was interrupted by a power loss. The magic number is written last,
 /// and no data is stored before it exists.
 fn truncate_if_uninitialised(storage: &dyn StorageBackend) -> io::Result<()> {
     let length = storage.len()?;
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_that_succeeds_after_one_that_failed_has_everything() {
+    fn sync_after_failed_sync_persists_all_writes() {
         const TABLE: redb::TableDefinition<u64, &[u8]> = redb::TableDefinition::new("t");
         let storage = Forgetful::default();
         let db = Db::open(DatabaseSource::Backend(Box::new(storage.clone())), 1 << 20, u64::MAX).unwrap();
@@ -440,7 +440,7 @@ mod tests {
         for n in 1..20 {
             *storage.0.fail.lock() = true;
             write(n).unwrap_err();
-            assert!(write(n).is_err(), "it is broken");
+            assert!(write(n).is_err(), "writes fail until the database is reopened");
             *storage.0.fail.lock() = false;
             db.reopen().unwrap();
             write(n).unwrap();

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 pub struct KeyValue {
     /// The key, at most [`KEY_BYTES_MAX`] bytes.
     pub key: Bytes,
-    /// The value; empty when the request asked for keys only.
+    /// The value; empty for keys-only requests.
     pub value: Bytes,
     /// Revision of the write that created the key.
     pub create_revision: i64,
@@ -29,7 +29,7 @@ pub struct KeyValue {
     pub lease: i64,
 }
 
-/// Largest key, in bytes. Longer keys are refused with [`Error::KeyTooLong`].
+/// Largest key, in bytes. Longer keys are rejected with [`Error::KeyTooLong`].
 pub const KEY_BYTES_MAX: usize = 8 * 1024;
 /// Maximum request size (etcd's `--max-request-bytes` default): keys, values and an overhead per operation;
 /// over gRPC, the encoded message. Larger requests fail with [`Error::RequestTooLarge`].
@@ -368,7 +368,7 @@ pub struct Event {
     pub kind: EventKind,
     /// The key-value after the change; for a deletion only key and `mod_revision` are set.
     pub kv: KeyValue,
-    /// The key-value before the change, when asked for and there was one.
+    /// The key-value before the change, if it was requested and existed.
     pub prev: Option<KeyValue>,
 }
 
@@ -411,7 +411,7 @@ pub struct LeaseInfo {
     pub granted_ttl_s: i64,
     /// Seconds until it expires, rounded up.
     pub remaining_ttl_s: i64,
-    /// The keys attached to it in ascending order, when asked for.
+    /// The attached keys in ascending order, if requested.
     pub keys: Vec<Bytes>,
 }
 
@@ -477,7 +477,7 @@ pub enum Error {
     /// No leader is known.
     #[error("etcdserver: no leader")]
     NoLeader,
-    /// The leader changed while the request was under way; it may or may not have happened.
+    /// The leader changed while the request was in flight. The request may or may not have been applied.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
     /// The request took too long; it may or may not have happened.

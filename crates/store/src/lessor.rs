@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_move_and_run_out() {
+    fn leases_renew_and_expire() {
         let clock = ManualClock::default();
         let lessor = Lessor::new(Arc::new(clock.clone()));
         assert_eq!(lessor.keep_alive(1), Err(Error::NoLeader));
@@ -225,16 +225,16 @@ mod tests {
         assert_eq!(lessor.keep_alive(2), Ok(Lease { id: 2, ttl_s: 10 }));
         assert!(lessor.expired(9).is_empty());
         clock.advance(Duration::from_secs(11));
-        assert_eq!(lessor.keep_alive(2), Err(Error::LeaseNotFound), "over, though not yet revoked");
+        assert_eq!(lessor.keep_alive(2), Err(Error::LeaseNotFound), "expired, though not yet revoked");
         assert_eq!(lessor.expired(9), [2, 3]);
         assert!(lessor.expired(9).is_empty());
         clock.advance(REVOKE_RETRY);
-        assert_eq!(lessor.expired(1), [2], "not revoked: again");
+        assert_eq!(lessor.expired(1), [2], "reported again until revoked");
         assert_eq!(lessor.time_to_live(1), Ok((600, 9)));
         assert_eq!(lessor.time_to_live(2), Err(Error::LeaseNotFound));
         lessor.apply(&[LeaseEffect::Revoked { id: 2 }, LeaseEffect::Revoked { id: 3 }]);
         clock.advance(Duration::from_secs(9));
-        assert_eq!(lessor.expired(9), [1], "after a restart, what was left at the checkpoint");
+        assert_eq!(lessor.expired(9), [1], "the checkpointed TTL applies after a restart");
     }
 
     #[test]

@@ -65,7 +65,7 @@
 //! | The log store and state machine are what openraft expects. | `state_machine` |
 //! | A read on any member returns data committed by a quorum, no older than any write acknowledged before it. | `tests/cluster` |
 //! | Writes resume within 1.5 s after the leader is killed; a graceful stop fails none. | `tests/cluster` |
-//! | A minority answers neither writes nor linearizable reads, and rejoins as it is. | `tests/cluster` |
+//! | A minority serves neither writes nor linearizable reads, and rejoins as it is. | `tests/cluster` |
 //! | A full or temporarily failing disk loses no data; writes are rejected with the reason and resume automatically. | `tests/disk.rs`, `db` |
 //! | With a seed, one thread and an injected clock, a run replays exactly. | `tests/cluster` |
 //! | A power loss at any point, with unsynced data lost or torn, loses no acknowledged write. | `tests/power_loss.rs`, `raft::wal_tests` |
@@ -94,7 +94,7 @@
 //! | file | what it is |
 //! |---|---|
 //! | `LOCK` | `flock`ed while the store is open; names the owning process. |
-//! | `VERSION` | `format N` and `oldest-reader N`, one per line. A version whose format is older than `oldest-reader` refuses the directory. This version writes format 2, with `oldest-reader 2`, and migrates a format 1 directory on open. |
+//! | `VERSION` | `format N` and `oldest-reader N`, one per line. A version whose format is older than `oldest-reader` rejects the directory. This version writes format 2, with `oldest-reader 2`, and migrates a format 1 directory on open. |
 //! | `log.wal` | the raft log; `log.redb` in format 1 |
 //! | `state.redb` | the keyspace |
 //!

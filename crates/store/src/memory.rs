@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_behaves_as_a_file_and_holds_only_what_was_written() {
+    fn behaves_like_a_sparse_file() {
         let memory = SparseMemory::default();
         memory.set_len(1 << 30).unwrap();
         memory.write(4090, &[7; 10]).unwrap();

@@ -78,7 +78,7 @@ pub enum SnapshotError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The reason the snapshot is invalid.
         reason: String,
     },
     /// The target directory already holds a store.
@@ -108,7 +108,7 @@ pub struct RestoreOptions {
 /// state file and a thread.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends a view as a snapshot, on a thread of its own.
+/// Sends a view as a snapshot, on a dedicated thread.
 pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result<Snapshot, Error> {
     let (sender, chunks) = mpsc::channel::<Result<Bytes, Error>>(CHUNKS_MAX + 1);
     // Reserved so that an error can be sent without waiting for the consumer.
@@ -136,7 +136,7 @@ pub(crate) async fn send(view: Arc<View>, permit: impl Send + 'static) -> Result
             view.for_each_row::<Aborted>(|section, key, value| Ok(writer.write_row(section, key, value)?));
         let error = match done.and_then(|()| writer.finish().map_err(Aborted::from)) {
             Ok(_) => return,
-            // The receiver is too slow, or it is gone and never sees this.
+            // The receiver is too slow, or was dropped and never sees this error.
             Err(Aborted::Stopped) => Error::Timeout,
             Err(Aborted::Fault(fault)) => io_error(fault),
         };
@@ -215,7 +215,7 @@ pub fn status(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
 /// which others can join. Lease deadlines restart, as after a leader change.
 ///
 /// # Errors
-/// When the snapshot cannot be read or is damaged, or when `directory` holds a store.
+/// When the snapshot cannot be read or is corrupt, or when `directory` holds a store.
 pub fn restore(
     path: &Path,
     directory: &Path,

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn passes() {
+    async fn passes_openraft_storage_suite() {
         Suite::test_all(Files).await.unwrap();
     }
 }

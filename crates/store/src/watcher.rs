@@ -187,7 +187,7 @@ impl Watcher {
 
     /// Sends the error that ends the watch.
     pub(crate) fn end(&self, error: Error) {
-        // The receiver may be gone.
+        // The receiver may have been dropped.
         let _ = self.sender.try_send(Err(error));
     }
 }

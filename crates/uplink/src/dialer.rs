@@ -24,7 +24,7 @@ pub enum Dialer {
         /// How long the host may go without acknowledging anything.
         dead_peer_timeout: Duration,
     },
-    /// To the API server at the other end, whatever the URL says.
+    /// Connects to the API server at the other end of the uplink, regardless of the URL.
     Uplink(Uplink),
 }
 

@@ -168,7 +168,7 @@ mod tests {
         published
     }
 
-    /// The lines that `directory` has after the first update of a server.
+    /// Returns the entries of `directory` after its first update from a server.
     async fn synced(directory: &mut Directory, published: PublishedDirectory) -> Vec<String> {
         let ((near, far), (_server, published)) = (tokio::io::duplex(1024), watch::channel(published));
         let (sender, mut updates) = tokio::sync::mpsc::unbounded_channel();
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_copy_becomes_that_of_the_next_server() {
+    async fn resyncs_after_switching_servers() {
         let mut directory = Directory::default();
         assert_eq!(synced(&mut directory, fleet(5000)).await.len(), 5000);
         assert_eq!(synced(&mut directory, fleet(5001)).await.len(), 5001);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_costs_one_bucket_and_none_costs_nothing() {
+    fn sends_only_changed_buckets() {
         let (mut published, mut digests) = (fleet(5000), [0; 256]);
         published.encode_update(&mut digests);
         assert_eq!(fleet(5000).encode_update(&mut digests), "end\n");

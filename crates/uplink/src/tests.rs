@@ -113,7 +113,7 @@ async fn wait_for_server(uplink: &Uplink, server: &TestServer) {
 }
 
 #[tokio::test]
-async fn nodes_of_different_servers_reach_each_other() {
+async fn nodes_on_different_servers_reach_each_other() {
     let cluster = Cluster::new();
     let (first, second, third) = (cluster.server().await, cluster.server().await, cluster.server().await);
     first.hub.set_peers(&[second.address, third.address]);
@@ -133,7 +133,7 @@ async fn nodes_of_different_servers_reach_each_other() {
 }
 
 #[tokio::test]
-async fn all_that_was_written_arrives_after_a_drop() {
+async fn delivers_buffered_data_after_drop() {
     let cluster = Cluster::new();
     let server = cluster.server().await;
     let mut incoming = cluster.node("a", &[&server]).await.listen(Port::Kubelet);
@@ -144,13 +144,13 @@ async fn all_that_was_written_arrives_after_a_drop() {
 }
 
 #[tokio::test]
-async fn a_reader_that_is_behind_stops_its_writer_and_nobody_else() {
+async fn slow_reader_blocks_only_its_own_stream() {
     let cluster = Cluster::new();
     let server = cluster.server().await;
     let (a, b) = (cluster.node("a", &[&server]).await, cluster.node("b", &[&server]).await);
     let _unread = b.listen(Port::Network);
     let mut stream = a.open("b", Port::Network).await.unwrap();
-    // Two windows, and the buffers on the way.
+    // Two flow-control windows, plus intermediate buffers.
     let held_max = 2 * STREAM_WINDOW_BYTES as usize + 2 * SEND_BUFFER_BYTES;
     let mut written = 0;
     while let Ok(count) = tokio::time::timeout(Duration::from_millis(300), stream.write(&[0; 4096])).await {
@@ -162,7 +162,7 @@ async fn a_reader_that_is_behind_stops_its_writer_and_nobody_else() {
 }
 
 #[tokio::test]
-async fn a_node_opens_only_networks_and_only_so_many() {
+async fn nodes_can_open_only_a_limited_number_of_network_relays() {
     let cluster = Cluster::new();
     let server = cluster.server().await;
     let (a, b) = (cluster.node("a", &[&server]).await, cluster.node("b", &[&server]).await);
@@ -186,7 +186,7 @@ async fn a_node_opens_only_networks_and_only_so_many() {
 }
 
 #[tokio::test]
-async fn disconnecting_a_node_ends_its_relays() {
+async fn disconnecting_a_node_closes_its_relays() {
     let cluster = Cluster::new();
     let server = cluster.server().await;
     let (a, local) = (cluster.node("a", &[&server]).await, server.hub.attach_local_node("local"));
@@ -197,7 +197,7 @@ async fn disconnecting_a_node_ends_its_relays() {
 }
 
 #[tokio::test]
-async fn a_node_leaves_a_server_that_is_unready_and_one_that_dies() {
+async fn node_fails_over_from_unready_or_dead_server() {
     let cluster = Cluster::new();
     let mut servers = [cluster.server().await, cluster.server().await];
     let uplink = cluster.node("a", &[&servers[0], &servers[1]]).await;
@@ -211,7 +211,7 @@ async fn a_node_leaves_a_server_that_is_unready_and_one_that_dies() {
 }
 
 #[tokio::test]
-async fn an_older_server_gets_plain_connections() {
+async fn falls_back_to_plain_connections_for_older_servers() {
     let cluster = Cluster::new();
     let uplink = cluster.dial("a", &[&cluster.server_with_alpn(b"http/1.1").await]);
     assert!(uplink.open_api().await.is_ok());

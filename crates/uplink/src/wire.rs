@@ -48,7 +48,7 @@ impl Port {
     }
 }
 
-/// What a stream is opened for.
+/// The destination of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StreamTarget {
     Control(Vec<Port>),
@@ -151,9 +151,9 @@ impl Notice {
 mod tests {
     use super::*;
 
-    /// Servers and agents of different versions rely on these forms.
+    /// Servers and agents of different versions rely on this wire format.
     #[test]
-    fn paths_and_lines_keep_their_forms() {
+    fn wire_format_is_stable() {
         for (path, target) in [
             ("/control/kubelet,network", StreamTarget::Control(vec![Port::Kubelet, Port::Network])),
             ("/control/", StreamTarget::Control(Vec::new())),
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_later_versions_add_is_ignored() {
+    fn ignores_unknown_extensions() {
         assert_eq!(
             StreamTarget::parse("/control/gpu,kubelet"),
             Some(StreamTarget::Control(vec![Port::Kubelet]))

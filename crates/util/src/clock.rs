@@ -144,7 +144,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(24 * 3600);
 
     #[tokio::test]
-    async fn a_jump_wakes_sleepers_and_leaves_the_past_alone() {
+    async fn advance_wakes_sleepers_and_preserves_past_times() {
         let (clock, other) = (Clock::movable(), Clock::movable());
         let before = Timestamp::now() - Duration::from_millis(1);
         tokio::join!(clock.sleep_until(before + DAY), async { clock.advance(DAY).unwrap() });
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_changes_nothing() {
+    fn rejected_advance_leaves_clock_unchanged() {
         assert_eq!(Clock::default().advance(DAY), Err(AdvanceError::Fixed));
         let clock = Clock::movable();
         clock.advance(DAY).unwrap();

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_flushed_goes_out_with_the_next_read() {
+    async fn flushed_data_is_sent_on_the_next_read() {
         let (near, mut far) = duplex(1 << 20);
         let mut stream = Coalescing::new(near, true);
         write(&mut stream, b"a");
@@ -153,14 +153,14 @@ mod tests {
         let early = poll_fn(|cx| {
             Poll::Ready(Pin::new(&mut far).poll_read(cx, &mut ReadBuf::new(&mut [0; 8])).is_ready())
         });
-        assert!(!early.await, "not before the connection runs again");
+        assert!(!early.await, "nothing is sent until the connection is polled again");
         read(&mut stream);
         assert_eq!(far.read(&mut got).await.unwrap(), 2);
         assert_eq!(&got[..2], b"ab");
     }
 
     #[tokio::test]
-    async fn large_writes_keep_their_place() {
+    async fn large_writes_preserve_order() {
         let (near, mut far) = duplex(1 << 20);
         let mut stream = Coalescing::new(near, true);
         write(&mut stream, b"a");
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_reader_bounds_what_is_kept() {
+    async fn buffer_is_bounded_with_a_slow_reader() {
         let (near, _far) = duplex(1024);
         let mut stream = Coalescing::new(near, true);
         let mut cx = Context::from_waker(Waker::noop());
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn http_1_is_passed_on() {
+    async fn http1_passes_through() {
         let (near, mut far) = duplex(1024);
         let mut stream = Coalescing::new(near, false);
         write(&mut stream, b"a");

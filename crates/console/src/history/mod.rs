@@ -35,7 +35,7 @@ use view::View;
 
 /// Maximum lifetime of a stream; reconnecting authorizes the user again.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// How long sampling goes on without a stream.
+/// How long sampling continues after the last stream closes.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Maximum number of concurrent streams; further ones get 429.
 const STREAMS_MAX: usize = 1024;
@@ -126,7 +126,7 @@ impl History {
             }
             let period = ring.borrow().sampling_interval().max(sampler.interval_min());
             tokio::time::sleep_until(started_at + period).await;
-            // Check under the lock, so that nobody subscribes to an abandoned ring.
+            // Check under the lock, so that no client subscribes to an abandoned ring.
             let mut current = self.ring.lock();
             if ring.receiver_count() > 0 {
                 last_watched = Instant::now();

@@ -1,6 +1,6 @@
 //! History beyond the last hour, from a Prometheus that scrapes the nodes.
 //!
-//! The queries are made here and restricted to what the user may see; no PromQL comes from a client.
+//! Queries are built here and restricted to what the user may see. Clients never supply PromQL.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

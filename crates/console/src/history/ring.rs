@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn an_hour_fits_and_larger_clusters_are_sampled_less_often() {
+    fn retains_an_hour_by_sampling_large_clusters_less_often() {
         let (mut small, mut large) = (Ring::default(), Ring::default());
         assert!((SPAN_S..SPAN_S + 10).contains(&span_s(&mut small, 10, 1)));
         assert_eq!((small.sampling_interval(), small.series.len()), (PERIOD_MIN, small.samples.len() + 9));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_come_and_go_count_too() {
+    fn pod_churn_counts_toward_the_size_limit() {
         assert!(span_s(&mut Ring::default(), 5000, 5000) < SPAN_S);
     }
 }

@@ -90,12 +90,12 @@ mod tests {
             format!("{BUCKETS}{{ingress=\"web\",status=\"{status}\",le=\"{le}\"}} {count}\n{BUCKETS}{{le=\"1\"}} 9")
         });
         let routes = parse(&text.join("\n"));
-        assert_eq!(routes.len(), 1, "requests without a route are no route");
+        assert_eq!(routes.len(), 1, "requests that match no route are ignored");
         routes.into_values().next().unwrap()
     }
 
     #[test]
-    fn nodes_add_up_and_a_restart_is_no_negative_rate() {
+    fn sums_nodes_and_handles_counter_resets() {
         let mut rate = Histogram::default();
         rate.add_rate(Some(&counted(100, 0, 7)), &counted(100, 0, 7), 2.0);
         assert!(rate.rates_and_percentiles()[0] == 0.0 && rate.rates_and_percentiles()[2].is_nan());

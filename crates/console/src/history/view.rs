@@ -15,7 +15,7 @@ use crate::wire;
 
 const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 
-/// The series that a client asked for and may see.
+/// The series that a client requested and is allowed to see.
 pub(super) struct View {
     pub(super) kinds: Vec<SeriesKind>,
     pub(super) namespace: Option<String>,
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_series_is_introduced_once_and_only_to_its_namespace() {
+    fn series_is_announced_once_and_filtered_by_namespace() {
         let mut sample = Sample::at(7);
         sample.add(Series::new(SeriesKind::Node, "", "n"), &[1.0, 2.0]);
         sample.add(Series::new(SeriesKind::Pod, "other", "p"), &[1.0, 2.0]);

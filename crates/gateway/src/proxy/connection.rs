@@ -25,7 +25,7 @@ use crate::upstream::Pool;
 /// Maximum recorded size of a request head. hyper does not read more than this either.
 const RECORDED_BYTES_MAX: usize = 128 << 10;
 
-/// What all connections of a gateway share.
+/// State shared by all connections of a gateway.
 #[derive(Debug)]
 pub(crate) struct GatewayState {
     pub(crate) settings: Settings,

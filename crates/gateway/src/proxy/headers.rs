@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_byte_outside_ascii_does_not_hide_what_else_connection_names() {
+    fn non_ascii_byte_does_not_hide_other_connection_options() {
         let mut headers = HeaderMap::new();
         headers.insert(CONNECTION, HeaderValue::from_bytes(b"\xff, X-Hop ,host").unwrap());
         for name in ["x-hop", "host"] {

@@ -1,4 +1,4 @@
-//! Normalises the request target, so that the gateway and the backend interpret it alike. An ambiguous host
+//! Normalizes the request target, so that the gateway and the backend interpret it alike. An ambiguous host
 //! or path is either rejected, or forwarded in the form it was routed by.
 
 use std::borrow::Cow;
@@ -25,7 +25,7 @@ pub(super) struct RequestHost {
 }
 
 impl RequestHost {
-    /// Validates the request target, and rewrites it to origin form with a normalised path and one `Host`.
+    /// Validates the request target, and rewrites it to origin form with a normalized path and one `Host`.
     pub(super) fn from_request(head: &mut Parts) -> Result<Self, Refusal> {
         if head.method == Method::CONNECT {
             return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "the CONNECT method is not supported"));
@@ -89,8 +89,9 @@ fn split_host_port(authority: &str) -> Option<(&str, Option<u16>)> {
     Some((host, if port.is_empty() { None } else { Some(port.parse().ok()?) }))
 }
 
-/// RFC 3986, 6.2.2: letters, digits and `-._~` are decoded, and `.` and `..` resolved. `None` for a path that does not
-/// begin with a slash, or has a `..` that only some servers would see: beside an encoded slash, a backslash or a `;`.
+/// Normalizes a path per RFC 3986, section 6.2.2: decodes letters, digits and `-._~`, and resolves `.` and
+/// `..`. Returns `None` if the path does not begin with a slash, or has a `..` next to an encoded slash, a
+/// backslash or a `;`, which only some backends treat as a parent segment.
 fn normalize(path: &str) -> Option<Cow<'_, str>> {
     let rest = path.strip_prefix('/')?;
     if !path.contains('%') && !path.contains("/.") && !path.contains('\\') {
@@ -134,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_have_one_reading() {
+    fn normalizes_paths() {
         for (path, normal) in [
             ("/", Some("/")),
             ("/a//b", Some("/a//b")),
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_a_name_or_an_address_and_a_port() {
+    fn splits_host_and_port() {
         for (authority, parts) in [
             ("a.test", Some(("a.test", None))),
             ("a.test:8443", Some(("a.test", Some(8443)))),

@@ -161,7 +161,8 @@ fn rewrite_uri(uri: &Uri, matcher: &Matcher, change: &PathChange) -> Result<Uri,
     uri.ok_or(Refusal::bad_request("invalid path after rewrite"))
 }
 
-/// Whether a segment of a path is `..` for some servers: alone, or beside an encoded slash, a backslash or a `;`.
+/// Whether some backends treat a path segment as `..`: either exactly `..`, or `..` next to an encoded slash,
+/// a backslash or a `;`.
 pub(crate) fn is_path_traversal(segment: &str) -> bool {
     segment.contains("..") && {
         let plain = segment.to_ascii_lowercase().replace("%2f", "/").replace("%5c", "/");

@@ -70,10 +70,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_go_from_the_name_to_its_last_label() {
+    fn patterns_are_ordered_from_most_to_least_specific() {
         let of = |name| patterns(name).collect::<Vec<_>>();
         assert_eq!(of("a.b.c"), [Exact("a.b.c"), OneLabel("b.c"), Subdomain("b.c"), Subdomain("c"), Any]);
-        assert_eq!(of(".b"), [Exact(".b"), Any], "a wildcard stands for one character at least");
+        assert_eq!(of(".b"), [Exact(".b"), Any], "a wildcard matches at least one character");
         assert_eq!(of(""), [Exact(""), Any]);
     }
 }

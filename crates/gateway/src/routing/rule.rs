@@ -19,7 +19,7 @@ pub(crate) struct Rule {
     pub(crate) timeouts: Timeouts,
     pub(crate) body_bytes_max: u64,
     pub(crate) affinity: Option<CookieAffinity>,
-    /// For requests that end before a backend is chosen. Initialised on first use.
+    /// For requests that end before a backend is chosen. Initialized on first use.
     pub(crate) metrics: OnceLock<Arc<RouteMetrics>>,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Backend {
     weight: u64,
     target: Result<Arc<Upstream>, StatusCode>,
     pub(crate) filters: Vec<Filter>,
-    /// Initialised on first use.
+    /// Initialized on first use.
     pub(crate) metrics: OnceLock<Arc<RouteMetrics>>,
 }
 

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_versions_are_read_in_whatever_pieces_they_come() {
+    fn parses_v1_and_v2_headers_from_partial_reads() {
         let text = b"PROXY TCP4 192.0.2.7 192.0.2.1 5000 443\r\n".to_vec();
         let binary =
             [&b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c"[..], &[192, 0, 2, 7, 192, 0, 2, 1, 19, 136, 1, 187]]

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slice_changes_and_the_nice_value_stays() {
+    fn shortens_time_slice_and_preserves_nice_value() {
         let in_thread = || {
             let nice = rustix::process::nice(3).unwrap();
             // Some sandboxes have no such calls, and older kernels report no slice.

@@ -35,7 +35,7 @@ pub(super) enum Handshake {
     Challenge,
 }
 
-/// Lazily initialised state shared by all handshakes.
+/// Lazily initialized state shared by all handshakes.
 #[derive(Default)]
 pub(super) struct Terminator {
     self_signed: OnceLock<Option<Arc<CertifiedKey>>>,

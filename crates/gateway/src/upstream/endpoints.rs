@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn readiness_and_traffic_policy_are_those_of_kube_proxy() {
+    fn readiness_and_traffic_policy_match_kube_proxy() {
         let mixed = service(&[(1, "here", false), (2, "there", true), (3, "there", true)]);
         assert_eq!(
             picked(&Endpoints::from_service(&mixed, 80, "here", false), None),
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_failed_leaves_the_node() {
+    fn retry_prefers_another_node() {
         let nodes = ["dead", "dead", "dead", "dead", "alive"];
         let all: Vec<_> = (1..).zip(nodes).map(|(byte, node)| (byte, node, true)).collect();
         let endpoints = Endpoints::from_service(&service(&all), 80, "", false);
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_that_failed_is_avoided_while_there_are_others() {
+    fn avoids_failed_endpoint_while_others_are_available() {
         let service = service(&[(1, "", true), (2, "", true)]);
         let before = Endpoints::from_service(&service, 80, "", false);
         let session = Some(before.usable[0].id);

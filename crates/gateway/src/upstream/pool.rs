@@ -1,4 +1,4 @@
-//! Idle connections to endpoints. Each thread has a pool of its own, so that a request never wakes another thread.
+//! Idle connections to endpoints. Each thread has its own pool, so that a request never wakes another thread.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! TLS to endpoints, as a BackendTLSPolicy or an annotation asks for it.
+//! TLS to endpoints, as configured by a BackendTLSPolicy or an annotation.
 
 use std::io;
 use std::sync::Arc;

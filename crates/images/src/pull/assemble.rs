@@ -15,7 +15,7 @@ use crate::unpack::MODULE_BYTES_MAX;
 use crate::unpack::{Limits, UnpackError, Unpacker};
 use crate::{Digest, DiskError, ImageInfo, Reference, disk};
 
-/// Most bytes of an image's blobs together; a larger one is refused.
+/// Maximum total size of an image's blobs, in bytes. Larger images are rejected.
 const IMAGE_BYTES_MAX: u64 = 2 << 30;
 /// Blobs of one image that are fetched at a time.
 const FETCHES_MAX: usize = 3;

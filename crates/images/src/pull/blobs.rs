@@ -1,4 +1,4 @@
-//! Blob downloads: serialised per digest, resumable even across processes, and verified against the
+//! Blob downloads: serialized per digest, resumable even across processes, and verified against the
 //! manifest's size and digest.
 
 use std::collections::HashMap;
@@ -153,7 +153,7 @@ async fn receive(
             .and_then(|range| range.to_str().ok())
             .is_none_or(|range| range.trim_start_matches("bytes ").starts_with(&format!("{received}-")));
     if *received > 0 && !is_resumed {
-        // The server did not honour the range: start over.
+        // The server did not honor the range: start over.
         progress.subtract_done(*received);
         (*received, *hasher) = (0, Hasher::default());
         file.set_len(0).await.map_err(DiskError::new("write", path))?;

@@ -132,7 +132,7 @@ impl Pull {
 /// A weak handle to a running pull, and its progress.
 type SharedPull = (WeakShared<BoxFuture<'static, Outcome>>, Arc<Progress>);
 
-/// What two callers must have in common to share a pull.
+/// Callers with the same key share one pull.
 type Key = (String, Credentials, Purpose);
 
 /// Pulls images into a store. Clones share their work.
@@ -141,7 +141,7 @@ pub struct Puller {
     inner: Arc<Inner>,
 }
 
-/// URLs of the cluster's servers, in the order in which they are to be asked.
+/// URLs of the cluster's servers, in the order to try them.
 type ServerUrls = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 
 pub(crate) struct Inner {

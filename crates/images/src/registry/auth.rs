@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn challenges_are_read() {
+    fn parses_auth_challenges() {
         let token = Challenge::Token {
             realm: "https://auth.example/token".into(),
             service: "reg, \"x\"".into(),
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_do_not_show() {
+    fn redacts_secrets() {
         let credentials = Credentials::basic("me", "hidden");
         assert!(!format!("{credentials:?}").contains("hidden"));
         assert_eq!(credentials.basic_header().unwrap(), "Basic bWU6aGlkZGVu");

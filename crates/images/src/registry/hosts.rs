@@ -7,14 +7,14 @@
 //! ```
 //!
 //! ```toml
-//! server = "https://registry-1.docker.io"      # asked last; without it, the registry itself
+//! server = "https://registry-1.docker.io"      # tried last; defaults to the registry itself
 //!
-//! [host."http://mirror.example:5000"]          # asked first, in this order
-//! capabilities = ["pull", "resolve"]           # and "push"; without it, all three
+//! [host."http://mirror.example:5000"]          # tried first, in this order
+//! capabilities = ["pull", "resolve"]           # and "push"; defaults to all three
 //! ca = "mirror-ca.pem"                         # or a list; relative to this file
 //! client = [["cert.pem", "key.pem"]]           # or one file with both
 //! skip_verify = false
-//! override_path = false                        # true: the URL ends where others have /v2
+//! override_path = false                        # true: do not append /v2 to the URL
 //! [host."http://mirror.example:5000".header]
 //! x-team = "boats"
 //! ```
@@ -40,7 +40,7 @@ const DOCKER_HUB: &str = "registry-1.docker.io";
 pub struct HostsError {
     /// The file.
     pub path: PathBuf,
-    /// What is wrong with it.
+    /// The reason the file is unusable.
     pub problem: String,
 }
 
@@ -94,7 +94,7 @@ impl Endpoint {
         }
     }
 
-    /// A server of the cluster, which serves the distribution API beside its own.
+    /// The endpoint of a cluster server, which serves the distribution API alongside the Kubernetes API.
     pub(crate) fn of_cluster(url: &str) -> Self {
         Self { base: format!("{}/v2", url.trim_end_matches('/')), ..Self::default_for("coracle.local") }
     }
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn registries_without_a_file() {
+    fn uses_default_endpoints_without_hosts_file() {
         for (registry, base) in [
             ("docker.io", "https://registry-1.docker.io/v2"),
             ("ghcr.io", "https://ghcr.io/v2"),
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_containerd_is_understood() {
+    fn parses_containerd_hosts_file() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("docker.io");
         fs::create_dir(&folder).unwrap();
@@ -335,7 +335,7 @@ mod tests {
         assert_eq!(found[0].mirror_of.as_deref(), Some("docker.io"));
         assert_eq!(found[2].mirror_of, None);
         assert_eq!(found[1].tls, TlsSettings { ca_pem: "PEM\n".into(), client: None, skip_verify: true });
-        // Another registry has no file, until there is a default.
+        // Other registries have no hosts file until `_default` exists.
         assert_eq!(bases(&endpoints(&[dir.path().to_owned()], "a.io").unwrap()), ["https://a.io/v2"]);
         fs::create_dir(dir.path().join("_default")).unwrap();
         fs::write(dir.path().join("_default/hosts.toml"), "[host.'https://all.example']").unwrap();
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_said() {
+    fn reports_invalid_hosts_files() {
         for (text, word) in [
             ("[host.'https://a']\ncapabilities = ['fly']", "fly"),
             ("[host.'https://a']\ndial_timeout = '3s'", "dial_timeout"),

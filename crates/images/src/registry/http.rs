@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn locations_are_absolute_or_of_the_same_server() {
+    fn resolves_absolute_and_relative_locations() {
         let base: Uri = "https://a.io:5000/v2/x".parse().unwrap();
         let go = |location: &str| resolve_location(&base, location).map(|uri| uri.to_string());
         assert_eq!(go("/y?z=1").unwrap(), "https://a.io:5000/y?z=1");

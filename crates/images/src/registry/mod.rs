@@ -40,7 +40,7 @@ pub enum RegistryError {
     Unreachable {
         /// The server.
         host: String,
-        /// What went wrong.
+        /// The underlying error.
         reason: String,
     },
     /// Credentials are missing or insufficient.
@@ -58,7 +58,7 @@ pub enum RegistryError {
     NotFound {
         /// The server.
         host: String,
-        /// What was asked for.
+        /// The requested object.
         what: String,
     },
     /// The server returned another unexpected status.
@@ -76,7 +76,7 @@ pub enum RegistryError {
     Invalid {
         /// The server.
         host: String,
-        /// What is wrong with it.
+        /// The reason the response is invalid.
         problem: String,
     },
 }

@@ -1,4 +1,4 @@
-//! Tests against a registry that misbehaves in the ways that registries do.
+//! Tests the client against a fake registry with injected faults.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -81,7 +81,7 @@ async fn pull(host: &str, credentials: &Credentials) -> Result<Bytes, Arc<PullEr
 }
 
 #[tokio::test]
-async fn a_token_server_is_asked_once_and_its_token_shown() {
+async fn fetches_bearer_token_once_and_reuses_it() {
     let (host, seen) = serve(|host, request| {
         if request.uri().path() == "/token" {
             return Some(Response::new(body(r#"{"access_token":"abc"}"#)));
@@ -102,7 +102,7 @@ async fn a_token_server_is_asked_once_and_its_token_shown() {
 }
 
 #[tokio::test]
-async fn a_redirect_elsewhere_takes_no_credentials_along() {
+async fn cross_host_redirect_drops_credentials() {
     let (host, seen) = serve(|host, request| {
         let elsewhere = host.replace("127.0.0.1", "localhost");
         if request.uri().path().contains("/blobs/") && request.headers()["host"] != *elsewhere {
@@ -122,7 +122,7 @@ async fn a_redirect_elsewhere_takes_no_credentials_along() {
 }
 
 #[tokio::test]
-async fn a_broken_blob_goes_on_where_it_ended() {
+async fn resumes_interrupted_blob_download() {
     let (host, seen) = serve(|_, request| {
         if !request.uri().path().ends_with(&crate::Digest::of(MODULE).to_string()) {
             return None;
@@ -130,7 +130,7 @@ async fn a_broken_blob_goes_on_where_it_ended() {
         let rest = request.headers().get(RANGE).map(|range| range.to_str().unwrap().to_owned());
         let Some(from) = rest.and_then(|range| range.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok())
         else {
-            // What was written just before a connection breaks may be lost with it.
+            // Data written just before the connection drops may be lost.
             let breaks = async {
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 Err(std::io::Error::other("gone"))
@@ -151,7 +151,7 @@ async fn a_broken_blob_goes_on_where_it_ended() {
 }
 
 #[tokio::test]
-async fn what_is_too_long_or_other_than_said_is_refused() {
+async fn rejects_oversized_or_mismatched_content() {
     let (host, _) = serve(|_, request| {
         let endless = stream::repeat_with(|| Ok(Frame::data(Bytes::from_static(&[b' '; 4096]))));
         let is_manifest = request.uri().path().contains("/manifests/");

@@ -1,8 +1,8 @@
-//! Tests of the image store: names, persistence, sharing between processes, damage and formats.
+//! Tests the image store: names, persistence, sharing between processes, corruption and formats.
 
 use super::*;
 
-/// The smallest module, and one that differs from it.
+/// The smallest valid module, and a second, distinct module.
 const EMPTY: &[u8] = b"\0asm\x01\0\0\0";
 const CUSTOM: &[u8] = b"\0asm\x01\0\0\0\0\x02\x01x";
 
@@ -32,7 +32,7 @@ fn a_loaded_image_is_found_by_every_name_and_by_id() {
 }
 
 #[test]
-fn a_name_moves_and_the_old_module_goes() {
+fn retagging_removes_the_unreferenced_module() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Some(dir.path())).unwrap();
     let old = store.load(EMPTY, "app").unwrap();
@@ -43,7 +43,7 @@ fn a_name_moves_and_the_old_module_goes() {
 }
 
 #[test]
-fn it_is_all_there_after_a_restart_and_in_other_processes() {
+fn images_persist_across_restarts_and_processes() {
     let dir = tempfile::tempdir().unwrap();
     let first = Store::open(Some(dir.path())).unwrap();
     let second = Store::open(Some(dir.path())).unwrap();
@@ -71,7 +71,7 @@ fn built_in_images_cannot_be_removed_but_may_be_hidden() {
 }
 
 #[test]
-fn what_is_not_taken() {
+fn load_rejects_invalid_modules_and_names() {
     let store = Store::open(None).unwrap();
     assert!(matches!(store.load(b"#!/bin/sh", "a"), Err(LoadError::NotWasm { .. })));
     assert!(matches!(store.load(&EMPTY[..6], "a"), Err(LoadError::NotWasm { .. })));
@@ -82,7 +82,7 @@ fn what_is_not_taken() {
 }
 
 #[test]
-fn a_name_is_taken_away_and_the_image_goes_with_its_last() {
+fn removing_the_last_tag_removes_the_image() {
     let store = Store::open(None).unwrap();
     store.add_builtin("sample:v1", Builtin::new(EMPTY)).unwrap();
     let image = store.load(CUSTOM, "a:v1").unwrap();
@@ -93,12 +93,12 @@ fn a_name_is_taken_away_and_the_image_goes_with_its_last() {
     assert_eq!(store.module(&image.id).unwrap(), CUSTOM);
     assert!(store.untag("b:v1").unwrap());
     assert!(store.module(&image.id).is_err());
-    assert!(store.untag("mine:v1").unwrap(), "a loaded name of a built-in module");
+    assert!(store.untag("mine:v1").unwrap(), "a user's tag on a built-in module can be removed");
     assert!(matches!(store.untag("sample:v1"), Err(RemoveError::Builtin(_))));
 }
 
 #[test]
-fn damage_is_noticed() {
+fn detects_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Some(dir.path())).unwrap();
     let image = store.load(EMPTY, "app").unwrap();
@@ -112,7 +112,7 @@ fn damage_is_noticed() {
 }
 
 #[test]
-fn a_store_of_format_1_opens() {
+fn opens_format_1_store() {
     let dir = tempfile::tempdir().unwrap();
     let digest = Digest::of(EMPTY);
     fs::create_dir_all(dir.path().join("blobs/sha256")).unwrap();
@@ -127,7 +127,7 @@ fn a_store_of_format_1_opens() {
 }
 
 #[test]
-fn a_stored_name_that_is_too_long_once_normalised_is_skipped() {
+fn skips_stored_name_that_is_too_long_when_normalized() {
     let dir = tempfile::tempdir().unwrap();
     let digest = Digest::of(EMPTY).to_string();
     let rows = [format!("docker.io/{}:v1", "a".repeat(238)), "docker.io/app:v1".to_owned()]

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_gives_back_what_went_in() {
+    fn compression_formats_round_trip() {
         let text = b"coracle ".repeat(50_000);
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         gzip.write_all(&text).unwrap();
@@ -107,7 +107,7 @@ mod tests {
         let zstd =
             ruzstd::encoding::compress_to_vec(text.as_slice(), ruzstd::encoding::CompressionLevel::Fastest);
         assert_eq!(unpacked(&zstd).unwrap(), text);
-        // Two frames, and one to be skipped between them.
+        // Two frames with a skippable frame between them.
         let mut frames = zstd.clone();
         frames.extend([0x50, 0x2a, 0x4d, 0x18, 3, 0, 0, 0, 1, 2, 3]);
         frames.extend(&zstd);

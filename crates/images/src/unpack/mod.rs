@@ -26,8 +26,8 @@ pub(crate) use entries::for_each_member;
 pub(crate) use tree::PathError;
 use tree::{Tree, TreeEntry};
 
-/// Largest module that the store takes, in bytes: compiling takes tens of times as much
-/// memory. A larger one is refused.
+/// Maximum module size, in bytes; larger modules are rejected. Compiling a module takes tens of times its
+/// size in memory.
 pub const MODULE_BYTES_MAX: usize = 128 << 20;
 /// The name prefix of a whiteout, which deletes a file of a lower layer.
 const WHITEOUT: &[u8] = b".wh.";
@@ -67,7 +67,7 @@ pub enum UnpackError {
     Name {
         /// The file, as the layer names it.
         name: String,
-        /// What is wrong with that.
+        /// The reason the entry is invalid.
         problem: String,
     },
     /// The image exceeds a size limit.

@@ -1,4 +1,4 @@
-//! Tests of unpacking: what ordinary images hold, and what hostile ones try.
+//! Tests unpacking of ordinary and malicious layers.
 
 use std::os::unix::fs::MetadataExt as _;
 
@@ -47,7 +47,7 @@ fn unpack(layers: &[Vec<u8>], root: &Path) -> Result<Vec<(String, Digest)>, Unpa
 }
 
 #[test]
-fn layers_are_laid_on_each_other() {
+fn applies_layers_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("root");
     let long = format!("deep/{}/x", "n".repeat(120));
@@ -69,11 +69,11 @@ fn layers_are_laid_on_each_other() {
     assert_eq!(fs::read(root.join("etc/kept")).unwrap(), b"2");
     assert_eq!(fs::read(root.join("bin/app")).unwrap(), MODULE);
     assert_eq!(fs::read(root.join(long)).unwrap(), b"long");
-    assert!(!root.with_extension("scratch").exists(), "nothing is left aside");
+    assert!(!root.with_extension("scratch").exists(), "the scratch directory is removed");
 }
 
 #[test]
-fn files_keep_their_modes() {
+fn preserves_file_modes() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("root");
     let mut tar = Tar::new().file("bin/app", b"1").add(EntryType::Directory, "tmp/", "", b"");
@@ -90,7 +90,7 @@ fn files_keep_their_modes() {
 }
 
 #[test]
-fn hostile_layers_are_errors_and_write_nothing_elsewhere() {
+fn rejects_malicious_layers_without_writing_outside_the_root() {
     let dir = tempfile::tempdir().unwrap();
     let outside = dir.path().join("outside");
     fs::create_dir(&outside).unwrap();
@@ -113,13 +113,13 @@ fn hostile_layers_are_errors_and_write_nothing_elsewhere() {
         ("hard link", vec![Tar::new().add(EntryType::Link, "x", "../../etc/passwd", b"").done()]),
         ("whiteout", vec![Tar::new().file("a/.wh...", b"").done()]),
         ("sparse", vec![Tar::new().add(EntryType::GNUSparse, "x", "", b"").done()]),
-        ("no tar", vec![b"hello".repeat(200)]),
+        ("not a tar archive", vec![b"hello".repeat(200)]),
     ] {
         let root = dir.path().join("root");
         assert!(unpack(&layers, &root).is_err(), "{case}");
         assert!(!root.exists(), "{case}");
     }
-    // Links lead where they led in the image, never to the host's files.
+    // Links resolve inside the image, never to host files.
     let root = dir.path().join("root");
     let links = Tar::new()
         .add(EntryType::Symlink, "absolute", to, b"")

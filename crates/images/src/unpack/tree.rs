@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stay_inside() {
+    fn paths_cannot_escape_the_root() {
         let mut tree = Tree::default();
         for name in ["../x", "a/../../x", "/..", "a/.."] {
             assert_eq!(tree.put(name.as_bytes(), TreeEntry::File(0)), Err(PathError::EscapesRoot), "{name}");
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn whiteouts_take_away_what_is_below() {
+    fn whiteouts_remove_lower_layer_entries() {
         let mut tree = Tree::default();
         for file in ["a/1", "a/2", "b/3", "b/c/4", "bb"] {
             tree.put(file.as_bytes(), TreeEntry::File(0)).unwrap();

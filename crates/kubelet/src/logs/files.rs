@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_goes_with_its_rotated_parts_and_no_other() {
+    fn removes_only_the_given_attempt_and_its_rotated_logs() {
         let root = tempfile::tempdir().unwrap();
         for path in ["c/1.log", "c/1.log.20260101", "c/11.log", "d/1.log"] {
             write(root.path(), path);
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn only_pods_that_are_gone_lose_their_logs() {
+    fn removes_logs_of_orphaned_pods_only() {
         let root = tempfile::tempdir().unwrap();
         write(root.path(), "ns_web-1_uid-a/c/0.log");
         write(root.path(), "ns_web-1_uid-b/c/0.log");

@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn options() {
+    async fn applies_log_options() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("0.log");
         std::fs::write(&path, LOG).unwrap();
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unfinished_entry_is_no_line_of_a_tail() {
+    async fn tail_ignores_incomplete_entry() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("0.log");
         std::fs::write(&path, format!("{LOG}2026-01-01T00:00:04Z stdout F fo")).unwrap();
@@ -295,10 +295,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_written_after_the_request_is_for_followers_only() {
+    async fn entries_written_after_the_request_require_follow() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("0.log");
-        // Long lines: the copy is in the middle of the log while it waits for its reader.
+        // Use long lines so that the copy blocks on its reader in the middle of the log.
         let long = "x".repeat(CHUNK_BYTES);
         let entry = format!("2026-01-01T00:00:01Z stdout F {long}\n");
         std::fs::write(&path, entry.repeat(8)).unwrap();
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn following_sees_growth_rotation_and_the_end() {
+    async fn follow_handles_appends_rotation_and_container_exit() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("0.log");
         std::fs::write(&path, "2026-01-01T00:00:01Z stdout F one\n").unwrap();

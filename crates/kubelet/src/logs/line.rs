@@ -9,7 +9,7 @@ pub(super) struct LogLine<'a> {
     pub(super) time: &'a str,
     /// Whether the next entry continues it.
     pub(super) partial: bool,
-    /// What the container wrote, without the newline of the entry.
+    /// The container's output, without the entry's trailing newline.
     pub(super) content: &'a [u8],
 }
 
@@ -22,7 +22,7 @@ impl<'a> LogLine<'a> {
         if stream != b"stdout" && stream != b"stderr" {
             return None;
         }
-        // Tags are separated by colons; the first says whether the line is complete.
+        // Tags are separated by colons; the first indicates whether the line is complete.
         let tag = parts.next()?.split(|byte| *byte == b':').next()?;
         let partial = match tag {
             b"P" => true,
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_parse() {
+    fn parses_log_entries() {
         let line = LogLine::parse(b"2026-01-02T03:04:05.000000006Z stdout F hello  world").unwrap();
         assert_eq!(line.content, b"hello  world");
         assert!(!line.partial);

@@ -92,7 +92,7 @@ impl NodeReporter {
             if self.config.is_real_node() {
                 self.events.node_event(Type::Normal, "Starting", "Starting kubelet.");
             }
-            // A task of its own, so that a heartbeat polls nothing else of the kubelet.
+            // Use a separate task, so that a heartbeat does not poll the rest of the kubelet.
             let lease =
                 lease::renew_loop(self.client.clone(), Arc::clone(&self.config), self.state.uid.subscribe());
             let _lease = AbortOnDropHandle::new(tokio::spawn(lease));

@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn both_conditions_make_a_node_ready() {
+    fn node_is_ready_when_runtime_and_network_are_ready() {
         assert!(Health::from_status(&answer(true), None).ready());
         let waiting = Health::from_status(&answer(false), None);
         assert!(!waiting.ready());
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn extended_resources_come_and_go_with_the_capacity() {
+    fn extended_resources_track_capacity() {
         let stored = |capacity: Value, allocatable: Value| -> NodeStatus {
             serde_json::from_value(json!({"capacity": capacity, "allocatable": allocatable})).unwrap()
         };
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn pressures_are_told_at_first_and_when_they_change() {
+    fn reports_pressure_initially_and_on_change() {
         let words = |reported, now| pressure_event_reasons(reported, now).collect::<Vec<_>>();
         let (none, full) = (Pressures::default(), Pressures { disk: true, ..Pressures::default() });
         assert_eq!(
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn only_news_are_written() {
+    fn writes_status_only_when_changed() {
         let ready = Health::from_status(&answer(true), Some("coracle://1".into()));
         let first = status_with(&ready, None);
         assert_eq!(fingerprint(&first), fingerprint(&status_with(&ready, Some(&first))));

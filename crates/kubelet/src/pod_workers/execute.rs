@@ -41,7 +41,7 @@ pub(super) struct SyncContext {
     pub(super) created: HashMap<String, String>,
 }
 
-/// Executes `actions`. False when one failed that has no back-off of its own.
+/// Executes `actions`. Returns false if an action without its own back-off failed.
 pub(super) async fn execute(
     workers: &PodWorkers,
     entry: &PodEntry,

@@ -1,4 +1,4 @@
-//! Ensures that a container's image is present, honouring the pull policy and the pod's pull secrets.
+//! Ensures that a container's image is present, honoring the pull policy and the pod's pull secrets.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_read_as_go_prints_them() {
+    fn formats_durations_like_go() {
         for (millis, text) in
             [(0, "0s"), (17, "17ms"), (1000, "1s"), (1250, "1.25s"), (61_003, "1m1.003s"), (600_000, "10m0s")]
         {

@@ -73,7 +73,7 @@ impl PodWorkers {
         Arc::clone(workers.entry(entry.id.uid.clone()).or_insert_with(new))
     }
 
-    /// Forgets a pod that is gone.
+    /// Stops tracking a deleted pod.
     fn forget(&self, uid: &str) {
         self.objects.forget(uid);
         // Remove this before the entry, so that a re-added pod starts with fresh state.

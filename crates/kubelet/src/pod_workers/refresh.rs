@@ -60,7 +60,7 @@ pub(super) async fn refresh_container(
             let mut record = convert::container_record(&status, &sandbox, &state.clock);
             let before = at.map(|at| &state.containers[at]);
             match before.filter(|before| before.state == ContainerPhase::Exited) {
-                // Keep the earlier message: the files of a terminated pod may be gone.
+                // Keep the earlier message: the files of a terminated pod may have been removed.
                 Some(before) => record.message.clone_from(&before.message),
                 None => add_termination_message(config, state, &mut record).await,
             }

@@ -152,8 +152,8 @@ pub(super) async fn start(
     run_post_start(workers, entry, state, name, &id).await
 }
 
-/// Runs the container's `postStart` hook. A container whose hook fails is stopped, and restarted as
-/// its pod's policy says.
+/// Runs the container's `postStart` hook. If the hook fails, the container is stopped, then restarted
+/// according to the pod's restart policy.
 async fn run_post_start(
     workers: &PodWorkers,
     entry: &PodEntry,

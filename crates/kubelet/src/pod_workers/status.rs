@@ -48,7 +48,7 @@ pub(super) enum StatusError {
     Json(#[from] serde_json::Error),
 }
 
-/// What was last written for a pod.
+/// The status last written for a pod.
 #[derive(Debug, Default)]
 pub(super) struct ReportedStatus {
     version: u64,
@@ -220,7 +220,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_mirror_pod_tells_what_others_have_changed() {
+    fn adopts_external_status_changes_from_mirror_pod() {
         let mut written =
             ReportedStatus { version: 5, mirror: Some("m".to_owned()), ..ReportedStatus::default() };
         for (version, message) in [("4", None), ("5", Some("another's"))] {
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_over_when_they_end_or_are_deleted() {
+    fn pods_are_finished_when_terminated_or_deleted() {
         let deleted = r#"{"deletionTimestamp": "2026-01-01T00:00:00Z"}"#;
         for (metadata, phase, is_over) in [
             ("{}", Some("Running"), false),
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_are_found_wherever_they_are() {
+    fn parses_metadata_regardless_of_field_order() {
         for pod in [
             r#"{"kind":"Pod","metadata":{"resourceVersion":"7"},"spec":"#,
             r#"{"kind": "Pod", "metadata": {"resourceVersion": "7"}}"#,

@@ -1,4 +1,4 @@
-//! Stops containers in order, honouring grace periods and `preStop` hooks.
+//! Stops containers in order, honoring grace periods and `preStop` hooks.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

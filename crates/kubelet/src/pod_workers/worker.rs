@@ -195,7 +195,7 @@ fn next_plan(node: &NodeState, pods: &PodManager, state: &mut PodState, written:
     next
 }
 
-/// Executes a plan's actions; false when one failed that has no back-off of its own.
+/// Executes a plan's actions. Returns false if an action without its own back-off failed.
 async fn execute_plan(
     workers: &PodWorkers,
     entry: &PodEntry,
@@ -334,7 +334,7 @@ impl PodState {
         }
     }
 
-    /// Initialises probe state for newly running containers, and drops the state of removed ones.
+    /// Initializes probe state for newly running containers, and drops the state of removed ones.
     fn init_probes(&mut self) {
         self.memory.retain_probes(&self.containers);
         self.memory.applied.retain(|id, _| self.containers.iter().any(|c| c.id == *id));

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sum_follows_the_pods() {
+    fn totals_track_pod_allocations() {
         let cpu = |milli_cpu: i64| Resources { milli_cpu, ..Resources::default() };
         let mut ledger = Allocations::default();
         ledger.set("a", Some(cpu(100)));

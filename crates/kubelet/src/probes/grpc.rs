@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_service_says_how_it_is() {
+    async fn maps_health_status_to_probe_outcome() {
         let rows = [
             ("", ProbeOutcome::Success),
             ("busy", ProbeOutcome::Failure("service unhealthy (responded with \"NOT_SERVING\")".into())),

@@ -115,7 +115,7 @@ fn failure(target: &HttpTarget, error: impl Display) -> ProbeOutcome {
     ProbeOutcome::Failure(format!("Get \"{}\": {error}", target.url()))
 }
 
-/// Serialises a bodyless request as HTTP/1.1.
+/// Serializes a bodyless request as HTTP/1.1.
 fn encode_head(request: &Request<Empty<Bytes>>) -> Vec<u8> {
     let mut head = format!("{} {} HTTP/1.1\r\n", request.method(), request.uri()).into_bytes();
     for (name, value) in request.headers() {
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_line_has_the_status() {
+    fn parses_status_line() {
         assert_eq!(parse_status(b"HTTP/1.1 204 No Content\r\n"), Ok(StatusCode::NO_CONTENT));
         assert_eq!(parse_status(b"HTTP/1.0 503\r\n"), Ok(StatusCode::SERVICE_UNAVAILABLE));
         assert_eq!(parse_status(b""), Err(StatusLineError::Missing));
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn any_certificate_will_do() {
+    async fn skips_certificate_verification() {
         let pki = coracle_pki::Pki::load_or_create(None).unwrap();
         let request = coracle_pki::CertRequest {
             cn: "somebody".into(),
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_status_decides() {
+    async fn status_code_determines_outcome() {
         for (line, expected) in [
             ("204 No Content", ProbeOutcome::Success),
             ("503 Busy", ProbeOutcome::Failure("HTTP probe failed with statuscode: 503".into())),
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn redirects_tell_where_to_and_what_they_say() {
+    async fn returns_redirect_location_and_body() {
         let (near, mut far) = tokio::io::duplex(4096);
         let server = tokio::spawn(async move {
             let mut buffer = [0; 1024];

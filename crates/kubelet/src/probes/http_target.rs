@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn locations_are_read_from_where_they_were_given() {
+    fn resolves_location_against_current_target() {
         let action = HTTPGetAction { path: Some("a/b?c=d".to_owned()), ..HTTPGetAction::default() };
         let here = HttpTarget::of(&action, "10.0.0.1", 8080);
         for (location, url) in [

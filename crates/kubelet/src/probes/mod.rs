@@ -385,7 +385,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn ports_by_name_and_number() {
+    fn resolves_ports_by_name_and_number() {
         let container: Container = serde_json::from_value(json!({
             "name": "c", "ports": [{"name": "web", "containerPort": 8080}]}))
         .unwrap();

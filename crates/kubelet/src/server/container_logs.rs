@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries() {
+    fn parses_log_query() {
         let now = Timestamp::from_second(1000).unwrap();
         let parse = |pairs: &[(&str, &str)]| {
             let query = pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn files_and_directories_of_pods_alone() {
+    async fn serves_only_pod_log_files_and_directories() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join("ns_p_u/c")).unwrap();
         std::fs::write(dir.path().join("ns_p_u/c/0.log"), "said\n").unwrap();

@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_client_wants() {
+    fn parses_stream_options() {
         let requested =
             options("command=sh&command=-c&command=a%20b&input=1&output=1&error=1&tty=1").unwrap();
         let expected = Options {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_listed_or_repeated() {
+    fn parses_comma_separated_and_repeated_ports() {
         assert_eq!(ports("port=80,81&port=82&x=1"), Ok(vec![80, 81, 82]));
         assert_eq!(ports(""), Ok(vec![]));
         for bad in ["port=0", "port=70000", "port=http"] {

@@ -18,7 +18,7 @@ fn known(name: &str, group: &str) -> Peer {
 }
 
 #[tokio::test]
-async fn only_the_api_server_and_administrators() {
+async fn allows_only_api_server_and_administrators() {
     assert_eq!(answer(Peer::Anonymous).await, StatusCode::UNAUTHORIZED);
     assert_eq!(answer(known("system:node:n1", "system:nodes")).await, StatusCode::FORBIDDEN);
     assert_eq!(answer(known("system:apiserver", MASTERS)).await, StatusCode::OK);

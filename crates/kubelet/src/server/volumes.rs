@@ -29,7 +29,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Tenths of the free disk that a restored volume may take.
 const FREE_TENTHS_MAX: u64 = 9;
 
-/// Serialises restores, since each relies on the free disk space. Shared by the nodes of one process.
+/// Serializes restores, since each relies on the free disk space. Shared by the nodes of one process.
 static RESTORING: Mutex<()> = Mutex::const_new(());
 
 type Rejection = (StatusCode, String);

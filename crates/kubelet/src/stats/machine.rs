@@ -88,7 +88,7 @@ pub(crate) fn disk(path: &Path) -> Disk {
     }
 }
 
-/// The first line holds user, nice, system, idle, iowait, irq, softirq and steal of all processors.
+/// The first line holds the user, nice, system, idle, iowait, irq, softirq and steal times of all CPUs.
 fn busy_ticks(stat: &str) -> u64 {
     let fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
     let numbers = fields.map(|field| field.parse::<u64>().unwrap_or(0)).enumerate();
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cgroup_limits_memory_and_its_caches_can_go() {
+    fn cgroup_memory_excludes_reclaimable_cache() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
         assert_eq!(cgroup_memory(dir.path()), None);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_the_kernel_are_read() {
+    fn parses_proc_stat_and_meminfo() {
         assert_eq!(busy_ticks("cpu  10 1 5 1000 50 2 3 4 7 8\ncpu0 1 1 1"), 25);
         assert_eq!(bytes_of("MemTotal: 8 kB\nMemAvailable:   2 kB\n", "MemAvailable:"), 2048);
         assert_eq!(bytes_of("", "MemTotal:"), 0);

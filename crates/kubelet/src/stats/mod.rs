@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_between_samples() {
+    fn computes_rates_between_samples() {
         let at = Instant::now();
         let sample = |seconds: u64, node: u64, cpu: u64| Sample {
             at: at + Duration::from_secs(seconds),

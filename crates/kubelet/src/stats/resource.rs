@@ -104,7 +104,7 @@ mod tests {
     use crate::stats::{Cpu, Memory};
 
     #[test]
-    fn containers_add_up_to_pods() {
+    fn pod_usage_is_the_sum_of_its_containers() {
         let container = |name: &str| ContainerUsage {
             id: name.into(),
             name: name.into(),

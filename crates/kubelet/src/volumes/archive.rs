@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_comes_back_whole_or_not_at_all_and_links_stay_links() {
+    fn restore_is_atomic_and_preserves_symlinks() {
         let dir = tempfile::tempdir().unwrap();
         let (from, to, long) = (dir.path().join("from"), dir.path().join("to"), "d/".repeat(80));
         fs::create_dir_all(from.join(&long)).unwrap();
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o7777, 0o640);
         assert_eq!(fs::read_link(to.join("out")).unwrap(), dir.path());
         assert!(!to.join("before").exists());
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "nothing is left beside them");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "no temporary directories remain");
     }
 
     #[test]

@@ -1,9 +1,8 @@
 //! Atomic updates of a set of files, like upstream's `AtomicWriter`.
 //!
-//! The files live in a directory with a name of its own, `..data` is a link to it, and every
-//! visible name is a link through `..data`. Replacing `..data` with one rename switches them
-//! all; a reader sees the old set or the new one. This is the layout of kubelets, which
-//! programs that watch `..data` rely on.
+//! The files live in a uniquely named directory, `..data` is a link to it, and every visible name is a link
+//! through `..data`. Replacing `..data` with one rename switches them all, so a reader sees either the old
+//! set or the new one. This is the upstream kubelet's layout, which applications that watch `..data` rely on.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -143,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn files_appear_change_and_go() {
+    fn creates_updates_and_removes_files() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("v");
         assert!(write(&dir, &payload(&[("a", "1", 0o644), ("d/b", "2", 0o600)])).unwrap());
@@ -163,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_broke_off_is_done_again() {
+    fn recovers_from_interrupted_write() {
         let temp = tempfile::tempdir().unwrap();
         let (dir, files) = (temp.path(), payload(&[("a", "1", 0o644)]));
         // Interrupted before `..data` existed, and before the visible links were created.

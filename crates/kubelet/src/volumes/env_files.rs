@@ -55,7 +55,7 @@ fn read(root: &Path, path: &str) -> io::Result<String> {
         let inside = rustix::fs::ResolveFlags::IN_ROOT | rustix::fs::ResolveFlags::NO_MAGICLINKS;
         rustix::fs::openat2(&root, path, flags, Mode::empty(), inside)?
     };
-    // No link is followed at all; the API server refuses paths that have `..`.
+    // No link is followed at all; the API server rejects paths that have `..`.
     #[cfg(target_os = "macos")]
     let file =
         rustix::fs::openat(&root, path.trim_start_matches('/'), flags | OFlags::NOFOLLOW_ANY, Mode::empty())?;
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_do_not_lead_out_of_the_volume() {
+    fn symlinks_cannot_escape_the_volume() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("volume");
         fs::create_dir(&root).unwrap();

@@ -1,7 +1,7 @@
 //! Volumes in memory: directories below the machine's tmpfs, one per kubelet and pod.
 //!
 //! The tmpfs is world-writable, so the kubelet's directory must be owned by this user and private. It holds a
-//! symlink to the state directory, so that leftovers of a deleted cluster can be recognised and removed by
+//! symlink to the state directory, so that leftovers of a deleted cluster can be recognized and removed by
 //! the next one.
 
 use std::fs;
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_cluster_left_is_removed_by_the_next() {
+    fn removes_volumes_left_by_a_previous_cluster() {
         if rustix::fs::statfs(SHARED).map(|fs| i128::from(fs.f_type) == TMPFS) != Ok(true) {
             return;
         }
@@ -93,7 +93,7 @@ mod tests {
         fs::create_dir(pod_dir(&config, "u")).unwrap();
         assert_eq!(pod_uids(&config), ["u"]);
         remove_abandoned();
-        assert_eq!(pod_uids(&config), ["u"], "its owner is still there");
+        assert_eq!(pod_uids(&config), ["u"], "the owning cluster still exists");
         drop(temp);
         remove_abandoned();
         assert!(!own_dir(&config).exists());

@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_lead_to_their_volumes_and_those_stay() {
+    fn resolves_claims_and_preserves_volumes_on_teardown() {
         let temp = tempfile::tempdir().unwrap();
         let config = config(temp.path());
         let claim = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
@@ -442,7 +442,7 @@ mod tests {
         let mounts = run_with(&config, &pod, &claimed(own.clone(), Some("localhost"))).unwrap();
         assert_eq!(Path::new(&mounts[0].host_path), path.canonicalize().unwrap().join("a"));
         tear_down(&config, "u").unwrap();
-        assert!(path.join("a").is_dir(), "only the link is the pod's");
+        assert!(path.join("a").is_dir(), "teardown removes only the link");
         let elsewhere = run_with(&config, &pod, &claimed(own, Some("other"))).unwrap_err().to_string();
         assert!(elsewhere.contains("is on node \"other\""), "{elsewhere}");
         claimed::remove(&config, "pv").unwrap();
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_config_map_stays_as_it_was_until_the_container_starts_again() {
+    fn config_map_sub_path_updates_only_on_container_restart() {
         let temp = tempfile::tempdir().unwrap();
         let config = config(temp.path());
         let items = json!([{"key": "k", "path": "dir/file"}]);
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_api_server_what_is_there_will_do() {
+    fn reuses_existing_volume_during_api_server_outage() {
         let temp = tempfile::tempdir().unwrap();
         let config = config(temp.path());
         let fields = json!({"items": [{"path": "name", "fieldRef": {"fieldPath": "metadata.name"}}]});
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn images_are_the_runtimes_to_mount() {
+    fn image_volumes_are_mounted_by_the_runtime() {
         let temp = tempfile::tempdir().unwrap();
         let volume = json!({"name": "v", "image": {"reference": "registry.test/files:1"}});
         let pod = pod(volume, json!({"name": "v", "mountPath": "/files", "subPath": "etc"}));
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn host_paths_are_what_they_should_be() {
+    fn checks_host_path_types() {
         let temp = tempfile::tempdir().unwrap();
         let (dir, file) = (temp.path().join("new/dir"), temp.path().join("file"));
         let rows = [
@@ -547,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_version_has_set_up_stays_in_its_place() {
+    fn volumes_from_older_versions_keep_their_location() {
         let temp = tempfile::tempdir().unwrap();
         let config = config(temp.path());
         let pod = pod(json!({"name": "v", "emptyDir": {}}), json!({"name": "v", "mountPath": "/data"}));
@@ -557,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn links_and_dots_do_not_lead_out() {
+    fn sub_path_cannot_escape_the_volume() {
         let temp = tempfile::tempdir().unwrap();
         let root = temp.path().join("v");
         fs::create_dir(&root).unwrap();
@@ -572,7 +572,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_offered_says_so() {
+    fn reports_unsupported_and_missing_volumes() {
         let temp = tempfile::tempdir().unwrap();
         let config = config(temp.path());
         let mount = json!({"name": "v", "mountPath": "/x"});

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_counted_with_those_in_directories() {
+    fn counts_usage_recursively() {
         let temp = tempfile::tempdir().unwrap();
         fs::create_dir(temp.path().join("d")).unwrap();
         fs::write(temp.path().join("d/a"), vec![1; 100_000]).unwrap();

@@ -29,7 +29,9 @@ fn send(message: &Message, transport: Transport) -> Reply {
 }
 
 fn answer(message: &Message) -> Message {
-    let Reply::Message(bytes) = send(message, Transport::Udp) else { panic!("an answer to {message}") };
+    let Reply::Message(bytes) = send(message, Transport::Udp) else {
+        panic!("expected a response to {message}")
+    };
     Message::from_vec(&bytes).unwrap()
 }
 
@@ -53,7 +55,7 @@ fn text(message: &Message) -> String {
 }
 
 #[test]
-fn answers_are_those_of_coredns() {
+fn responses_match_coredns() {
     let authority = ABSENT.replace("| cluster.local.", "NoError");
     // A dash stands for a response with only the SOA record.
     let rows = [
@@ -120,7 +122,7 @@ fn answers_are_those_of_coredns() {
         let answer = answer(&question(name, kind));
         let found = text(&answer).replace("| SOA", "| cluster.local. SOA");
         assert_eq!(found, expected, "{name} {kind}");
-        assert_eq!(answer.queries[0].name().to_ascii(), name, "as it was written");
+        assert_eq!(answer.queries[0].name().to_ascii(), name, "the query name is echoed unchanged");
         assert!(
             answer.metadata.authoritative != (expected == "Refused") && answer.metadata.recursion_desired
         );
@@ -128,7 +130,7 @@ fn answers_are_those_of_coredns() {
 }
 
 #[test]
-fn others_know_the_rest() {
+fn forwards_external_names_upstream() {
     for (name, kind) in [
         ("example.org.", "A"),
         ("web.", "A"),
@@ -152,9 +154,11 @@ fn others_know_the_rest() {
 }
 
 #[test]
-fn an_alias_has_the_records_of_its_target() {
+fn cname_response_includes_target_records() {
     let asked = question("out.default.svc.cluster.local.", "A");
-    let Reply::Forward(outside) = send(&asked, Transport::Udp) else { panic!("its target is outside") };
+    let Reply::Forward(outside) = send(&asked, Transport::Udp) else {
+        panic!("expected an upstream query for the external target")
+    };
     let mut theirs = Message::from_vec(outside.message()).unwrap().into_response();
     assert_eq!(theirs.queries[0].to_string(), question("example.org.", "A").queries[0].to_string());
     theirs.add_answer(Record::from_rdata(
@@ -167,7 +171,7 @@ fn an_alias_has_the_records_of_its_target() {
 }
 
 #[test]
-fn an_answer_is_as_long_as_the_client_takes() {
+fn truncates_response_to_client_size_limit() {
     let endpoint = |number: u16| {
         let [high, low] = number.to_be_bytes();
         NamedEndpoint { address: [10, 128, high, low].into(), port: 80, hostname: "".into() }
@@ -199,7 +203,7 @@ fn an_answer_is_as_long_as_the_client_takes() {
 }
 
 #[test]
-fn an_answer_without_what_was_not_asked_for_is_whole() {
+fn omitting_additional_records_is_not_truncation() {
     let members = (1..=9).map(|number| NamedEndpoint {
         address: [10, 128, 0, number].into(),
         port: 80,
@@ -214,14 +218,16 @@ fn an_answer_without_what_was_not_asked_for_is_whole() {
     let mut names = names();
     names.add("default", "nine", ServiceNames { ports: vec![port], ..ServiceNames::default() });
     let asked = question("nine.default.svc.cluster.local.", "SRV").to_vec().unwrap();
-    let Reply::Message(bytes) = respond(&names, &asked, Transport::Udp) else { panic!("an answer") };
+    let Reply::Message(bytes) = respond(&names, &asked, Transport::Udp) else {
+        panic!("expected a response")
+    };
     let answer = Message::from_vec(&bytes).unwrap();
     assert!(answer.additionals.len() < 9);
     assert_eq!(answer.metadata.truncation, answer.answers.len() < 9);
 }
 
 #[test]
-fn what_is_no_question_is_refused() {
+fn rejects_invalid_queries() {
     let plain = question("web.default.svc.cluster.local.", "A");
     let with = |change: &dyn Fn(&mut Message)| {
         let mut message = plain.clone();
@@ -249,7 +255,7 @@ fn what_is_no_question_is_refused() {
 
 /// Deterministic fuzzing: bytes of queries are mutated, truncated and repeated.
 #[test]
-fn hostile_messages_get_short_answers() {
+fn malformed_messages_get_bounded_responses() {
     let names = names();
     let mut seed = 1_u64;
     let mut random = |below: usize| {

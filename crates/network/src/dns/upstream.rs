@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_servers_are_those_of_the_node() {
+    fn reads_name_servers_from_resolv_conf() {
         let text = "# none\nsearch a\nnameserver 10.1.1.1 # first\nnameserver\tfe80::1\nnameserver fe80::1%eth0\n\
                     options rotate\nnameserver 10.1.1.2\nnameserver 10.1.1.3\n";
         let named: Vec<String> = parse_resolv_conf(text).iter().map(ToString::to_string).collect();
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_answer_to_a_question_is_one() {
+    fn accepts_only_responses_that_match_the_query() {
         let message = |id: u8, flags: u8, code: u8, rest: &[u8]| [&[0, id, flags, code], rest].concat();
         let asks = |name: &[u8]| [&[0, 1, 0, 0, 0, 0, 0, 0, 1], name, &[0, 0, 1, 0, 1]].concat();
         let query = message(7, 1, 0, &asks(b"a"));

@@ -109,7 +109,7 @@ impl<'a, F: Fn(&Routes) -> Option<&Arc<PortRoute>>> EndpointPicker<'a, F> {
             if let Some(endpoint) = self.pick_now() {
                 return Some(endpoint);
             }
-            // The Service may be gone, or no longer scale to zero.
+            // The Service may have been deleted, or may no longer scale to zero.
             (self.find)(&self.fabric.routes())?.activation.as_ref()?;
             let remaining = deadline.saturating_duration_since(Instant::now());
             let synced = self.fabric.inner.stop.run_until_cancelled(syncs.changed());

@@ -331,7 +331,7 @@ mod tests {
     use crate::fixtures::node_and_pod;
 
     #[tokio::test]
-    async fn outside_only_those_answer_who_were_asked() {
+    async fn accepts_external_datagrams_only_from_contacted_peers() {
         let (_, pod) = node_and_pod();
         let mut socket = pod.bind_datagrams(pod.ip(), 0).unwrap();
         let [friend, stranger] = [(), ()].map(|()| std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_forgotten_in_time() {
+    fn peers_expire() {
         let (mut peers, begun) = (HashMap::new(), Instant::now());
         for port in 1..=1000_u16 {
             let at = begun + Duration::from_secs(port.into());

@@ -122,7 +122,7 @@ mod tests {
     use crate::fixtures::node_and_pod;
 
     #[tokio::test]
-    async fn a_peer_speaks_for_its_own_pods_and_for_clients_outside() {
+    async fn peer_source_must_be_its_own_pod_or_an_external_client() {
         let (fabric, pod) = node_and_pod();
         let nodes =
             [("node-a", "10.128.0.0/18"), ("node-b", "10.128.64.0/18"), ("node-c", "10.128.128.0/18")];

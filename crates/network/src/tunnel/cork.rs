@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn bytes_keep_their_order_however_few_the_socket_takes() {
+    async fn preserves_order_across_partial_writes() {
         let lengths = [12, 3 * BUFFER_BYTES_MAX, 12, 0, BUFFER_BYTES_MAX - 12, 1, BUFFER_BYTES_MAX, 5];
         let sent: Vec<u8> = (0..lengths.iter().sum()).map(|at: usize| (at % 251) as u8).collect();
         for room in [1, 12, 13, BUFFER_BYTES_MAX, sent.len()] {

@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_window_of_a_stream_grows_on_a_long_path() {
+    async fn stream_window_grows_with_high_latency() {
         let ((near, far), stop) = (tokio::io::duplex(64 << 10), CancellationToken::new());
         let (streams, mut accepted) = mpsc::channel(1);
         let _far = Link::start(far, Mode::Server, move |it| streams.try_send(it).unwrap(), &stop);
@@ -255,6 +255,9 @@ mod tests {
         let ((), _unread) = tokio::try_join!(stream.write_all(&bulk), read).unwrap();
 
         let ahead = stream.write_all(&bulk[..2 * yamux::DEFAULT_CREDIT as usize]);
-        tokio::time::timeout(Duration::from_secs(20), ahead).await.expect("no more credit").unwrap();
+        tokio::time::timeout(Duration::from_secs(20), ahead)
+            .await
+            .expect("the stream window should grow")
+            .unwrap();
     }
 }

@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_address_has_one_form() {
+    async fn canonicalizes_ipv4_mapped_addresses() {
         let header = Header {
             source: "[::ffff:10.128.0.2]:40000".parse().unwrap(),
             destination: "10.128.64.9:80".parse().unwrap(),
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn headers_survive_the_wire() {
+    async fn headers_round_trip() {
         for (source, destination, client) in [
             ("10.128.0.2:40000", "10.128.64.9:80", None),
             ("[fd00::2]:1", "[fd00::ffff]:65535", None),
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_read_however_they_are_cut() {
+    fn reads_fragmented_frames() {
         let wire = b"\0\x02ab\0\x03cde\0\0after";
         for size in 1..=wire.len() {
             let (mut decoder, mut content) = (Decoder::default(), Vec::new());
@@ -324,14 +324,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_versions_and_families_are_refused() {
+    async fn rejects_unknown_versions_and_address_families() {
         assert!(Header::read(&mut &[2, 4, 1, 1, 1, 1, 0, 1][..]).await.is_err());
         assert!(Header::read(&mut &[1, 5, 1, 1, 1, 1, 0, 1][..]).await.is_err());
         assert!(Verdict::read(&mut &[9][..]).await.is_err());
     }
 
     #[tokio::test]
-    async fn bytes_of_any_length_arrive_as_they_were_sent() {
+    async fn payloads_of_any_length_round_trip() {
         for length in [0, 1, BATCH_BYTES_MIN - 3, BATCH_BYTES_MIN - 2, FRAME_BYTES_MAX, 5 * BATCH_BYTES_MAX] {
             let sent: Vec<u8> = (0..length).map(|index| (index % 251) as u8).collect();
             let (mut wire, mut received) = (Vec::new(), Vec::new());

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_written_as_in_cgroups() {
+    fn limits_use_cgroup_format() {
         assert_eq!(pool("memory.max", "1000").unwrap().memory.limit(), Some(1000));
         assert_eq!(pool("memory.max", "max").unwrap().memory.limit(), None);
         assert_eq!(pool("memory.high", "what").unwrap().memory.limit(), None);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_taken_as_long_as_there_is_some() {
+    fn reserves_memory_up_to_the_limit() {
         let memory = pool("memory.max", "100").unwrap().memory;
         assert_eq!((memory.charge(60), memory.charge(41), memory.charge(40)), (Some(60), None, Some(100)));
         memory.release(100);

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_class_holds_the_faster_ones() {
+    fn histogram_buckets_are_cumulative() {
         let requests = RequestStats::default();
         for ms in [0, 1, 7, 300, 1_000_000] {
             requests.record(Duration::from_millis(ms));

@@ -110,7 +110,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn over_a_second_the_quota_is_kept() {
+    fn enforces_quota_over_one_second() {
         for (quota, slice) in [(10, 10), (15, 10), (33, 7), (90, 10), (2, 10)] {
             let mut bandwidth = Bandwidth::default();
             bandwidth.set(Some(quota * MS), 100 * MS);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_used_is_not_saved() {
+    fn unused_quota_does_not_accumulate() {
         let mut bandwidth = Bandwidth::default();
         assert_eq!(bandwidth.throttle_delay(MS), None);
         bandwidth.set(Some(50 * MS), 100 * MS);

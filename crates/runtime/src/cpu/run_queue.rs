@@ -37,7 +37,7 @@ pub(super) struct QueuePosition<'a> {
 enum TaskState {
     Sleeping,
     Running,
-    /// With its key in the queue. Once the key is gone from there, it holds a time slice.
+    /// Holds the guest's key in the queue. Once the key is dequeued, the guest holds a time slice.
     Waiting((u64, u64)),
 }
 
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_go_by_shares() {
+    fn time_slices_are_proportional_to_shares() {
         for (threads, given) in [(1, &[1024, 512, 256][..]), (2, &[1024, 1024, 512, 512]), (1, &[100, 100])] {
             let counts = shares(threads, given);
             let (all, sum) = (counts.iter().sum::<usize>() as f64, given.iter().sum::<u64>() as f64);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_without_need_and_no_turn_is_lost() {
+    fn guests_never_wait_needlessly_and_no_slice_is_lost() {
         let run_queue = RunQueue::new(1);
         let mut cx = Context::from_waker(Waker::noop());
         let vruntime = [AtomicU64::new(0), AtomicU64::new(0)];

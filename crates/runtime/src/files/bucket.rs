@@ -17,7 +17,7 @@ const VALUE_BYTES_MAX: u64 = 16 << 20;
 /// Prefix of temporary files. No encoded key starts with it.
 const TEMP_PREFIX: &str = ".";
 
-/// Locks that serialise increments, striped by the bucket's inode number to reduce contention.
+/// Locks that serialize increments, striped by the bucket's inode number to reduce contention.
 static INCREMENT_LOCKS: [Mutex<()>; 16] = [const { Mutex::new(()) }; 16];
 
 /// A handle to a bucket, with the caller's credentials; `None` skips permission checks.

@@ -73,7 +73,7 @@ mod tests {
     use coracle_cri::runtime::v1::LinuxContainerResources;
 
     #[test]
-    fn limits_that_change_are_shown() {
+    fn reflects_updated_limits() {
         let account = Arc::new(Account::new(0, Arc::default()));
         let cgroup = directory(&account);
         let read = |name: &str| {
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_lie_on_the_curve() {
+    fn converts_cpu_shares_to_weight() {
         assert_eq!([0, 2, 102, 1024, 262_144, u64::MAX].map(weight), [1, 1, 17, 100, 10_000, 10_000]);
     }
 }

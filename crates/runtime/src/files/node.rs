@@ -56,14 +56,14 @@ impl Link {
 
 #[derive(Clone)]
 pub(super) enum Directory {
-    /// The flag says whether guests may modify the directory.
+    /// The flag indicates whether guests may modify the directory.
     Tree(Arc<tree::Directory>, bool),
     Host(host::Directory),
 }
 
 #[derive(Clone)]
 pub(super) enum File {
-    /// The flag says whether guests may write the file.
+    /// The flag indicates whether guests may write the file.
     Tree(Arc<tree::File>, bool),
     Host(Box<host::File>),
     Device(Device),

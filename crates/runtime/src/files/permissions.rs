@@ -95,7 +95,7 @@ mod tests {
     const ANN: u32 = 1000;
 
     #[test]
-    fn the_first_class_that_fits_decides() {
+    fn first_matching_permission_class_applies() {
         let ann = Credentials { user: ANN, group: 50, groups: vec![7] };
         let file = |mode, user, group| Permissions { mode, user, group };
         for (permissions, bits, allowed) in [
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_sticky_directory_everybody_removes_what_is_theirs() {
+    fn sticky_directory_restricts_removal_to_owners() {
         let ann = Credentials { user: ANN, ..Credentials::default() };
         let directory = Permissions::root_owned(0o1777);
         assert!(ann.check_sticky(directory, Permissions { user: ANN, ..directory }).is_ok());
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volumes_group_is_that_of_its_files() {
+    fn volume_files_belong_to_the_volume_group() {
         let ann = Credentials { user: ANN, group: 50, groups: vec![7] };
         let volume = Permissions { mode: 0o2777, user: 0, group: 7 };
         assert_eq!(volume.for_new_entry(Some(&ann), false), Permissions { mode: 0o644, user: ANN, group: 7 });

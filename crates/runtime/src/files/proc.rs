@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_sorted_and_has_escapes() {
+    fn mount_table_is_sorted_and_escaped() {
         let table = MountTable::new(false);
         table.add("/my data".to_owned(), fs_type(&MountSource::Directory("/x".into())), false);
         table.add("/cache".to_owned(), "tmpfs", true);

@@ -131,7 +131,7 @@ fn read(file: &OpenFile) -> node::Result<String> {
 }
 
 #[test]
-fn names_behave_as_on_any_system() {
+fn directory_operations_follow_posix_semantics() {
     let host = Host::new();
     let guest = host.container(1000, true, Vec::new());
     guest.write("tmp/a", "one").unwrap();
@@ -154,7 +154,11 @@ fn names_behave_as_on_any_system() {
         assert_eq!(guest.rename(old, new), Err(expected), "{old} to {new}");
     }
     guest.rename("tmp/a", "srv/b").unwrap();
-    assert_eq!(guest.read("tmp/a"), Ok("two".to_owned()), "both names are one file: nothing is done");
+    assert_eq!(
+        guest.read("tmp/a"),
+        Ok("two".to_owned()),
+        "renaming onto a hard link to the same file is a no-op"
+    );
     guest.rename("tmp/d", "srv/app").unwrap();
     assert_eq!(guest.read("srv/app/x"), Ok("x".to_owned()));
     assert_eq!(guest.remove_directory("srv/app"), Err(ErrorCode::NotEmpty));
@@ -167,7 +171,7 @@ fn names_behave_as_on_any_system() {
 }
 
 #[test]
-fn links_lead_nowhere_else() {
+fn links_cannot_escape_the_container() {
     let host = Host::new();
     let guest = host.container(1000, true, Vec::new());
     guest.write("tmp/a", "a").unwrap();
@@ -191,7 +195,7 @@ fn links_lead_nowhere_else() {
 }
 
 #[test]
-fn an_image_is_shared_and_stays_as_it_is() {
+fn image_files_are_copy_on_write() {
     let host = Host::new();
     let image = host.path("image");
     fs::create_dir_all(image.join("etc/deep")).unwrap();
@@ -208,10 +212,10 @@ fn an_image_is_shared_and_stays_as_it_is() {
     });
     let reading = guests[0].open("etc/conf", false).unwrap();
     assert_eq!(read(&reading), Ok("image's".to_owned()));
-    assert!(!host.path("one").exists(), "nothing is copied to be read");
+    assert!(!host.path("one").exists(), "reading does not copy");
     let Ok(FileNode::File(file)) = resolve(&guests[0].0, "conf", true).unwrap().node() else { panic!() };
     file.open(true, false).unwrap().write(b" and mine", None).unwrap();
-    assert_eq!(read(&reading), Ok("image's and mine".to_owned()), "who has it open sees it too");
+    assert_eq!(read(&reading), Ok("image's and mine".to_owned()), "open handles see the write");
     guests[0].remove_directory("etc/deep").unwrap();
     guests[0].rename("etc", "usr").unwrap();
     assert_eq!(guests[0].read("usr/conf"), Ok("image's and mine".to_owned()));
@@ -221,7 +225,7 @@ fn an_image_is_shared_and_stays_as_it_is() {
 }
 
 #[test]
-fn what_is_written_is_counted_and_given_back() {
+fn writes_consume_quota_and_deletes_release_it() {
     let host = Host::new();
     let guest = host.container(10, true, Vec::new());
     let bytes = || guest.1.as_ref().unwrap().used_bytes();
@@ -233,7 +237,7 @@ fn what_is_written_is_counted_and_given_back() {
     open.set_size(2).unwrap();
     guest.remove("tmp/a").unwrap();
     guest.remove("tmp/b").unwrap();
-    assert_eq!(bytes(), 2, "it is open still");
+    assert_eq!(bytes(), 2, "the file is still open");
     open.write(b"1234567890", Some(0)).unwrap();
     assert_eq!(read(&open), Ok("1234567890".to_owned()));
     drop(open);
@@ -241,11 +245,11 @@ fn what_is_written_is_counted_and_given_back() {
     assert_eq!(fs::read_dir(host.path("own")).unwrap().count(), 0);
     guest.write("tmp/a", "x").unwrap();
     drop(guest);
-    assert_eq!(fs::read_dir(host.path("own")).unwrap().count(), 0, "gone with the container");
+    assert_eq!(fs::read_dir(host.path("own")).unwrap().count(), 0, "files are removed with the container");
 }
 
 #[test]
-fn there_is_no_end_to_names_but_theirs() {
+fn limits_the_number_of_directory_entries() {
     let host = Host::new();
     let guest = host.container(0, true, Vec::new());
     let mut here = guest.0.directory;
@@ -258,12 +262,12 @@ fn there_is_no_end_to_names_but_theirs() {
         here = next;
         true
     });
-    assert_eq!(made.count(), 65_536 - 4, "/dev, /tmp, /srv and /srv/app are there");
+    assert_eq!(made.count(), 65_536 - 4, "/dev, /tmp, /srv and /srv/app already exist");
     assert_eq!(here.create_link("x", "y"), Err(ErrorCode::InsufficientSpace));
 }
 
 #[test]
-fn mounts_keep_to_themselves() {
+fn mounts_are_confined_to_their_source() {
     let host = Host::new();
     let (data, config) = (host.path("data"), host.path("config"));
     fs::create_dir_all(data.join("deep")).unwrap();
@@ -308,7 +312,7 @@ fn mounts_keep_to_themselves() {
 }
 
 #[test]
-fn two_mounts_are_two_file_systems() {
+fn mounts_are_separate_file_systems() {
     let host = Host::new();
     for name in ["one", "two"] {
         fs::create_dir(host.path(name)).unwrap();
@@ -323,7 +327,7 @@ fn two_mounts_are_two_file_systems() {
 }
 
 #[test]
-fn volumes_in_memory_are_the_pods() {
+fn memory_volumes_belong_to_the_pod() {
     let host = Host::new();
     let volumes = Volumes::default();
     let mount = |path: &str, writable| {
@@ -346,7 +350,7 @@ fn volumes_in_memory_are_the_pods() {
 }
 
 #[test]
-fn every_name_is_listed_once() {
+fn lists_each_entry_once() {
     let host = Host::new();
     let guest = host.container(0, true, Vec::new());
     let Directory::Tree(top, _) = &guest.0.directory else { panic!() };

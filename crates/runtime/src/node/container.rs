@@ -254,18 +254,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removal_and_a_start_exclude_each_other() {
+    fn remove_and_start_are_mutually_exclusive() {
         let container = Container::from_record(ContainerRecord::default(), None, Arc::default());
         assert!(container.try_mark_starting());
         assert!(
             !container.try_mark_starting() && !container.mark_removing(),
-            "about to run: to be stopped first"
+            "a starting container must be stopped before removal"
         );
         container.phase.send_replace(Phase::Running { started_at: 1 });
         assert!(!container.mark_removing());
-        // The start failed or was cancelled.
+        // The start failed or was canceled.
         container.phase.send_replace(Phase::Created);
         assert!(container.mark_removing() && container.mark_removing());
-        assert!(!container.try_mark_starting(), "no guest may begin that nobody could find");
+        assert!(!container.try_mark_starting(), "a container that is being removed must not start");
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct NodeRuntime {
     pub(crate) fabric: Fabric,
     pub(crate) records: Records,
     pub(crate) events: Events,
-    /// Whether containers may ask for privileged mode.
+    /// Whether containers may request privileged mode.
     allows_privileged: bool,
     has_pod_cidr: AtomicBool,
     sandboxes: RwLock<BTreeMap<String, Arc<Sandbox>>>,
@@ -52,7 +52,7 @@ pub(crate) struct NodeRuntime {
     containers: RwLock<BTreeMap<String, Arc<Container>>>,
 }
 
-/// An operation was refused or failed.
+/// An operation was rejected or failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NodeError {
     #[error("{kind} {id:?} does not exist")]

@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn layouts_have_their_sizes() {
+    fn struct_sizes_match_the_abi() {
         let stat = DescriptorStat {
             type_: DescriptorType::RegularFile,
             link_count: 2,

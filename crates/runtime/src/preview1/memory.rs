@@ -5,7 +5,7 @@
 use super::abi::Errno;
 use super::{Failure, Result};
 
-/// Buffers of one vectored read or write. More are refused as invalid (POSIX: `IOV_MAX`).
+/// Maximum buffers per vectored read or write (POSIX `IOV_MAX`). More are rejected as invalid.
 const BUFFERS_MAX: u32 = 1024;
 
 /// The bytes of a memory.
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_outside_is_reached() {
+    fn rejects_out_of_bounds_access() {
         let mut bytes = [0; 32];
         let mut memory = Memory(&mut bytes);
         for (ptr, length) in [(33, 0), (32, 1), (0, 33), (u32::MAX, 1), (u32::MAX, u32::MAX), (1, u32::MAX)] {

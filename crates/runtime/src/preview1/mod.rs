@@ -48,7 +48,7 @@ pub(crate) const MODULE_PERMISSIONS: &str = "coracle_permissions";
 /// The import that marks a module as able to serve on preopened sockets.
 pub(crate) const ACCEPT: &str = "sock_accept";
 
-/// What the functions need of a store's data.
+/// The store data that the WASI 0.1 functions need.
 pub(crate) trait View: Send {
     fn state(&mut self) -> &mut State;
     /// The resource table, in which wasmtime returns the standard streams.

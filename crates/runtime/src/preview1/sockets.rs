@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_non_blocking_waitall_returns_what_has_arrived() {
+    async fn non_blocking_waitall_returns_available_data() {
         let localhost = std::net::IpAddr::from([127, 0, 0, 1]);
         let fabric = Fabric::new(Config::new("node", localhost)).unwrap();
         fabric.set_pod_cidr("10.128.0.0/18".parse().unwrap());

@@ -27,7 +27,7 @@ impl MemoryLimiter {
         Self { process, charged: 0, last_growth: 0, denied: false }
     }
 
-    /// Whether the instance was refused memory.
+    /// Whether one of the instance's allocations was denied.
     pub(crate) fn was_denied_memory(&self) -> bool {
         self.denied
     }
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_add_up_to_the_limit_and_come_back() {
+    fn instances_share_the_limit_and_release_memory() {
         let account = Arc::new(Account::new(100, Arc::default()));
         let mut first = share(&account);
         let mut second = share(&account);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn no_limit_and_a_changed_one() {
+    fn supports_absent_and_updated_limits() {
         let account = Arc::new(Account::new(0, Arc::default()));
         assert_eq!(account.memory_limit(), None);
         let mut share = share(&account);

@@ -34,7 +34,7 @@ pub(crate) struct Process {
     pub(crate) signals: Signals,
     /// The container's account.
     pub(crate) account: Arc<Account>,
-    /// Processor time that it has used.
+    /// CPU time used by the process.
     pub(crate) cpu: CpuTime,
     /// Whether a child was OOM-killed since this process last spawned one.
     pub(crate) child_oom_killed: AtomicBool,
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_has_so_many_processes() {
+    fn limits_processes_per_container() {
         let account = Arc::new(Account::new(0, Arc::default()));
         let main = Process::new(MAIN_PID, 0, vec!["sh".to_owned()], Signals::default(), Arc::clone(&account));
         let processes = ProcessTable::new(main);
@@ -146,6 +146,6 @@ mod tests {
         assert!(enter().is_none());
         let last = entered.pop().map(|last| last.process.id).unwrap();
         assert!(processes.get(last).is_none());
-        assert_eq!(enter().map(|entered| entered.process.id), Some(last + 1), "numbers are not used again");
+        assert_eq!(enter().map(|entered| entered.process.id), Some(last + 1), "process IDs are not reused");
     }
 }

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_are_for_their_registry() {
+    fn credentials_are_scoped_to_their_registry() {
         let auth = |server: &str| cri::AuthConfig {
             auth: "bWU6c2VjcmV0".to_owned(),
             server_address: server.to_owned(),

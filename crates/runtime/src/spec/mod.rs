@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn capabilities_are_refused_but_for_what_everybody_may() {
+    fn rejects_capabilities_that_guests_cannot_have() {
         let with = |name: &str| {
             let capabilities = Capability { add_capabilities: vec![name.to_owned()], ..Default::default() };
             let security =
@@ -245,14 +245,14 @@ mod tests {
     }
 
     #[test]
-    fn the_host_is_out_of_reach() {
+    fn rejects_host_access() {
         let mut config = named("app");
         config.cdi_devices.push(Default::default());
         assert_eq!(refuse_host_access(&config, true), Err(SpecError::Unsupported("a CDI device")));
     }
 
     #[test]
-    fn privileged_mode_passes_where_the_node_allows_it() {
+    fn accepts_privileged_mode_if_the_node_allows_it() {
         let security = LinuxContainerSecurityContext { privileged: true, ..Default::default() };
         let linux = LinuxContainerConfig { security_context: Some(security), ..Default::default() };
         let config = ContainerConfig { linux: Some(linux), ..Default::default() };

@@ -16,7 +16,7 @@ use crate::log::{ContainerLog, LogStream};
 
 /// How long a client's pipe may stay full before the client is detached.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// Clients attached to one container at a time; the next is refused.
+/// Maximum clients attached to one container. Further clients are rejected.
 const ATTACHED_MAX: usize = 32;
 
 /// A container's console.
@@ -126,7 +126,8 @@ impl Console {
             .unwrap_or(PIPE_BYTES)
     }
 
-    /// Ready once every client has room or is detached. Stalls are only detected when this is polled again.
+    /// Ready once every client has buffer space or is detached. Stalls are only detected when this is polled
+    /// again.
     pub(super) fn poll_writable(&self, source: LogStream, cx: &Context<'_>) -> Poll<()> {
         let mut waiting = false;
         for client in self.clients.lock().iter_mut().flatten() {
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everybody_attached_sees_what_is_written_from_then_on() {
+    async fn attached_clients_receive_subsequent_output() {
         let console = console();
         console.write(LogStream::Stdout, &"before".into());
         let (a, b) = (console.attach().unwrap(), console.attach().unwrap());
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_read_holds_the_program_up_but_not_for_ever() {
+    fn stalled_client_blocks_output_only_until_timeout() {
         let console = console();
         let slow = console.attach().unwrap();
         let cx = Context::from_waker(Waker::noop());
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn not_everybody_can_look() {
+    fn limits_attached_clients() {
         let console = console();
         let mut all: Vec<_> = std::iter::from_fn(|| console.attach().ok()).collect();
         assert_eq!(all.len(), ATTACHED_MAX);

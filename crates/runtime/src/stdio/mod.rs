@@ -88,7 +88,7 @@ impl Stdin {
         Self::File(SharedInput(Arc::new(tokio::sync::Mutex::new(file.reader(offset)))))
     }
 
-    /// Converts to a WASI input stream. `tty` says whether client input comes from a terminal.
+    /// Converts to a WASI input stream. `tty` indicates whether client input comes from a terminal.
     pub(crate) fn stream(self, tty: bool) -> DynInputStream {
         match self {
             Self::File(shared) => Box::new(shared),
@@ -130,7 +130,7 @@ impl InputStream for SharedInput {
 }
 
 impl Sink {
-    /// Converts to a WASI output stream. `tty` says whether the client is a terminal.
+    /// Converts to a WASI output stream. `tty` indicates whether the client is a terminal.
     pub(crate) fn stream(self, tty: bool) -> DynOutputStream {
         match self {
             Self::File(file) => file.appender(),

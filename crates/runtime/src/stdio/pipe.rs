@@ -76,7 +76,7 @@ impl Pipe {
         Poll::Pending
     }
 
-    /// Waits for room and writes.
+    /// Waits for buffer space, then writes.
     ///
     /// # Errors
     /// [`Closed`].
@@ -201,7 +201,7 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test]
-    async fn bytes_come_out_in_order_and_then_the_end() {
+    async fn reads_bytes_in_order_then_eof() {
         let pipe = Pipe::default();
         assert_eq!(pipe.take(9), Some(Bytes::new()), "nothing yet");
         pipe.send("hello".into()).await.unwrap();
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pipe_is_over_with_its_last_writer_and_its_last_reader() {
+    async fn pipe_closes_with_its_last_writer_or_reader() {
         let (reader, writer) = pipe_pair();
         let other = writer.clone();
         drop(writer);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn input_may_go_on_after_an_end() {
+    async fn input_can_continue_after_eof() {
         let pipe = Pipe::default();
         pipe.push("a".into());
         pipe.push_eof();
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_pipe_makes_writers_wait_until_it_is_read_or_given_up() {
+    async fn full_pipe_blocks_writers_until_read_or_closed() {
         let pipe = Pipe::default();
         pipe.push(vec![0; PIPE_BYTES].into());
         assert_eq!(pipe.writable_bytes(), Ok(0));

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_become_lines() {
+    fn applies_line_editing() {
         for (keys, input, echo) in [
             ("ls\r", "ls\n", "ls\r\n"),
             ("lsx\x7f\r", "ls\n", "lsx\x08 \x08\r\n"),
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_user_ends_input_and_program() {
+    fn control_keys_send_eof_and_interrupt() {
         let mut terminal = Terminal::default();
         assert!(!terminal.process_input(b"a\x04").is_eof);
         assert!(terminal.process_input(b"\x04").is_eof);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_return_the_carriage() {
+    fn translates_newline_to_crlf() {
         assert_eq!(process_output(b"a\nb\n"), b"a\r\nb\r\n");
     }
 }

@@ -43,7 +43,7 @@ impl Output {
     /// Queues bytes, waiting for capacity.
     ///
     /// # Errors
-    /// [`Closed`] when the client is gone.
+    /// [`Closed`] if the client has disconnected.
     pub(super) async fn send(&self, bytes: Bytes) -> Result<(), Closed> {
         self.queue(bytes, false).await
     }

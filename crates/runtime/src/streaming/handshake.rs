@@ -30,7 +30,7 @@ const COMMAND_WEBSOCKET: [(&str, u8, bool); 5] = [
 const FORWARD_SPDY: &str = "portforward.k8s.io";
 const FORWARD_TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
 
-/// What a request is for.
+/// The purpose of a streaming request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Command,
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_best_that_both_know() {
+    fn negotiates_highest_common_protocol() {
         use Framing::{Spdy, Tunnel, WebSocket};
         use Purpose::{Command, PortForward};
         let text = WebSocket { base64: true };
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_proves_that_the_request_was_read() {
+    fn computes_websocket_accept_key() {
         let agreed = negotiate(Purpose::Command, &request("websocket", "v4.channel.k8s.io")).unwrap();
         // The example of RFC 6455.
         assert_eq!(agreed.headers[SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");

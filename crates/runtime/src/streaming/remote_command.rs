@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn the_outcome_by_version() {
+    fn formats_exit_status_per_protocol_version() {
         let (good, bad) = (Ok(Exit::with_code(0)), Ok(Exit::with_code(3)));
         assert_eq!(outcome_message(1, &good), "");
         assert_eq!(outcome_message(3, &bad), "command terminated with non-zero exit code: exit status 3");

@@ -1,6 +1,6 @@
-//! Kubernetes' channels in the messages of a WebSocket: the first byte of each says which channel
-//! the rest is for, as a number in binary messages and as a digit in text, where the rest is in
-//! base64. In v5 a client ends a channel with the message `255, channel`.
+//! The Kubernetes channel protocol over WebSocket. The first byte of each message identifies the channel: a
+//! number in binary messages, or a digit in text messages, whose payload is base64. In v5, a client closes a
+//! channel with the message `255, channel`.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_name_their_channel() {
+    fn messages_carry_their_channel_number() {
         assert_eq!(encode_message(1, b"hi", false), Message::binary(vec![1, b'h', b'i']));
         assert_eq!(encode_message(1, b"hi", true), Message::text("1aGk="));
         assert_eq!(decode_message(&b"\x00in"[..].into(), false), Some((0, "in".into())));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn channels_in_both_directions() {
+    async fn channels_are_bidirectional() {
         let (near, far) = tokio::io::duplex(1024);
         let (stdin, (chunks, queued)) = (Pipe::default(), super::super::channel::queue());
         let carried = tokio::spawn({

@@ -16,7 +16,7 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Instance {
     pub(super) store: Store<Guest>,
     pub(super) proxy: Proxy,
-    /// Requests that it has answered.
+    /// Number of requests served by this instance.
     requests_served: u32,
 }
 

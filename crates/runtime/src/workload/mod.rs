@@ -31,10 +31,10 @@ use crate::spec::{EntryPoint, GuestSpec};
 use crate::stdio::{Console, Sink, Stdin, Stdio};
 use server::{Server, ServerExit};
 
-/// Bytes that one call for random bytes may ask for; more traps.
+/// Maximum random bytes per call. Larger requests trap.
 const RANDOM_BYTES_MAX: u64 = 1 << 20;
 
-/// What the instances of one container share.
+/// State shared by the instances of one container.
 pub(crate) struct Workload {
     host: Arc<Host>,
     images: coracle_images::Store,
@@ -59,7 +59,7 @@ impl fmt::Debug for Workload {
     }
 }
 
-/// What a container's instances are made from.
+/// The template from which a container's instances are created.
 pub(crate) struct InstanceTemplate {
     pub(crate) host: Arc<Host>,
     pub(crate) images: coracle_images::Store,

@@ -47,7 +47,7 @@ type Body = http_body_util::combinators::UnsyncBoxBody<Bytes, Error>;
 /// Why a server ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ServerExit {
-    /// It was asked to stop, and all in-flight requests completed.
+    /// A stop was requested, and all in-flight requests completed.
     Drained,
     /// The memory limit is below one instance's initial size, so no request can be served.
     OutOfMemory,

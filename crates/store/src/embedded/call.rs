@@ -342,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_and_answers_survive() {
+    fn calls_and_responses_round_trip() {
         let member = MemberInfo {
             id: 7,
             name: "seven".into(),
@@ -370,7 +370,7 @@ mod tests {
         ] {
             let mut out = vec![DONE];
             response.encode(&mut out);
-            let Ok(decoded) = decode_response(out.into()) else { panic!("not decoded") };
+            let Ok(decoded) = decode_response(out.into()) else { panic!("failed to decode response") };
             assert_eq!(format!("{decoded:?}"), format!("{response:?}"));
         }
         assert!(matches!(decode_response(vec![NOT_LEADER].into()), Err(LeaderError::Elsewhere)));

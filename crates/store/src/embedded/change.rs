@@ -241,7 +241,7 @@ impl Embedded {
         Ok(())
     }
 
-    /// Notifies a member of its removal. Best effort: it can also find out by itself.
+    /// Notifies a member of its removal. This is best effort, since the member can also detect it.
     fn notify_removed(&self, id: u64) {
         let Some(peers) = self.peers.clone() else { return };
         self.spawn(async move {
@@ -325,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_survive() {
+    fn membership_changes_round_trip() {
         let (name, peer_address) = ("n".to_owned(), "a:1".to_owned());
         for change in [
             MembershipChange::Add { id: 0, name: name.clone(), peer_address: peer_address.clone() },

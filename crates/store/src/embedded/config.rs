@@ -21,7 +21,7 @@ pub const ELECTION_TIMEOUT_DEFAULT: (Duration, Duration) =
 
 /// Where a store keeps its data.
 pub enum Storage {
-    /// Files in a directory, which is made with mode 0700.
+    /// Files in a directory, which is created with mode 0700.
     Dir(PathBuf),
     /// The same files without fsync, for tests: what was acknowledged survives the process, but not a crash of the
     /// machine.

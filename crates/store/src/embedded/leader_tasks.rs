@@ -67,7 +67,7 @@ pub(crate) async fn catch_up_watcher(store: Arc<Store>, mut watcher: Watcher, mu
         let history = match store.history(&watcher.range, from, watcher.prev_kv) {
             Ok(history) => history,
             Err(e) => {
-                // The watcher may be gone.
+                // The watcher may have been dropped.
                 let _ = watcher.sender.send(Err(e)).await;
                 return;
             }

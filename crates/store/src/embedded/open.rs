@@ -58,7 +58,7 @@ impl Embedded {
     /// acknowledged writes.
     ///
     /// # Errors
-    /// When the directory is not writable, in use, of a newer version, or damaged.
+    /// When the directory is not writable, in use, of a newer version, or corrupt.
     pub fn open(config: EmbeddedConfig) -> BoxFuture<'static, Result<Arc<Self>, OpenError>> {
         // Boxed, so that the future is compiled here and not in every crate that awaits it.
         match config.seed {

@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_authority_of_requests_is_replaced_and_nothing_else() {
+    async fn rewrites_only_the_authority_header() {
         let (method, scheme, path) = (vec![0x83], vec![0x86], field(0x44, "/etcdserverpb.KV/Range"));
         let block = |authority: Vec<u8>| {
             [method.clone(), scheme.clone(), path.clone(), authority, field(0x5f, "a")].concat()
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_replaced_stays_as_it_came() {
+    async fn passes_through_frames_that_cannot_be_rewritten() {
         let long = "a".repeat(100);
         let table = [
             // An indexed field, no authority, an authority after a regular field, an empty authority.

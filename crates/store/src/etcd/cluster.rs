@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peers_are_addressed_by_one_url() {
+    fn requires_exactly_one_peer_url() {
         let address = |urls: &[&str]| {
             let urls: Vec<String> = urls.iter().map(|url| (*url).to_owned()).collect();
             peer_address(&urls).map(str::to_owned)

@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_survive() {
+    fn requests_round_trip() {
         let request = every_op();
         let back = txn_from_pb(txn_to_pb(&request)).unwrap();
         assert_eq!(format!("{back:?}"), format!("{request:?}"));
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_survive() {
+    fn responses_round_trip() {
         let kv = KeyValue {
             key: "k".into(),
             value: "v".into(),
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_said_is_refused() {
+    fn rejects_invalid_requests() {
         let empty = pb::RangeRequest::default();
         assert_eq!(range_from_pb(empty).map(drop), Err(Error::EmptyKey));
         let silent = pb::TxnRequest { success: vec![pb::RequestOp { request: None }], ..Default::default() };

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_are_as_the_protocol_writes_them() {
+    fn parses_grpc_timeout_header() {
         let read = |text: &'static str| parse_timeout(&HeaderValue::from_static(text));
         assert_eq!(read("4999m"), Some(Duration::from_millis(4999)));
         assert_eq!(read("2H"), Some(Duration::from_secs(7200)));

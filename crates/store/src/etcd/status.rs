@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_survive_the_wire() {
+    fn errors_round_trip() {
         let compacted = (Code::OutOfRange, Error::Compacted { compact_revision: 0 });
         for (code, error) in ERRORS.iter().chain([&compacted]) {
             let status = to_status(error);

@@ -121,28 +121,28 @@ mod tests {
             .iter()
             .map(|message| match message {
                 WatchMessage::Events { revision, events } => (*revision, events.len()),
-                WatchMessage::Progress { .. } => panic!("no progress among events"),
+                WatchMessage::Progress { .. } => panic!("unexpected progress notification"),
             })
             .collect()
     }
 
     #[test]
-    fn revisions_come_whole_over_fragments() {
+    fn reassembles_fragmented_revisions() {
         let mut assembler = Assembler::new(5);
         assert_eq!(take(&mut assembler, &[(5, "a"), (6, "a"), (6, "b")], false), [(5, 1)]);
         assert_eq!(take(&mut assembler, &[(6, "c"), (7, "a")], false), [(6, 3)]);
-        assert!(!assembler.on_progress(9), "a revision is under way");
+        assert!(!assembler.on_progress(9), "a revision is incomplete");
         assert_eq!(take(&mut assembler, &[(7, "b")], true), [(7, 2)]);
         assert_eq!(assembler.resume(), 8);
     }
 
     #[test]
-    fn a_broken_connection_repeats_and_loses_nothing() {
+    fn reconnect_neither_repeats_nor_loses_events() {
         let mut assembler = Assembler::new(0);
         assembler.on_created(10);
-        assert_eq!(assembler.resume(), 11, "from now on was decided once");
+        assert_eq!(assembler.resume(), 11, "the start revision is fixed by the first connection");
         assert_eq!(take(&mut assembler, &[(11, "a"), (12, "a")], false), [(11, 1)]);
-        assert_eq!(assembler.resume(), 12, "half a revision does not count");
+        assert_eq!(assembler.resume(), 12, "a partial revision is requested again");
         assembler.on_created(20);
         assert_eq!(take(&mut assembler, &[(11, "a"), (12, "a"), (12, "b")], true), [(12, 2)]);
         assert!(assembler.on_progress(20) && assembler.on_progress(20) && !assembler.on_progress(19));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_future_is_waited_for() {
+    fn waits_for_future_start_revision() {
         let mut assembler = Assembler::new(30);
         assembler.on_created(20);
         assert_eq!(take(&mut assembler, &[(21, "a"), (29, "a")], true), []);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_has_a_bound() {
+    fn limits_revision_size() {
         let mut assembler = Assembler::new(1);
         let mut large = event(1, "a");
         large.kv.value = vec![0; REVISION_BYTES_MAX].into();

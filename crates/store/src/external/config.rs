@@ -62,7 +62,7 @@ pub enum ExternalError {
     BadEndpoint {
         /// The configured URL.
         endpoint: String,
-        /// What is wrong with it.
+        /// The reason the endpoint is invalid.
         reason: &'static str,
     },
     /// An `https://` endpoint is configured without a CA certificate.
@@ -71,7 +71,7 @@ pub enum ExternalError {
     /// A certificate or key is invalid.
     #[error("invalid etcd TLS configuration: {0}")]
     Tls(String),
-    /// No endpoint answered.
+    /// No endpoint responded.
     #[error("failed to reach etcd: {}", .0.join("; "))]
     Unreachable(Vec<String>),
     /// The etcd version is unsupported.

@@ -187,13 +187,13 @@ mod tests {
 
     fn refused(config: ExternalConfig) -> String {
         match channels(&config) {
-            Ok(_) => panic!("{:?} must be refused", config.endpoints),
+            Ok(_) => panic!("{:?} must be rejected", config.endpoints),
             Err(error) => error.to_string(),
         }
     }
 
     #[tokio::test]
-    async fn what_cannot_work_is_refused_with_a_reason() {
+    async fn rejects_invalid_config_with_a_reason() {
         let endpoint = |url: &str| ExternalConfig::new(vec![url.to_owned()]);
         let cases = [
             (ExternalConfig::new(vec![]), "no etcd endpoints"),

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_message_has_its_meaning() {
+    fn classifies_etcd_errors() {
         let cases = [
             (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision"),
             (Code::NotFound, "etcdserver: requested lease not found"),
@@ -85,7 +85,7 @@ mod tests {
         ];
         for (code, message) in cases {
             let Failure::Rejected(error) = classify(&Status::new(code, message)) else {
-                panic!("{message} is a refusal")
+                panic!("expected {message} to be a rejection")
             };
             assert_eq!(error.to_string(), message);
         }
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_connection_did_nothing() {
+    fn refused_connection_is_safe_to_retry() {
         let refused = ConnectError("connection refused".into());
         let failure = classify(&Status::from_error(Box::new(refused)));
         assert_eq!(failure, Failure::NotExecuted(Error::Unavailable("connection refused".into())));

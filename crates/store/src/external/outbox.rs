@@ -54,7 +54,7 @@ impl Outbox {
 
     /// Sends the error that ends the watch.
     pub(super) fn end(&self, error: Error) {
-        // The receiver may be gone.
+        // The receiver may have been dropped.
         let _ = self.sender.try_send(Err(error));
     }
 }

@@ -196,7 +196,7 @@ mod tests {
     const NO_LEADER: (Code, &str) = (Code::Unavailable, "etcdserver: no leader");
 
     #[tokio::test(start_paused = true)]
-    async fn only_what_is_safe_is_repeated() {
+    async fn retries_only_when_safe() {
         let cases = [
             (RetryPolicy::Always, vec![Err(LOST), Ok(())], Ok(()), vec![0, 1]),
             (RetryPolicy::IfNotExecuted, vec![Err(LOST), Ok(())], Err(Error::LeaderChanged), vec![0]),
@@ -214,16 +214,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn patience_ends() {
+    async fn retries_are_bounded() {
         let began = Instant::now();
         let (result, asked) = outcome(&pool(2), RetryPolicy::IfNotExecuted, &[Err(NO_LEADER)]).await;
         assert_eq!(result, Err(Error::NoLeader));
         assert!(began.elapsed() <= Duration::from_secs(10) && asked.len() > 10, "{asked:?}");
-        assert_eq!((asked[0], asked[1], asked[2]), (0, 1, 0), "in turn");
+        assert_eq!((asked[0], asked[1], asked[2]), (0, 1, 0), "members are tried in turn");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_member_is_left() {
+    async fn fails_over_from_unresponsive_member() {
         let pool = pool(2);
         let read = pool.call(RetryPolicy::Always, |_| {
             let silent = pool.current().0 == 0;
@@ -239,6 +239,6 @@ mod tests {
         let write =
             pool.call(RetryPolicy::IfNotExecuted, |_| std::future::pending::<Result<Response<()>, Status>>());
         assert_eq!(write.await, Err(Error::Timeout));
-        assert_eq!(pool.current().0, 1, "the next request asks another");
+        assert_eq!(pool.current().0, 1, "the next request goes to another member");
     }
 }

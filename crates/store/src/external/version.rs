@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_each_version_can_do() {
+    fn detects_features_by_etcd_version() {
         let cases = [
             ("3.3.27", false, false),
             ("3.4.0", true, false),

@@ -25,11 +25,11 @@ fn run(corpus: &str, fuzz: fn(&[u8])) {
 }
 
 #[test]
-fn requests() {
+fn fuzz_requests() {
     run("request", super::request);
 }
 
 #[test]
-fn records() {
+fn fuzz_records() {
     run("record", super::record);
 }

@@ -42,7 +42,7 @@ impl Generation {
         }
     }
 
-    /// Closes replaced databases that nobody reads any more, which frees their space.
+    /// Closes replaced databases that no longer have readers, which frees their space.
     pub(super) fn close_unused(&mut self) {
         self.retired.retain(|(_, token)| Arc::strong_count(token) > 1);
     }

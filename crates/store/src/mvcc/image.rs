@@ -1,5 +1,5 @@
 //! Raft snapshots: the state file's contents as batches of rows. The sender reads them incrementally from a
-//! view, and the receiver stages them beside its current state until all have arrived.
+//! view, and the receiver stages them alongside its current state until all have arrived.
 //!
 //! A batch is a table number followed by length-prefixed keys and values. Keys are big-endian.
 

@@ -273,12 +273,12 @@ fn agrees_with_the_model() {
             harness.check_history(&mut random);
         }
         harness.flush();
-        assert_eq!(harness.store.view().meta.compacted, harness.model.compacted, "compaction is carried out");
+        assert_eq!(harness.store.view().meta.compacted, harness.model.compacted, "compaction completed");
     }
 }
 
 #[test]
-fn compaction_leaves_only_what_can_be_read() {
+fn compaction_removes_unreachable_revisions() {
     let dir = tempfile::tempdir().unwrap();
     let revisions = BTreeMap::from([(1, (Keys::new(), Vec::new()))]);
     let model = Model { revisions, compacted: 0, leases: Vec::new() };
@@ -295,7 +295,7 @@ fn compaction_leaves_only_what_can_be_read() {
     harness.apply(Command::Compact { revision: newest - 1 });
     harness.flush();
     let rows = |harness: &Harness| harness.store.view().changes(0).unwrap().count();
-    assert_eq!(rows(&harness), 5 + 1, "five keys as of then, and the deletion after it");
+    assert_eq!(rows(&harness), 5 + 1, "five keys at the compaction revision, plus the later deletion");
     let put = PutRequest::new("/1", "last");
     harness.txn(TxnRequest { success: vec![Op::Put(put)], ..TxnRequest::default() });
     harness.apply(Command::Compact { revision: newest + 1 });
@@ -304,6 +304,6 @@ fn compaction_leaves_only_what_can_be_read() {
     assert_eq!(
         harness.store.view().heads(&KeyRange::prefix("")).unwrap().count(),
         4,
-        "the deleted key is gone for good"
+        "the deleted key was compacted"
     );
 }

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_survive() {
+    fn rows_round_trip() {
         let change_id = ChangeId { revision: 1 << 40, sub: 3 };
         let head = Head { change_id, create_revision: 5, version: 9, lease: -1 };
         for prev in [None, Some(ChangeId { revision: 7, sub: 0 })] {
@@ -151,6 +151,6 @@ mod tests {
         head.encode(&mut out);
         assert_eq!(Head::decode(&out).unwrap(), head);
         out[0] = 2;
-        assert!(Head::decode(&out).is_err(), "a newer format is refused");
+        assert!(Head::decode(&out).is_err(), "a newer format is rejected");
     }
 }

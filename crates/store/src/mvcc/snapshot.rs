@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_survive_in_any_pieces() {
+    fn rows_round_trip_in_any_chunk_size() {
         for chunk in [32, 512, 1 << 20] {
             let (bytes, size) = written(chunk);
             assert_eq!(bytes.len() as u64, size);
@@ -258,15 +258,15 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_found() {
+    fn detects_corruption() {
         let (bytes, _) = written(512);
         for at in (0..bytes.len()).step_by(97).chain([bytes.len() - 1, 16, 17]) {
             let mut damaged = bytes.clone();
             damaged[at] ^= 0x40;
-            assert!(read_all(&damaged).is_err(), "a bit at {at}");
+            assert!(read_all(&damaged).is_err(), "bit flipped at {at}");
         }
         for cut in [0, 10, 32, 512, 544, bytes.len() - 512] {
-            assert!(read_all(&bytes[..cut]).is_err(), "cut at {cut}");
+            assert!(read_all(&bytes[..cut]).is_err(), "truncated at {cut}");
         }
     }
 }

@@ -219,7 +219,7 @@ impl Scan {
 }
 
 impl ScannedKey {
-    /// The key with its value, unless only the key is asked for.
+    /// Returns the key and, unless `keys_only` is set, its value.
     pub(crate) fn kv(&self, view: &View, keys_only: bool) -> Result<KeyValue, Fault> {
         if let Some(record) = &self.record {
             return Ok(record.kv(keys_only));

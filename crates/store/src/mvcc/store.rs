@@ -69,7 +69,7 @@ pub(crate) struct Store {
     wake: Condvar,
     /// Notified after each flush.
     flushed: Notify,
-    /// Serialises flushes.
+    /// Serializes flushes.
     flushing: Mutex<()>,
     /// Set while a defragmentation blocks flushes.
     defragmenting: AtomicBool,
@@ -203,7 +203,7 @@ impl Store {
         self.state.read().leases.get(&id).map_or(0, |lease| lease.ttl.remaining_s)
     }
 
-    /// A lease's granted time to live and, if asked for, the keys attached to it.
+    /// A lease's granted time to live and, if requested, its attached keys.
     pub(crate) fn lease(&self, id: i64, keys: bool) -> Option<(i64, Vec<Bytes>)> {
         let state = self.state.read();
         let lease = state.leases.get(&id)?;

@@ -50,7 +50,7 @@ fn blocks(dir: &Path) -> u64 {
 }
 
 #[test]
-fn hashes_are_equal_whatever_happened_to_the_file() {
+fn hashes_are_independent_of_file_history() {
     let dir = tempfile::tempdir().unwrap();
     let (plain, busy) = (open(None), open(Some(dir.path())));
     for index in 1..=400u64 {
@@ -104,7 +104,7 @@ fn changes(revisions: RangeInclusive<i64>) -> Memtable {
 }
 
 #[test]
-fn what_came_to_the_file_unnoticed_is_written_again() {
+fn repeating_a_committed_write_is_idempotent() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::open(DatabaseSource::File(dir.path().join(STATE_FILE)), 1 << 20).unwrap();
     let rows = || {
@@ -126,7 +126,7 @@ fn what_came_to_the_file_unnoticed_is_written_again() {
 }
 
 #[test]
-fn space_is_used_again_after_compaction() {
+fn space_is_reused_after_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(Some(dir.path()));
     let mut index = 0;
@@ -144,14 +144,14 @@ fn space_is_used_again_after_compaction() {
     }
     // 2 MB of data are written twelve times.
     let (early, late) = (sizes[3], sizes[11]);
-    assert!(late <= early + early / 4, "the file goes on growing: {sizes:?}");
+    assert!(late <= early + early / 4, "the file keeps growing: {sizes:?}");
     let in_use = store.view().bytes_in_use.unwrap();
     assert!((2_000_000..2_200_000).contains(&in_use), "{in_use}");
     store.close().unwrap();
 }
 
 #[test]
-fn defragmenting_gives_space_back_while_others_read_and_write() {
+fn defragmentation_frees_space_during_reads_and_writes() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(Some(dir.path()));
     for index in 1..=4_000u64 {
@@ -189,7 +189,7 @@ fn defragmenting_gives_space_back_while_others_read_and_write() {
     });
     let after = blocks(dir.path());
     assert!(after < before / 4, "{before} bytes became {after}");
-    assert_eq!(old_view.changes(0).unwrap().count(), 4_000 + 3_901, "who read before reads on");
+    assert_eq!(old_view.changes(0).unwrap().count(), 4_000 + 3_901, "an existing view stays readable");
     drop(old_view);
     store.close().unwrap();
     let again = open(Some(dir.path()));

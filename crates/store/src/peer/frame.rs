@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn messages_of_any_size_arrive() {
+    async fn messages_of_any_size_round_trip() {
         let (here, there) = tokio::io::duplex(1 << 16);
         let (_, mut writing) = framed(Box::new(here));
         let (mut reading, _) = framed(Box::new(there));
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_without_bound_are_refused() {
+    async fn rejects_oversized_frames() {
         let (mut here, there) = tokio::io::duplex(1 << 10);
         let (mut reading, _) = framed(Box::new(there));
         here.write_all(&u32::MAX.to_be_bytes()).await.unwrap();

@@ -30,7 +30,7 @@ pub(crate) enum CallError {
     /// The request was not sent or not processed, so it is safe to retry.
     #[error("{0}")]
     NotSent(String),
-    /// The connection broke after sending. The request may have been executed.
+    /// The connection was lost after sending. The request may have been executed.
     #[error("connection lost")]
     Lost,
     /// The request timed out. It may have been executed, or still be.
@@ -214,7 +214,7 @@ impl Shared {
         match message.kind {
             wire::RESPONSE => {
                 if let Some(sender) = pending.requests.remove(&message.id) {
-                    // The caller may be gone.
+                    // The caller may have been dropped.
                     let _ = sender.send(Outcome::Response(message.payload));
                 }
                 if !pending.requests.is_empty() {

@@ -25,7 +25,7 @@ use super::{
     wire::{self, Hello, Lane},
 };
 
-/// Wire codes for why a hello was refused.
+/// Wire codes for why a hello was rejected.
 const REFUSED_OTHER: u8 = 0;
 const REFUSED_REMOVED: u8 = 1;
 
@@ -211,7 +211,7 @@ impl Peers {
                     State::Down(format!("failed to connect to member {member}: {e}"))
                 }
             };
-            // The caller may be gone, but the slot keeps a receiver.
+            // The caller may have been dropped, but the slot keeps a receiver.
             sender.send_replace(state);
         });
         Ok(receiver)

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_and_errors_survive() {
+    fn replies_and_errors_round_trip() {
         let kv = KeyValue {
             key: "k".into(),
             value: "v".into(),

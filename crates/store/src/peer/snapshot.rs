@@ -1,7 +1,7 @@
 //! Snapshot transfer to a member that is too far behind to catch up from the log.
 //!
 //! A snapshot uses its own connection and is sent as batches of rows from a view of the state file, so
-//! neither side holds more than a few batches in memory. The receiver stages them beside its own state and
+//! neither side holds more than a few batches in memory. The receiver stages them alongside its own state and
 //! switches over in one commit at the end.
 
 use std::{io, sync::Weak, time::Duration};

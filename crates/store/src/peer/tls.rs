@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_of_addresses() {
+    fn extracts_host_from_address() {
         for (address, expected) in [
             ("10.0.0.1:2380", "10.0.0.1"),
             ("[::1]:2380", "::1"),

@@ -43,7 +43,7 @@ pub(crate) const REMOVED: u8 = 36;
 /// Requests for the leader; see `embedded::call`.
 pub(crate) const CALL: u8 = 48;
 
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
     /// Short requests.
@@ -224,7 +224,7 @@ mod tests {
     };
 
     #[test]
-    fn messages_survive() {
+    fn messages_round_trip() {
         let hello = Hello::new(1 << 60, 1, 2, Lane::Snapshot);
         assert_eq!(Hello::decode(hello.encode().into()).unwrap(), hello);
         let id = Some(LogId::new_term_index(3, 300));
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_survive_and_damage_is_an_error() {
+    fn appends_round_trip_and_corruption_is_rejected() {
         let entry = |index, payload| Entry { log_id: LogId::new_term_index(5, index), payload };
         let request = AppendEntriesRequest {
             vote: Vote::new_committed(5, 1),
@@ -261,7 +261,7 @@ mod tests {
         let decoded = decode_append(bytes.clone().into()).unwrap();
         assert_eq!(format!("{decoded:?}"), format!("{request:?}"));
         for cut in 0..bytes.len() {
-            assert!(decode_append(Bytes::copy_from_slice(&bytes[..cut])).is_err(), "cut at {cut}");
+            assert!(decode_append(Bytes::copy_from_slice(&bytes[..cut])).is_err(), "truncated at {cut}");
         }
     }
 }

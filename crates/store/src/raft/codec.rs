@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_survive() {
+    fn records_round_trip() {
         for vote in [Vote::new(0, 1), Vote::new_committed(7, u64::MAX)] {
             assert_eq!(decode_vote(&encode_vote(&vote)).unwrap(), vote);
         }

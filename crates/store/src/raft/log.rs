@@ -139,7 +139,7 @@ fn next_index(id: Option<&LogId>) -> u64 {
 }
 
 impl Log {
-    /// Opens the log. It is written by a thread of its own, unless `inline`.
+    /// Opens the log. It is written by a dedicated thread, unless `inline`.
     pub(crate) fn open(source: DatabaseSource, inline: bool, disk_health: DiskHealth) -> Result<Self, Fault> {
         if let DatabaseSource::File(path) | DatabaseSource::Unsynced(path) = &source {
             legacy::import(&path.with_file_name(LOG_FILE_FORMAT_1), path)?;

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_seed_fixes_the_numbers_and_nothing_else_does() {
+    async fn rng_is_deterministic_only_when_seeded() {
         assert_eq!(seeded(7, numbers()).await, seeded(7, numbers()).await);
         assert_ne!(seeded(7, numbers()).await, seeded(8, numbers()).await);
         assert_ne!(numbers().await, numbers().await);

@@ -162,7 +162,7 @@ impl WalReader {
     /// Reads the entries in `from..to`, skipping those before the start of the log.
     ///
     /// # Errors
-    /// When one is missing or damaged.
+    /// When one is missing or corrupt.
     pub(super) fn read(&self, from: u64, to: u64) -> Result<Vec<Entry>, Fault> {
         self.read_with(&self.index.read(), from, to)
     }
@@ -279,7 +279,7 @@ impl Wal {
         let mut wal = Self::new(backend, ring, HardState::default());
         let header = wal.encode_header(ring, 0, 0);
         let at = (wal.header_sequence + 1) % 2 * HEADER_BYTES;
-        // Write the magic number last: it marks the file as initialised.
+        // Write the magic number last: it marks the file as initialized.
         wal.backend().write(at, &header).map_err(io_fault)?;
         wal.backend().sync_data().map_err(io_fault)?;
         wal.backend().write(0, &MAGIC).map_err(io_fault)?;

@@ -115,7 +115,7 @@ fn entry(term: u64, index: u64, bytes: usize) -> Entry {
     }
 }
 
-/// What should be in the file.
+/// The expected contents of the file.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Model {
     marks: HardState,
@@ -253,14 +253,14 @@ fn run_seed(seed: u64) {
 }
 
 #[test]
-fn what_was_committed_is_there_after_any_power_loss() {
+fn committed_data_survives_power_loss() {
     for seed in 0..300 {
         run_seed(seed);
     }
 }
 
 #[test]
-fn a_ring_wraps_without_growing_and_grows_when_it_must() {
+fn ring_wraps_and_grows_only_when_full() {
     let storage = FaultyStorage::default();
     let mut wal = storage.open().unwrap();
     let length = storage.len().unwrap();
@@ -271,7 +271,7 @@ fn a_ring_wraps_without_growing_and_grows_when_it_must() {
         }
         commit(&mut wal, &steps).unwrap();
     }
-    assert_eq!(storage.len().unwrap(), length, "2 MB went through 128 KiB");
+    assert_eq!(storage.len().unwrap(), length, "2 MB of writes reuse a 128 KiB ring");
     assert_eq!(held(&wal).entries.len(), 20);
     for index in 2_000..3_000 {
         commit(&mut wal, &[Step::Entry(LogId::new_term_index(1, index), 1_000)]).unwrap();
@@ -286,11 +286,11 @@ fn a_ring_wraps_without_growing_and_grows_when_it_must() {
     let model = held(&wal);
     drop(wal);
     assert_eq!(held(&storage.open().unwrap()), model);
-    assert_eq!(storage.len().unwrap(), length, "it is small again");
+    assert_eq!(storage.len().unwrap(), length, "the file shrank to its original size");
 }
 
 #[test]
-fn damage_is_told_apart_from_an_unfinished_commit() {
+fn distinguishes_corruption_from_torn_commit() {
     let storage = FaultyStorage::default();
     let mut wal = storage.open().unwrap();
     for index in 0..10 {
@@ -306,7 +306,7 @@ fn damage_is_told_apart_from_an_unfinished_commit() {
     let last = whole.iter().rposition(|byte| *byte != 0).unwrap();
     let mut torn = whole.clone();
     torn[last] ^= 1;
-    assert_eq!(open(torn).unwrap(), 9, "the last commit is not there");
+    assert_eq!(open(torn).unwrap(), 9, "the torn commit is discarded");
     // Corruption of any earlier commit is detected.
     let second = 8_192 + (last + 1 - 8_192) / 10;
     for at in [second + 10, second + 60, last - 200] {
@@ -319,5 +319,5 @@ fn damage_is_told_apart_from_an_unfinished_commit() {
     damaged[4_096 + 20] ^= 1;
     assert!(open(damaged).unwrap_err().to_string().contains("header"));
     assert!(open(whole[..9_000].to_vec()).unwrap_err().to_string().contains("shorter"));
-    assert_eq!(open(vec![0; 5_000]).unwrap(), 0, "it was never finished");
+    assert_eq!(open(vec![0; 5_000]).unwrap(), 0, "a partially created log opens as empty");
 }

@@ -286,7 +286,7 @@ impl Job {
     fn finish(self, result: io::Result<()>) {
         match self {
             Self::Append(_, done) => done.io_completed(result),
-            // The caller may be gone.
+            // The caller may have been dropped.
             Self::Vote(_, done) | Self::Truncate(_, done) => drop(done.send(result)),
             Self::Purge(_) => {}
         }

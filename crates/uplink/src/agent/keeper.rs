@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fleet_spreads_over_the_servers_and_a_lost_one_moves_only_its_own_nodes() {
+    fn nodes_spread_evenly_and_server_loss_moves_only_its_nodes() {
         let first = |node: u32, names| rank(&format!("device-{node}"), servers(names)).remove(0);
         for server in ["a", "b", "c"] {
             let share = (0..3000).filter(|node| first(*node, "abc") == server).count();
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worse_a_connection_is_the_more_servers_will_do() {
+    fn candidate_servers_increase_as_connection_health_degrades() {
         for (health, expected) in [(Health::Good, "a"), (Health::Unready, "ac"), (Health::Silent, "acb")] {
             assert_eq!(candidates(servers("abc"), "b", health), servers(expected), "{health:?}");
         }

@@ -27,7 +27,7 @@ use crate::wire::{self, Notice, Port, StreamTarget};
 /// Maximum concurrent streams per connection; further ones wait. Enough for a node that talks to a whole
 /// fleet.
 const STREAMS_MAX: u32 = 8192;
-/// Maximum API server streams per node, including those of its pods; further ones are refused.
+/// Maximum API server streams per node, including those of its pods; further ones are rejected.
 const API_STREAMS_MAX: usize = 256;
 /// Maximum relays per node, so that it cannot exhaust the server's limit...
 const RELAYS_PER_NODE_MAX: usize = super::RELAYS_MAX / 4;
@@ -79,7 +79,7 @@ impl Attachment {
     }
 }
 
-/// What the streams of one connection share.
+/// State shared by the streams of one connection.
 struct Connection {
     hub: Hub,
     caller: Caller,
@@ -282,7 +282,7 @@ impl Connection {
     }
 }
 
-/// A stream that is neither accepted nor refused yet.
+/// A stream that is neither accepted nor rejected yet.
 struct PendingStream<'a> {
     receive: RecvStream,
     response: &'a mut SendResponse<Bytes>,

@@ -25,7 +25,7 @@ use crate::error::Error;
 use crate::stream::BoxIo;
 use crate::wire::Port;
 
-/// Maximum concurrent relays per server; further ones are refused. A pair of nodes needs one for all their
+/// Maximum concurrent relays per server; further ones are rejected. A pair of nodes needs one for all their
 /// pods. Each holds at most a window and two buffers per direction, and almost nothing while both ends keep
 /// up.
 const RELAYS_MAX: usize = 4096;
@@ -138,7 +138,7 @@ impl Hub {
             match attempt {
                 Ok(stream) => return Ok(stream),
                 Err(error @ (Error::NoAnswer { .. } | Error::Refused { .. })) => failure = error,
-                // That server does not have the node, or is gone, and its nodes with it.
+                // The node is not connected to that server, or the server is down.
                 Err(_) => {}
             }
         }

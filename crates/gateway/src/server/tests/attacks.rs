@@ -1,4 +1,4 @@
-//! What hostile clients send. Each gets a 4xx or loses its connection, and nothing of it reaches the backend.
+//! Malicious requests. Each gets a 4xx response or a closed connection and never reaches the backend.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::*;
 const SMUGGLED: &str = "GET /smuggled HTTP/1.1\r\nhost: a\r\n\r\n";
 
 #[tokio::test]
-async fn a_request_that_can_be_read_in_two_ways_is_refused() {
+async fn rejects_ambiguous_requests() {
     let gateway = Gateway::with_rule(rule("web")).await;
     let post = "POST / HTTP/1.1\r\nhost: a\r\n";
     for head in [
@@ -42,12 +42,12 @@ async fn a_request_that_can_be_read_in_two_ways_is_refused() {
 }
 
 #[tokio::test]
-async fn http2_cannot_write_into_http1() {
+async fn http2_requests_cannot_inject_http1_framing() {
     let gateway = Gateway::with_rule(rule("web")).await;
     let sender = gateway.http2().await;
     let send = async |request: http::request::Builder| {
         let (answer, mut body) = sender.clone().send_request(request.body(()).unwrap(), false).unwrap();
-        // The stream may have been refused by now.
+        // The stream may already have been reset.
         let _ = body.send_data(Bytes::from(SMUGGLED), true);
         answer.await.map(|answer| answer.status().as_u16()).ok()
     };
@@ -61,7 +61,7 @@ async fn http2_cannot_write_into_http1() {
 }
 
 #[tokio::test]
-async fn a_client_cannot_speak_as_the_gateway() {
+async fn clients_cannot_spoof_forwarding_headers() {
     let gateway = Gateway::with_rule(rule("web")).await;
     let lies = "x-forwarded-for: 6.6.6.6\r\nx_forwarded_for: 6.6.6.6\r\nforwarded: for=6.6.6.6\r\nx-real-ip: 6.6.6.6\r\n";
     let tricks = "connection: x-forwarded-for, host, x-hop, upgrade\r\nx-hop: 1\r\nupgrade: h2c\r\n";
@@ -74,7 +74,7 @@ async fn a_client_cannot_speak_as_the_gateway() {
 }
 
 #[tokio::test]
-async fn rewrites_inject_no_header_and_leave_no_directory() {
+async fn rewrites_cannot_inject_headers_or_traverse_paths() {
     let rewrite = Filter::Rewrite { host: None, path: Some(PathChange::Template("/files/$1".into())) };
     let set = vec![("x-a".into(), "1\r\nx-injected: 1".into()), ("content-length".into(), "9".into())];
     let headers = Filter::RequestHeaders(HeaderChanges { set, ..HeaderChanges::default() });
@@ -97,7 +97,7 @@ async fn rewrites_inject_no_header_and_leave_no_directory() {
 }
 
 #[tokio::test]
-async fn heads_and_bodies_are_bounded() {
+async fn limits_header_and_body_sizes() {
     let gateway = Gateway::with_rule(Rule { body_bytes_max: Some(4), ..rule("web") }).await;
     assert_eq!(status(&gateway.get("a", "/", &format!("x: {}\r\n", "a".repeat(70_000))).await), 431);
     assert_eq!(status(&gateway.get("a", "/", &"x: a\r\n".repeat(200)).await), 431);
@@ -112,7 +112,7 @@ async fn heads_and_bodies_are_bounded() {
 }
 
 #[tokio::test]
-async fn rapid_resets_end_the_connection() {
+async fn rapid_resets_close_the_connection() {
     let gateway = Gateway::with_rule(rule("web")).await;
     let frame = |type_: u8, flags: u8, stream: u32, payload: &[u8]| {
         [&[0, 0, payload.len() as u8, type_, flags][..], &stream.to_be_bytes(), payload].concat()
@@ -131,7 +131,7 @@ async fn rapid_resets_end_the_connection() {
 }
 
 #[tokio::test]
-async fn slow_clients_lose_their_connections() {
+async fn disconnects_slow_clients() {
     let timeouts = Timeouts { idle: Some(Duration::from_secs(1)), ..Timeouts::default() };
     let gateway = Gateway::with_rule(Rule { timeouts, ..rule("web") }).await;
     let dripping = async {

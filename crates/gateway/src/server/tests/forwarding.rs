@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::*;
 
 #[tokio::test]
-async fn connections_are_kept_on_both_sides_and_survive_being_idle() {
+async fn reuses_idle_client_and_upstream_connections() {
     let gateway = Gateway::with_rule(rule("web")).await;
     let mut stream = gateway.connect().await;
     stream
@@ -45,11 +45,11 @@ async fn bodies_stream_both_ways_and_upgrades_become_tunnels() {
     assert_eq!(status(&read_until(&mut stream, "\r\n\r\n").await), 101);
     stream.write_all(b"no HTTP").await.unwrap();
     read_until(&mut stream, "no HTTP").await;
-    assert_eq!(status(&gateway.get("a", "/upgrade", "").await), 502, "nobody asked to switch");
+    assert_eq!(status(&gateway.get("a", "/upgrade", "").await), 502, "the client did not request an upgrade");
 }
 
 #[tokio::test]
-async fn grpc_has_its_trailers_and_its_own_errors() {
+async fn grpc_preserves_trailers_and_gets_grpc_errors() {
     let rpc = rule_to(ServicePort { is_http2: true, ..port("web") });
     let gateway =
         Gateway::start(vec![route(Host::Any, PathMatch::Exact("/grpc".into()), rpc)], Settings::default())
@@ -72,7 +72,7 @@ async fn grpc_has_its_trailers_and_its_own_errors() {
 }
 
 #[tokio::test]
-async fn tls_has_a_certificate_before_any_is_issued() {
+async fn tls_uses_a_default_certificate_until_one_is_issued() {
     let gateway = Gateway::with_rule(rule("web")).await;
     let mut config = coracle_pki::tls::insecure_client(None).unwrap();
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -92,7 +92,7 @@ async fn tls_has_a_certificate_before_any_is_issued() {
 }
 
 #[tokio::test]
-async fn only_what_is_safe_is_sent_again() {
+async fn retries_only_when_safe() {
     let post = |path: &str| {
         format!("POST {path} HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\nconnection: close\r\n\r\nx")
     };
@@ -101,7 +101,7 @@ async fn only_what_is_safe_is_sent_again() {
         assert_eq!(
             field(&gateway.send(&post("/")).await, "body"),
             Some("x"),
-            "nothing was sent to the one that refuses"
+            "a refused connection is safe to retry"
         );
     }
     assert_eq!(status(&gateway.get("a", "/flaky", "").await), 200);
@@ -114,7 +114,7 @@ async fn only_what_is_safe_is_sent_again() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_late_or_cut_never_looks_complete() {
+async fn late_or_truncated_response_never_appears_complete() {
     let limit = Some(Duration::from_secs(1));
     for timeouts in
         [Timeouts { request: limit, ..Timeouts::default() }, Timeouts { idle: limit, ..Timeouts::default() }]
@@ -131,7 +131,7 @@ async fn an_answer_that_is_late_or_cut_never_looks_complete() {
 }
 
 #[tokio::test]
-async fn an_upload_that_is_reset_never_looks_complete() {
+async fn reset_upload_never_appears_complete() {
     let gateway = Gateway::with_rule(rule("web")).await;
     let mut sender = gateway.http2().await;
     let (_answer, mut body) =
@@ -144,7 +144,7 @@ async fn an_upload_that_is_reset_never_looks_complete() {
 }
 
 #[tokio::test]
-async fn a_cookie_keeps_a_client_with_its_endpoint() {
+async fn affinity_cookie_pins_client_to_endpoint() {
     let affinity = Some(CookieAffinity { name: "s".into(), attributes: "; Path=/".into() });
     let gateway = Gateway::with_rule(Rule { affinity, ..rule("two") }).await;
     let (first, second) =
@@ -160,7 +160,7 @@ async fn a_cookie_keeps_a_client_with_its_endpoint() {
 }
 
 #[tokio::test]
-async fn a_mirror_gets_the_body_too() {
+async fn mirrors_request_body() {
     let filters = vec![Filter::Mirror { target: port("two"), numerator: 1, denominator: 1 }];
     let gateway = Gateway::with_rule(Rule { filters, ..rule("web") }).await;
     gateway.send("POST /m HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\nconnection: close\r\n\r\nxy").await;
@@ -169,7 +169,7 @@ async fn a_mirror_gets_the_body_too() {
 }
 
 #[tokio::test]
-async fn trusted_proxies_name_the_client() {
+async fn accepts_client_address_from_trusted_proxies() {
     let routes = || {
         vec![route(
             Host::Any,
@@ -190,7 +190,7 @@ async fn trusted_proxies_name_the_client() {
 }
 
 #[tokio::test]
-async fn draining_lets_a_request_end_and_takes_no_new_one() {
+async fn draining_completes_in_flight_requests_and_rejects_new_ones() {
     let gateway = Gateway::with_rule(rule("web")).await;
     let (mut stream, address) = (gateway.connect().await, gateway.http);
     stream.write_all(b"POST /stream HTTP/1.1\r\nhost: a\r\ncontent-length: 6\r\n\r\none").await.unwrap();
@@ -250,5 +250,5 @@ async fn soon<T>(look: impl Fn() -> Option<T>) -> T {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("it did not come in half a minute");
+    panic!("condition not met within 30s");
 }

@@ -35,7 +35,8 @@ use crate::telemetry::{AccessLog, Telemetry};
 use crate::upstream::{Endpoints, Upstreams};
 use crate::{Config, Network, Settings};
 
-/// The Service `web` has one endpoint, `two` has two, `dead` one that refuses, `mixed` one and four that refuse, and others none.
+/// The Service `web` has one endpoint and `two` has two. `dead` has one that refuses connections, and `mixed`
+/// has one working endpoint and four that refuse connections. Other Services have none.
 struct Gateway {
     server: Server,
     http: SocketAddr,
@@ -43,7 +44,7 @@ struct Gateway {
     seen: Arc<Seen>,
 }
 
-/// What has reached the backend.
+/// The traffic that the backend has received.
 #[derive(Default)]
 struct Seen {
     connections: AtomicUsize,
@@ -103,7 +104,7 @@ impl Gateway {
     /// Sends raw bytes and reads until the connection closes.
     async fn send(&self, request: &str) -> String {
         let mut stream = self.connect().await;
-        // A refusal may come before all is written.
+        // The gateway may reject the request before it is fully written.
         let _ = stream.write_all(request.as_bytes()).await;
         read_to_end(&mut stream).await
     }
@@ -184,7 +185,7 @@ fn field<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
 
 async fn read_to_end(stream: &mut dyn Io) -> String {
     let mut answer = Vec::new();
-    // A reset ends it too.
+    // Treat a reset as EOF.
     let _ = stream.read_to_end(&mut answer).await;
     String::from_utf8_lossy(&answer).into_owned()
 }
@@ -199,7 +200,7 @@ async fn read_until(stream: &mut dyn Io, end: &str) -> String {
     String::from_utf8(answer).unwrap()
 }
 
-/// Speaks HTTP/1.1 and HTTP/2.
+/// Serves HTTP/1.1 and HTTP/2.
 async fn backend() -> (SocketAddr, Arc<Seen>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let (address, seen) = (listener.local_addr().unwrap(), Arc::<Seen>::default());
@@ -220,7 +221,7 @@ async fn backend() -> (SocketAddr, Arc<Seen>) {
 
 type TestBody = UnsyncBoxBody<Bytes, String>;
 
-/// Most paths get their request back as text, with `end` at the end.
+/// Most paths echo the request as text, followed by `end`.
 async fn answer(mut request: Request<Incoming>, seen: Arc<Seen>) -> Result<Response<TestBody>, String> {
     let data = |text: String| stream::iter([Ok(Frame::data(Bytes::from(text)))]);
     let frames =
@@ -239,7 +240,7 @@ async fn answer(mut request: Request<Incoming>, seen: Arc<Seen>) -> Result<Respo
     text += &format!("body: {}\nend", body.escape_ascii());
     Ok(match &*path {
         "/hang" => std::future::pending().await,
-        "/flaky" if is_first => return Err("the connection closes".into()),
+        "/flaky" if is_first => return Err("simulated connection failure".into()),
         "/stall" => frames(data(text).chain(stream::pending()).boxed()),
         "/cut" => {
             let failure = tokio::task::yield_now();

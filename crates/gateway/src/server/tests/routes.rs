@@ -56,7 +56,7 @@ async fn prefixes_are_replaced_by_whole_segments() {
 }
 
 #[tokio::test]
-async fn redirects_lead_to_ports_that_the_client_can_reach() {
+async fn redirects_use_externally_reachable_ports() {
     let gateway = Gateway::with_rule(Rule { filters: vec![Filter::RequireTls], ..rule("web") }).await;
     let direct =
         gateway.get(&format!("a:{}", gateway.http.port()), "/p?q", "x-forwarded-proto: https\r\n").await;
@@ -72,7 +72,7 @@ async fn redirects_lead_to_ports_that_the_client_can_reach() {
 }
 
 #[tokio::test]
-async fn only_allowed_origins_may_read() {
+async fn cors_allows_only_configured_origins() {
     let cors = Cors {
         origins: vec!["https://*.a.test".into()],
         methods: vec!["*".into()],

@@ -52,7 +52,7 @@ pub enum SignatureError {
     Policy {
         /// Its file.
         file: String,
-        /// What is wrong with it.
+        /// The reason the policy is unusable.
         problem: String,
     },
     /// A `reject` requirement applies to the image.
@@ -63,7 +63,7 @@ pub enum SignatureError {
     Unsigned {
         /// The image.
         name: String,
-        /// What was found instead.
+        /// The reason verification failed.
         reason: String,
     },
 }
@@ -99,7 +99,7 @@ pub(crate) async fn check(
     Ok(())
 }
 
-/// What was signed, and the signature.
+/// A payload and its signature.
 struct SignedPayload {
     payload: Vec<u8>,
     signature: Vec<u8>,

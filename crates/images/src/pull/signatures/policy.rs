@@ -21,7 +21,7 @@ pub(super) struct Policy {
     transports: BTreeMap<String, BTreeMap<String, Vec<Requirement>>>,
 }
 
-/// What an image must fulfil.
+/// A requirement that an image must satisfy.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "type", rename_all = "camelCase")]
 pub(super) enum Requirement {
@@ -50,7 +50,7 @@ pub(super) enum Identity {
     /// The exact reference, or only the repository when pulling by digest. The default.
     MatchRepoDigestOrExact,
     MatchExact,
-    /// Any tag of the repository: what cosign signs unless told otherwise.
+    /// Any tag of the repository. This is what cosign signs by default.
     MatchRepository,
     ExactReference {
         docker_reference: String,
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_precise_scope_counts() {
+    fn most_specific_scope_wins() {
         let text = br#"{"default":[{"type":"reject"}],"transports":{"docker":{
             "a.io/team/app:v1":[{"type":"insecureAcceptAnything"}],
             "a.io/team":[{"type":"sigstoreSigned","keyPath":"k"}],
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_supported_is_refused() {
+    fn rejects_unsupported_policies() {
         for text in [
             r#"{"default":[{"type":"signedBy","keyType":"GPGKeys"}]}"#,
             r#"{"default":[{"type":"sigstoreSigned","keyPath":"k","rekorPublicKeyPath":"r"}]}"#,
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_signatures_are_for() {
+    fn matches_signed_identities() {
         let name = |text: &str| text.parse::<Reference>().unwrap();
         let by_digest = format!("a.io/x@{}", crate::Digest::of(b""));
         let remap = Identity::Remap { prefix: "mirror.io".into(), signed_prefix: "a.io".into() };

@@ -1,4 +1,4 @@
-//! Tests of signatures: made as cosign makes them, with keys of each sort.
+//! Tests verification of cosign signatures.
 
 use super::*;
 use ring::rand::SystemRandom;
@@ -37,7 +37,7 @@ impl Signer {
 }
 
 #[test]
-fn only_a_signature_by_the_key_for_the_image_counts() {
+fn requires_signature_for_the_image_from_a_trusted_key() {
     let (signer, other) = (Signer::new(), Signer::new());
     let keys = PublicKey::from_pem(signer.pem().as_bytes()).unwrap();
     let (image, else_) = (Digest::of(b"image"), Digest::of(b"another"));
@@ -55,7 +55,7 @@ fn only_a_signature_by_the_key_for_the_image_counts() {
 }
 
 #[test]
-fn keys_that_are_none() {
+fn rejects_invalid_public_keys() {
     assert!(PublicKey::from_pem(b"").is_err());
     assert!(PublicKey::from_pem(b"-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n").is_err());
 }

@@ -132,14 +132,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_dictionary_is_that_of_the_draft() {
+    fn dictionary_matches_the_specification() {
         assert_eq!(DICTIONARY.len(), 1423);
         let block = Writer::new().write(&[]);
-        assert_eq!(block[2..6], [0xe3, 0xc6, 0xa7, 0xc2], "its checksum, as every client sends it");
+        assert_eq!(block[2..6], [0xe3, 0xc6, 0xa7, 0xc2], "the dictionary checksum that clients send");
     }
 
     #[test]
-    fn blocks_of_one_connection_depend_on_each_other() {
+    fn header_blocks_share_compression_state() {
         let (mut writer, mut reader) = (Writer::new(), Reader::new());
         for headers in [&[("streamtype", "error")][..], &[("streamtype", "data"), ("port", "80")], &[]] {
             let read = reader.read(&writer.write(headers)).unwrap();
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_blocks_are_refused() {
+    fn rejects_malformed_blocks() {
         assert!(Reader::new().read(b"plain text").is_err());
         let large = "x".repeat(BLOCK_BYTES_MAX);
         assert!(Reader::new().read(&Writer::new().write(&[("a", &large)])).is_err());

@@ -1,6 +1,6 @@
-//! The server's side of a SPDY/3.1 connection, as Kubernetes' clients use it: they open streams,
-//! this side answers on them. It is HTTP/2's forerunner; kubectl up to 1.30 speaks it for
-//! everything, and every kubectl for port forwarding.
+//! The server side of a SPDY/3.1 connection, as Kubernetes clients use it: the client opens streams and the
+//! server responds on them. SPDY is the predecessor of HTTP/2. kubectl up to 1.30 uses it for all streaming,
+//! and every kubectl version uses it for port forwarding.
 //!
 //! There is no flow control: these clients neither send nor wait for WINDOW_UPDATE. A slow reader of one
 //! stream blocks the whole connection.
@@ -21,7 +21,7 @@ use crate::stdio::Pipe;
 use frame::{Control, FrameHeader};
 pub(super) use headers::Headers;
 
-/// Streams of one connection at a time; the next is refused.
+/// Maximum concurrent streams per connection. Further streams are rejected.
 const STREAMS_MAX: usize = 1024;
 /// Capacity of the queues of new streams and of outgoing control frames.
 const QUEUE_MAX: usize = 64;
@@ -187,7 +187,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 
     async fn accept_stream(&mut self, id: u32, is_last: bool, headers: Headers) -> bool {
-        // Streams whose reader is gone do not count towards the limit.
+        // Streams whose reader was dropped do not count toward the limit.
         self.inputs.retain(|_, input| input.writable_bytes().is_ok());
         let is_accepting = !self.opened.is_closed() && self.inputs.len() < STREAMS_MAX;
         let chunks = self.chunks.upgrade().filter(|_| is_accepting && !self.inputs.contains_key(&id));

@@ -45,7 +45,7 @@ pub(in crate::streaming) fn connect()
 }
 
 #[tokio::test]
-async fn a_stream_in_both_directions() {
+async fn streams_are_bidirectional() {
     let (mut client, mut streams, driver) = connect();
     client.open(1, &[("streamtype", "data"), ("port", "80")]).await;
     let stream = streams.next().await.unwrap();
@@ -74,13 +74,13 @@ async fn a_stream_in_both_directions() {
     assert_eq!(client.receive().await.0, FrameHeader::Data { stream: 1, is_last: true, length: 0 });
 
     drop((stream, streams));
-    assert_eq!(client.io.read(&mut [0]).await.unwrap(), 0, "hung up when nothing is left to do");
+    assert_eq!(client.io.read(&mut [0]).await.unwrap(), 0, "the server closes the connection when finished");
     drop(client);
     driver.await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn pings_are_answered_and_streams_that_nobody_wants_refused() {
+async fn responds_to_pings_and_rejects_unwanted_streams() {
     let (mut client, mut streams, driver) = connect();
     client.io.write_all(&[0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 9]).await.unwrap();
     assert_eq!(
@@ -100,7 +100,7 @@ async fn pings_are_answered_and_streams_that_nobody_wants_refused() {
 }
 
 #[tokio::test]
-async fn broken_frames_end_the_connection() {
+async fn malformed_frames_close_the_connection() {
     for bytes in [&[0x80, 3, 0, 1, 0, 255, 255, 255][..], &[0x80, 3, 0, 6, 0, 0, 0, 1, 0]] {
         let (mut client, streams, driver) = connect();
         client.io.write_all(bytes).await.unwrap();
