@@ -1,10 +1,10 @@
-/** The tests in a browser. They use the machine's Chromium and write only below the temporary directory. */
+/** Browser test configuration. Tests use the system Chromium and write only to the temporary directory. */
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { defineConfig } from "@playwright/test";
 import { chromiumPath } from "./tests/cluster";
 
-// Workers read this file again, and must come to the same folder.
+// Each worker reloads this file, so share the output directory through the environment.
 process.env.CORACLE_UI_RESULTS ??= join(tmpdir(), `coracle-ui-results-${process.pid}`);
 
 export default defineConfig({
@@ -14,7 +14,7 @@ export default defineConfig({
   workers: 1,
   forbidOnly: true,
   reporter: "list",
-  // These only end a test that has failed; a loaded machine must not reach them.
+  // Generous timeouts, so that tests do not fail on a busy machine.
   timeout: 180_000,
   expect: { timeout: 60_000 },
   use: {

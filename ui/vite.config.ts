@@ -1,4 +1,4 @@
-/** Builds `dist/`: hashed files below `assets/`, each with its gzip form beside it, and the licences. */
+/** Builds `dist/`: content-hashed files in `assets/`, their gzip variants, and third-party licenses. */
 import { appendFileSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { gzipSync } from "node:zlib";
@@ -6,20 +6,20 @@ import optimizeLocales from "@react-aria/optimize-locales-plugin";
 import type { Plugin } from "vite";
 import { defineConfig } from "vitest/config";
 
-/** What the whole console may weigh for a browser that takes gzip. The build fails beyond it. */
+/** Budget for the total gzipped size. The build fails if it is exceeded. */
 const WIRE_BYTES_MAX = 700_000;
 const LICENSES = "licenses.txt";
 
 export default defineConfig({
   base: "/ui/",
-  // The server puts a fresh nonce in place of this word.
+  // The server replaces this placeholder with a new nonce for each response.
   html: { cspNonce: "__CSP_NONCE__" },
   plugins: [{ ...optimizeLocales.vite({ locales: ["en-US"] }), enforce: "pre" }, precompress()],
-  // Preact runs what is written for React; see docs/decisions/0018-preact.md.
+  // Use Preact as a drop-in replacement for React; see docs/decisions/0018-preact.md.
   resolve: { alias: { "react-dom": "preact/compat", react: "preact/compat" } },
   build: {
     target: ["chrome123", "firefox128", "safari17.5"],
-    // The Content-Security-Policy allows no data: URLs for fonts.
+    // The Content Security Policy does not allow data: URLs for fonts.
     assetsInlineLimit: (file) => file.endsWith(".svg"),
     license: { fileName: LICENSES },
     modulePreload: { polyfill: false },
@@ -34,7 +34,7 @@ function precompress(): Plugin {
   return {
     name: "precompress",
     writeBundle({ dir = "dist" }) {
-      // Vite lists the licences of code only.
+      // Vite collects licenses only for code, so add the font license.
       const font = readFileSync("node_modules/@fontsource-variable/inter/LICENSE", "utf8");
       appendFileSync(join(dir, LICENSES), `\n## Inter (OFL-1.1)\n\n${font}`);
       let total = 0;
@@ -49,8 +49,9 @@ function precompress(): Plugin {
         }
         total += bytes.length;
       }
-      if (total > WIRE_BYTES_MAX) this.error(`${total} bytes on the wire; ${WIRE_BYTES_MAX} are allowed`);
-      this.info(`${total} bytes on the wire`);
+      if (total > WIRE_BYTES_MAX)
+        this.error(`compressed size of ${total} bytes exceeds the budget of ${WIRE_BYTES_MAX} bytes`);
+      this.info(`compressed size: ${total} bytes`);
     },
   };
 }

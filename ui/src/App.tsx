@@ -1,4 +1,4 @@
-/** The console as a whole: sign-in, or the shell around the current route. */
+/** Application root: renders the sign-in page, or the shell and the current route. */
 import { Router } from "wouter";
 import { deferred, Loading } from "./components";
 import { Routes } from "./routes";

@@ -1,6 +1,6 @@
-/** The Content-Security-Policy allows a `<style>` only with the nonce that came with the page. */
+/** The Content Security Policy allows only `<style>` elements that carry the page's nonce. */
 
-/** The nonce of this page. */
+/** Returns the page's CSP nonce. */
 export function styleNonce(): string {
   return document.querySelector<HTMLMetaElement>("meta[property=csp-nonce]")?.nonce ?? "";
 }

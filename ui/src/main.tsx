@@ -13,11 +13,11 @@ import { namespace } from "./session/namespace";
 import { attempt, signInFromAddress } from "./session/session";
 import { token } from "./session/token";
 
-/** Lists that come within this time are in the first rendering, which spares one rendering for each. */
+/** How long the first render waits for prefetched lists, to avoid rerendering as each one arrives. */
 const LISTS_WAIT_MS = 80;
 
 signInFromAddress();
-// An address with a new code, pasted into an open tab, loads nothing.
+// Pasting a sign-in URL into an open tab changes only the fragment and does not reload the page.
 window.addEventListener("hashchange", signInFromAddress);
 
 if (token.get() && !attempt.get().pending && location.pathname === "/ui/") {

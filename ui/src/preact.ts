@@ -1,12 +1,12 @@
-/** Has Preact do as React does, where the views and React Aria depend on it. */
+/** Patches Preact to match React behavior that the views and React Aria rely on. */
 import { options } from "preact";
-// It sets the hook that is wrapped below.
+// This import installs the event hook that is wrapped below.
 import "preact/compat";
 
-// Effects run before the next event, as React has it for input; Preact would wait for a frame.
+// Run effects before the next event, as React does for input. By default, Preact waits for a frame.
 options.requestAnimationFrame = (runEffects) => queueMicrotask(runEffects);
 
-// React Aria copies events of keys by spreading them, which takes only an object's own properties.
+// React Aria copies keyboard events with spread syntax, which includes only own properties.
 const adapt = options.event;
 options.event = (event) => {
   if (event instanceof KeyboardEvent) {

@@ -1,4 +1,4 @@
-/** Every route of the console, below `/ui`. Views that the first one does not need are loaded when asked for. */
+/** Console routes, relative to `/ui`. Views not needed for the initial page load are loaded on demand. */
 import { Compass } from "lucide-react";
 import { Route, Switch } from "wouter";
 import { Overview } from "./applications/Overview";
@@ -11,7 +11,7 @@ const CreatePage = deferred(() => import("./editor/CreatePage"));
 const LogsPage = deferred(() => import("./logs/LogsPage"));
 const ApplicationPage = deferred(() => import("./applications/ApplicationPage"));
 
-/** The view of the current address. */
+/** Renders the view for the current URL. */
 export function Routes() {
   return (
     <Switch>
@@ -24,7 +24,7 @@ export function Routes() {
       <Route path="/logs" component={LogsPage} />
       <Route>
         <Page title="Not found">
-          <Empty icon={Compass} title="The console has no such page." />
+          <Empty icon={Compass} title="This page does not exist." />
         </Page>
       </Route>
     </Switch>

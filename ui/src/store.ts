@@ -1,4 +1,4 @@
-/** Values that live outside React and that components follow. */
+/** External state that React components can subscribe to. */
 import { useSyncExternalStore } from "react";
 
 /** A value with subscribers. */
@@ -14,19 +14,19 @@ export class Store<T> {
     for (const listener of [...this.listeners]) listener();
   };
 
-  /** Returns the function that ends the subscription. */
+  /** Returns an unsubscribe function. */
   readonly subscribe = (listener: () => void): (() => void) => {
     this.listeners.add(listener);
     return () => this.listeners.delete(listener);
   };
 }
 
-/** The current value of a store; the component renders again when it changes. */
+/** Returns a store's value and rerenders the component when it changes. */
 export function useStore<T>(store: Store<T>): T {
   return useSyncExternalStore(store.subscribe, store.get);
 }
 
-/** A string that is kept in the browser's storage. The empty string is kept as no entry. */
+/** Creates a string store backed by browser storage. Setting an empty string removes the entry. */
 export function persisted(area: "sessionStorage" | "localStorage", key: string): Store<string> {
   // Unit tests have no window.
   const storage = typeof window === "undefined" ? undefined : window[area];

@@ -1,9 +1,9 @@
-/** Deploying as `coracle run` does, traffic in numbers, scaling to zero, and all of it with rights to one namespace. */
+/** Tests for module deployment, traffic metrics, scale to zero and namespace-scoped users. */
 import { NEEDY_MODULE } from "./faults";
 import { expect, expectAccessible, test } from "./fixtures";
 import { drop, HELLO, visit } from "./modules";
 
-test("a dropped module becomes the objects of `coracle run`, for a user of one namespace", async ({
+test("a namespace-scoped user deploys the same objects as `coracle run` by drag and drop", async ({
   page,
   open,
   cluster,
@@ -16,7 +16,7 @@ test("a dropped module becomes the objects of `coracle run`, for a user of one n
   const role = `{${rbac}, kind: Role, metadata: {name: images}, rules: ${rules}}`;
   await cluster.apply([role, binding("Role", "images"), binding("ClusterRole", "edit")].join("\n---\n"), namespace);
   await open("/", { token: cluster.tokens.alice });
-  await expect(page.getByText(`Nothing runs in ${namespace} yet`)).toBeVisible();
+  await expect(page.getByText(`No applications in ${namespace}`)).toBeVisible();
 
   const applied: unknown[] = [];
   page.on("request", (request) => {
@@ -47,25 +47,25 @@ test("a dropped module becomes the objects of `coracle run`, for a user of one n
     Arguments: "-v\nx",
   };
   for (const [name, text] of Object.entries(typed)) await dialog.getByRole("textbox", { name, exact: true }).fill(text);
-  await dialog.getByLabel("Certificate from").selectOption("cluster");
+  await dialog.getByLabel("Certificate issuer").selectOption("cluster");
   await dialog.getByRole("button", { name: "Deploy" }).click();
-  await expect(page.getByRole("status", { name: "Answer" })).toContainText("Hello from hello-");
+  await expect(page.getByRole("status", { name: "Response" })).toContainText("Hello from hello-");
   await expect(page.getByRole("link", { name: `b.${host}` })).toHaveAttribute("href", /^https:/);
   await expectObjectsOf(
     `--host ${host} --host b.${host} -e A=b=c -e D= --port 81 --scale-to-zero 90m --issuer cluster -- -v x`,
   );
 
-  await expect(await drop(page, "hello.wasm")).toContainText("This replaces the hello that runs");
+  await expect(await drop(page, "hello.wasm")).toContainText("This replaces the existing hello application");
   await dialog.getByText("Port, scaling").click();
   await dialog.getByRole("textbox", { name: "Host" }).fill(host);
-  await dialog.getByRole("textbox", { name: "Pods" }).fill("3");
+  await dialog.getByRole("textbox", { name: "Replicas" }).fill("3");
   await dialog.getByRole("button", { name: "Deploy" }).click();
   await expect(dialog).toHaveCount(0);
-  await expect(page.getByRole("region", { name: "Module of hello" })).toContainText("in 3 pods");
+  await expect(page.getByRole("region", { name: "Module: hello" })).toContainText("in 3 pods");
   await expectObjectsOf(`--host ${host} --replicas 3`);
 });
 
-test("what cannot be deployed is said before anything is made", async ({ page, open, cluster, namespace }) => {
+test("reports deployment errors before creating any objects", async ({ page, open, cluster, namespace }) => {
   await cluster.api("POST", `/api/v1/namespaces/${namespace}/services`, {
     metadata: { name: "needy" },
     spec: { ports: [{ port: 80 }] },
@@ -76,18 +76,18 @@ test("what cannot be deployed is said before anything is made", async ({ page, o
   );
   await page.getByRole("button", { name: "Close" }).click();
   const dialog = await drop(page, "needy.wasm", NEEDY_MODULE);
-  await expect(dialog).toContainText(/does not offer.*env\.missing/);
+  await expect(dialog).toContainText(/does not provide.*env\.missing/);
   await dialog.getByRole("button", { name: "Deploy" }).click();
-  await expect(dialog.getByRole("alert")).toContainText("There is a Service needy");
+  await expect(dialog.getByRole("alert")).toContainText("Service needy already exists");
   expect((await cluster.api("GET", `/apis/apps/v1/namespaces/${namespace}/deployments`)).items).toEqual([]);
 });
 
-test("an application sleeps, wakes, and its traffic becomes charts", async ({ page, open, cluster, namespace }) => {
+test("shows scale-to-zero phases and traffic charts", async ({ page, open, cluster, namespace }) => {
   const flags = `-n ${namespace} --host ${namespace}.localhost --scale-to-zero 1s`.split(" ");
   const url = /http:\S+/.exec(await cluster.run("run", "coracle.local/samples/hello", ...flags))?.[0] ?? "";
   await open(`/applications/${namespace}/Deployment/hello`);
   const phase = page.getByRole("region", { name: "Scale to zero" }).locator("[aria-current]");
-  await expect(phase).toContainText("Asleep");
+  await expect(phase).toContainText("Idle");
 
   let isBusy = true;
   const load = (async () => {
@@ -96,7 +96,7 @@ test("an application sleeps, wakes, and its traffic becomes charts", async ({ pa
   })();
   try {
     await expect(phase).toContainText("Serving");
-    await expect(page.getByRole("list", { name: "Last steps" })).toContainText("Woke up");
+    await expect(page.getByRole("list", { name: "Recent scaling events" })).toContainText("Activated");
     const headline = (name: string) => page.getByRole("figure", { name, exact: true }).locator("strong");
     for (const name of ["Requests", "Errors (5xx)", "Latency", "Running pods"])
       await expect(headline(name)).toHaveText(/[1-9]/);
@@ -104,7 +104,7 @@ test("an application sleeps, wakes, and its traffic becomes charts", async ({ pa
     await expect(page.getByRole("figure", { name: "Requests", exact: true })).not.toContainText("now");
     await page.getByRole("main").getByRole("link", { name: "Applications" }).click();
     await expect(page.getByRole("row", { name: /^hello/ })).toContainText(/[1-9].*\/s.*[1-9].*%.* m?s/);
-    await expect(page.getByRole("region", { name: "Left on the nodes" })).toContainText(/Memory.* of .*iB/);
+    await expect(page.getByRole("region", { name: "Node capacity" })).toContainText(/Memory.* of .*iB/);
     for (const [route, title] of [
       [`ingresses.networking.k8s.io/${namespace}/hello`, "Requests"],
       [`namespaces/-/${namespace}`, "CPU"],
@@ -118,6 +118,6 @@ test("an application sleeps, wakes, and its traffic becomes charts", async ({ pa
     isBusy = false;
     await load;
   }
-  await expect(page.getByRole("row", { name: /^hello/ })).toContainText("Asleep");
+  await expect(page.getByRole("row", { name: /^hello/ })).toContainText("Idle");
   await expectAccessible(page);
 });

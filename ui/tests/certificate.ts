@@ -1,4 +1,4 @@
-/** Self-signed certificates for 127.0.0.1 with any time of validity. Node.js signs, but has no way to make one. */
+/** Generates self-signed certificates for 127.0.0.1 with any validity period. Node.js has no API for this. */
 import { generateKeyPairSync, sign, X509Certificate } from "node:crypto";
 
 const [INTEGER, BITS, OCTETS, OID, UTF8, UTC_TIME, SEQUENCE, SET] = [2, 3, 4, 6, 0x0c, 0x17, 0x30, 0x31];

@@ -1,4 +1,4 @@
-/** An ephemeral cluster of `$CORACLE_BIN` that serves the console from `dist/`, or from `$CORACLE_CONSOLE_DIR`. */
+/** Runs an ephemeral cluster with `$CORACLE_BIN`, serving the console from `dist/` or `$CORACLE_CONSOLE_DIR`. */
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
@@ -14,7 +14,7 @@ import { parseAllDocuments } from "yaml";
 // biome-ignore lint/suspicious/noExplicitAny: tests read objects of every kind
 type Json = any;
 
-/** What `coracle up -o json` prints. */
+/** The output of `coracle up -o json`. */
 interface Report {
   server: string;
   kubeconfig: string;
@@ -23,7 +23,7 @@ interface Report {
   pid: number;
 }
 
-/** A running cluster. `admin` may do everything, `alice` nothing until a test binds a role to her. */
+/** A running cluster. `admin` has full access; `alice` has no permissions until a test binds a role. */
 export class Cluster {
   private readonly agent = new Agent({ rejectUnauthorized: false, keepAlive: true });
 
@@ -34,7 +34,7 @@ export class Cluster {
     private readonly folder: string,
   ) {}
 
-  /** Starts one, with further flags of `coracle up`. */
+  /** Starts a cluster, passing `flags` to `coracle up`. */
   static async start(flags: string[] = []): Promise<Cluster> {
     const folder = mkdtempSync(join(tmpdir(), "coracle-ui-"));
     const tokens = { admin: randomUUID(), alice: randomUUID() };
@@ -44,15 +44,15 @@ export class Cluster {
     args.push("--token-auth-file", join(folder, "tokens"), "--console-dir", consoleDir, ...flags);
     const child = spawn(program(), args, { stdio: ["pipe", "pipe", "inherit"] });
     for await (const line of createInterface(child.stdout)) return new Cluster(JSON.parse(line), tokens, child, folder);
-    throw new Error("the cluster ended before it was ready");
+    throw new Error("the cluster exited before it was ready");
   }
 
-  /** The console's origin: on loopback, plain HTTP at the API server's port. */
+  /** The console origin: plain HTTP on the API server's loopback port. */
   get origin(): string {
     return this.report.server.replace("https:", "http:");
   }
 
-  /** A request as the administrator. Throws unless it succeeds. */
+  /** Sends an API request as `admin`. Throws on a non-2xx response. */
   api(method: string, path: string, body?: unknown, contentType = "application/json"): Promise<Json> {
     const headers = { Authorization: `Bearer ${this.tokens.admin}`, "Content-Type": contentType };
     return new Promise((resolve, reject) => {
@@ -65,7 +65,7 @@ export class Cluster {
     });
   }
 
-  /** Applies the documents of a manifest; those without a namespace go into `namespace`. */
+  /** Applies a manifest. Objects without a namespace default to `namespace`. */
   async apply(manifest: string, namespace = "default"): Promise<void> {
     for (const document of parseAllDocuments(manifest)) {
       const object = document.toJS();
@@ -78,7 +78,7 @@ export class Cluster {
     }
   }
 
-  /** Runs another command of the program against this cluster and returns what it printed. */
+  /** Runs a `coracle` command against this cluster and returns its stdout. */
   async run(...args: string[]): Promise<string> {
     const env = { ...process.env, KUBECONFIG: this.report.kubeconfig, CORACLE_DATA_DIR: this.report.dataDir };
     return (await promisify(execFile)(program(), args, { env })).stdout;
@@ -92,7 +92,7 @@ export class Cluster {
   }
 }
 
-/** The machine's Chromium. */
+/** Finds the system Chromium binary. */
 export function chromiumPath(): string | undefined {
   const folders = ["/usr/bin", ...(process.env.PATH ?? "").split(delimiter)];
   return folders.map((folder) => join(folder, "chromium")).find(existsSync);

@@ -1,4 +1,4 @@
-/** For each of twelve faults the first view names the cause and the field to change. */
+/** Checks that the overview shows the cause and the field to fix for twelve common faults. */
 import { putFaults } from "./faults";
 import { expect, expectAccessible, test } from "./fixtures";
 
@@ -8,18 +8,24 @@ const FAULTS: [sufferer: string, title: string, cause: RegExp, object: string, f
   [
     "typo",
     "Image not found",
-    /registry has no image coracle.local\/\S+\/nothing:v1/,
+    /Image coracle.local\/\S+\/nothing:v1 was not found/,
     "Deployment typo",
     `${CONTAINER}.image`,
   ],
   [
     "needy",
     "Missing import",
-    /imports env#missing, which the runtime does not offer/,
+    /imports env#missing, which the runtime does not provide/,
     "Deployment needy",
     `${CONTAINER}.image`,
   ],
-  ["crasher", "Crash loop", /ended in a trap: wasm unreachable/, "Deployment crasher", `${CONTAINER}.image`],
+  [
+    "crasher",
+    "Crash loop",
+    /crashed with a WebAssembly trap: wasm unreachable/,
+    "Deployment crasher",
+    `${CONTAINER}.image`,
+  ],
   [
     "glutton",
     "Out of memory",
@@ -30,50 +36,56 @@ const FAULTS: [sufferer: string, title: string, cause: RegExp, object: string, f
   [
     "unready",
     "Failing readiness probe",
-    /Nothing listens at port 9090.*declares 8080/,
+    /connection to port 9090 was refused.*declares 8080/,
     "Deployment unready",
     `${CONTAINER}.readinessProbe.httpGet.port`,
   ],
   [
     "giant",
-    "No node fits",
-    /requests 5000 CPU, and the largest node has/,
+    "Pod unschedulable",
+    /requests 5000 CPU, but the largest node has/,
     "Deployment giant",
     `${CONTAINER}.resources.requests.cpu`,
   ],
   [
     "greedy",
     "Quota exceeded",
-    /needs 64Mi of requests.memory; the quota small allows 10Mi/,
+    /needs 64Mi of requests.memory, but quota small allows 10Mi/,
     "Deployment greedy",
     `${CONTAINER}.resources.requests.memory`,
   ],
-  ["lonely", "Service selects nothing", /labels app=shpo.*Did you mean app=shop\?/, "Service lonely", "spec.selector"],
+  ["lonely", "Service matches no pods", /labels app=shpo.*Did you mean app=shop\?/, "Service lonely", "spec.selector"],
   [
     "secretive",
     "Missing Secret",
-    /PASSWORD comes from the Secret db, which does not exist/,
+    /PASSWORD references Secret db, which does not exist/,
     "Deployment secretive",
     `${CONTAINER}.env[0].valueFrom.secretKeyRef.name`,
   ],
   [
     "keeper",
-    "Claim cannot be bound",
+    "Unbound PersistentVolumeClaim",
     /storage class fast, which does not exist/,
     "PersistentVolumeClaim data",
     "spec.storageClassName",
   ],
   [
     "unowned",
-    "Webhook refuses",
-    /owners.example.com refuses the pods: every pod needs the label owner/,
+    "Webhook denied the request",
+    /owners.example.com denied pod creation: every pod needs the label owner/,
     "Deployment unowned",
     "spec.template.metadata.labels",
   ],
-  ["shop", "Certificate has expired", /Secret shop-tls ended on 2021-02-03/, "Ingress shop", "spec.tls[0].secretName"],
+  [
+    "shop",
+    "Certificate has expired",
+    /Secret shop-tls expired on 2021-02-03/,
+    "Ingress shop",
+    "spec.tls[0].secretName",
+  ],
 ];
 
-test("twelve faults", async ({ page, open, cluster, namespace }) => {
+test("diagnoses twelve common faults", async ({ page, open, cluster, namespace }) => {
   const stopWebhook = await putFaults(cluster, namespace);
   await open("/");
   const problems = page.getByRole("region", { name: "Needs attention" }).getByRole("listitem");
@@ -88,7 +100,7 @@ test("twelve faults", async ({ page, open, cluster, namespace }) => {
   await expect(problems).toHaveCount(FAULTS.length);
   await expectAccessible(page);
 
-  // Its events stay, and the fault goes all the same.
+  // Fixing the cause clears the problem even though its events remain.
   await cluster.api("POST", `/api/v1/namespaces/${namespace}/secrets`, {
     metadata: { name: "db" },
     stringData: { password: "x" },

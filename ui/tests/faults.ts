@@ -1,4 +1,4 @@
-/** Twelve faults, put into a namespace of a real cluster. */
+/** Injects twelve faults into a namespace of a real cluster. */
 import { once } from "node:events";
 import { createServer } from "node:https";
 import type { AddressInfo } from "node:net";
@@ -16,7 +16,7 @@ export const NEEDY_MODULE = Buffer.from(
   "latin1",
 );
 
-/** A Deployment of the sample `hello`, with further fields of its container and of its pod. */
+/** Builds a Deployment of the `hello` sample with container and pod spec overrides. */
 function deployment(name: string, container: object = {}, pod: object = {}) {
   const labels = { app: name };
   const spec = { containers: [{ name: "app", image: `${SAMPLES}/hello`, ...container }], ...pod };
@@ -25,12 +25,12 @@ function deployment(name: string, container: object = {}, pod: object = {}) {
   });
 }
 
-/** Puts all twelve in. The result ends the webhook. */
+/** Injects all faults. Returns a function that stops the webhook. */
 export async function putFaults(cluster: Cluster, namespace: string): Promise<() => Promise<void>> {
   const apply = (...objects: object[]) =>
     cluster.apply(objects.map((object) => JSON.stringify(object)).join("\n---\n"), namespace);
   const stopWebhook = await startWebhook(cluster, namespace);
-  // The quota counts only pods of a priority class, so the other faults stay clear of it.
+  // Scope the quota to pods with a priority class so that it does not affect the other faults.
   const scopeSelector = { matchExpressions: [{ scopeName: "PriorityClass", operator: "Exists" }] };
   await apply(
     manifest("scheduling.k8s.io/v1", "PriorityClass", "counted", { value: 0 }),
@@ -89,7 +89,7 @@ function manifest<T extends object>(apiVersion: string, kind: string, name: stri
   return { apiVersion, kind, metadata: { name }, ...fields };
 }
 
-/** Admission learns of a new rule a moment after it is stored, and no pod may slip through before. */
+/** Waits until admission rejects the workload's pods. New admission rules take effect asynchronously. */
 async function untilRefused(
   cluster: Cluster,
   namespace: string,
@@ -102,7 +102,7 @@ async function untilRefused(
   await expect.poll(trial).toEqual(expect.stringContaining(words));
 }
 
-/** Refuses the pods of the application `unowned`, and is in force when this returns. */
+/** Starts a webhook that denies pods of the `unowned` application, and waits until it takes effect. */
 async function startWebhook(cluster: Cluster, namespace: string): Promise<() => Promise<void>> {
   const identity = selfSigned(new Date(Date.now() - DAY_MS), new Date(Date.now() + DAY_MS));
   const server = createServer(identity, async (request, response) => {

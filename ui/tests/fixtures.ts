@@ -1,6 +1,6 @@
 /**
- * What every test in a browser gets: a cluster that the tests of a worker share, a namespace of its own, and a page
- * that fails the test if the browser's console shows an error or a request leaves for another host.
+ * Browser test fixtures: a cluster per worker, a namespace per test, and a page that fails the test on browser console
+ * errors or cross-origin requests.
  */
 import { randomUUID } from "node:crypto";
 import AxeBuilder from "@axe-core/playwright";
@@ -9,21 +9,21 @@ import { Cluster } from "./cluster";
 
 export { expect };
 
-/** A pod can go while the request for its numbers is under way. */
+/** A pod can be deleted while a request for its module statistics is in flight. */
 const POD_HAS_GONE = /status of 404 .*\/pods\/[^/]+\/modules\)$/;
 
 interface Fixtures {
   /** A new, empty namespace. */
   namespace: string;
-  /** Opens a route signed in: as `admin` and in the test's namespace, unless the options say otherwise. */
+  /** Signs in and opens a route. Defaults to `admin` and the test's namespace. */
   open: (route: string, options?: { token?: string; namespace?: string }) => Promise<void>;
-  /** Errors of the browser's console that the test provokes. Chromium logs each refused request there. */
+  /** Browser console errors that the test expects. Chromium logs one for every failed request. */
   expectedErrors: RegExp[];
 }
 
 /** Playwright's `test` with the fixtures above. */
 export const test = base.extend<Fixtures, { clusterFlags: string[]; cluster: Cluster }>({
-  // A file that sets other flags gets a cluster of its own.
+  // Test files that override the flags get a separate cluster.
   clusterFlags: [[], { scope: "worker", option: true }],
   cluster: [
     async ({ clusterFlags }, use) => {
@@ -39,9 +39,9 @@ export const test = base.extend<Fixtures, { clusterFlags: string[]; cluster: Clu
     await use(name);
     await cluster.api("DELETE", `/api/v1/namespaces/${name}`);
   },
-  // biome-ignore lint/correctness/noEmptyPattern: Playwright reads a fixture's needs from this pattern
+  // biome-ignore lint/correctness/noEmptyPattern: Playwright infers fixture dependencies from this pattern
   expectedErrors: async ({}, use) => use([POD_HAS_GONE]),
-  // The page depends on the namespace so that it is closed before that is deleted.
+  // Depend on the namespace so that the page closes before the namespace is deleted.
   page: async ({ page, cluster, expectedErrors, namespace: _ }, use) => {
     const errors: string[] = [];
     page.on("pageerror", (error) => errors.push(String(error.stack)));
@@ -58,7 +58,7 @@ export const test = base.extend<Fixtures, { clusterFlags: string[]; cluster: Clu
     await use(async (route, options) => {
       const session = { token: cluster.tokens.admin, namespace, ...options };
       await page.addInitScript(({ token, namespace }) => {
-        // Once for each tab, so that signing out lasts.
+        // Sign in only once per tab, so that a reload does not undo a sign-out.
         if (window !== window.top || !location.pathname.startsWith("/ui") || sessionStorage.getItem("test")) return;
         sessionStorage.setItem("test", "started");
         sessionStorage.setItem("coracle.token", token);
@@ -69,9 +69,9 @@ export const test = base.extend<Fixtures, { clusterFlags: string[]; cluster: Clu
   },
 });
 
-/** Fails if axe finds a serious or critical fault in the page as it is now. */
+/** Fails if axe finds a serious or critical accessibility violation on the page. */
 export async function expectAccessible(page: Page): Promise<void> {
-  // The legacy mode needs no second page, and the console has no frames.
+  // Legacy mode avoids opening a second page and is sufficient because the console has no frames.
   const { violations } = await new AxeBuilder({ page })
     .setLegacyMode()
     .options({ resultTypes: ["violations"] })
@@ -82,7 +82,7 @@ export async function expectAccessible(page: Page): Promise<void> {
   );
 }
 
-/** Presses a button of the open dialog, and waits until that has closed it. */
+/** Clicks a button in the open dialog and waits for the dialog to close. */
 export async function confirm(page: Page, verb: string): Promise<void> {
   await page.getByRole("dialog").getByRole("button", { name: verb, exact: true }).click();
   await expect(page.getByRole("dialog")).toBeHidden();

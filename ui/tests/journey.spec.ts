@@ -1,10 +1,10 @@
-/** One person's way through the console, from signing in to deleting what they deployed. */
+/** An end-to-end user journey, from signing in to deleting a deployed application. */
 import { confirm, expect, expectAccessible, test } from "./fixtures";
 import { drop, visit } from "./modules";
 
-test("sign in, drop a module, break it, mend it, roll back, exec, delete", async ({ page, cluster, namespace }) => {
+test("sign in, deploy a module, break it, fix it, roll back, exec, delete", async ({ page, cluster, namespace }) => {
   const button = (name: string) => page.getByRole("main").getByRole("button", { name, exact: true });
-  const state = page.getByRole("status", { name: "State" });
+  const state = page.getByRole("status", { name: "Status" });
   const problems = page.getByRole("region", { name: "Needs attention" });
   const firstView = () => page.getByRole("navigation").getByRole("link", { name: "Applications" }).click();
   const openApplication = async () => {
@@ -23,35 +23,35 @@ test("sign in, drop a module, break it, mend it, roll back, exec, delete", async
     await expect(page.getByRole("heading", { level: 1 })).toHaveText("Applications");
   });
 
-  await test.step("drop a module, and see it answer", async () => {
+  await test.step("deploy a module and check its response", async () => {
     const dialog = await drop(page, "Greeter.wasm");
-    await expect(dialog.getByRole("list", { name: "What it may touch" })).toContainText("Environment");
-    await expect(dialog).toContainText(/Out of its reach:.*network/);
+    await expect(dialog.getByRole("list", { name: "Capabilities" })).toContainText("Environment");
+    await expect(dialog).toContainText(/No access to:.*network/);
     await dialog.getByLabel("Namespace").fill(namespace);
     await dialog.getByRole("textbox", { name: "Host" }).fill(`${namespace}.localhost`);
     await dialog.getByLabel("Environment").fill("HOSTNAME=the first version");
     await expectAccessible(page);
     await confirm(page, "Deploy");
     await expect(state).toHaveText("Running");
-    await expect(page.getByRole("status", { name: "Answer" })).toContainText("Hello from the first version");
+    await expect(page.getByRole("status", { name: "Response" })).toContainText("Hello from the first version");
     const url = await page.getByRole("link", { name: `${namespace}.localhost` }).getAttribute("href");
     await expect.poll(() => visit(cluster, url ?? "")).toContain("Hello from the first version");
-    await expect(page.getByRole("region", { name: "Module of greeter" })).toContainText(/Cold starts[1-9]/);
+    await expect(page.getByRole("region", { name: "Module: greeter" })).toContainText(/Cold starts[1-9]/);
     await expectAccessible(page);
   });
 
   const { image } = await container();
-  await test.step("break it, and read why", async () => {
+  await test.step("break the application and check the diagnosis", async () => {
     await change({ image: `${image}-typo`, env: [{ name: "HOSTNAME", value: "the second version" }] });
     await expect(state).toHaveText("Degraded");
     await firstView();
-    await expect(problems).toContainText(`The registry has no image ${image}-typo.`);
+    await expect(problems).toContainText(`Image ${image}-typo was not found in the registry.`);
   });
 
-  await test.step("mend the YAML", async () => {
+  await test.step("fix the YAML", async () => {
     await problems.getByRole("link", { name: /Deployment greeter/ }).click();
     await expect(page.getByRole("textbox", { name: "YAML" })).toBeFocused();
-    // The link has selected the value that is wrong.
+    // The link selects the invalid value, so typing replaces it.
     await page.keyboard.insertText(image);
     await button("Review changes").click();
     await confirm(page, "Apply");
@@ -70,7 +70,7 @@ test("sign in, drop a module, break it, mend it, roll back, exec, delete", async
 
   await test.step("exec", async () => {
     await page.getByRole("link", { name: "Terminal" }).click();
-    // A component that only serves HTTP has no command, so a shell comes in a container of its own.
+    // HTTP-only components do not support exec, so use a debug container.
     await button("Debug").click();
     await page.getByRole("dialog").locator("[type=submit]").click();
     await expect(page.locator(".xterm")).toContainText(/[#$] /);
@@ -95,7 +95,7 @@ test("sign in, drop a module, break it, mend it, roll back, exec, delete", async
     }
   });
 
-  /** Waits until one pod is left, which is of this version, and asks it. */
+  /** Waits until the only remaining pod runs this version, then checks its response. */
   async function expectAnswer(version: string) {
     const pods = () => cluster.api("GET", `/api/v1/namespaces/${namespace}/pods`);
     const versions = async () => JSON.stringify(await pods()).match(/the \w+ version/g);
@@ -104,6 +104,6 @@ test("sign in, drop a module, break it, mend it, roll back, exec, delete", async
     await expect(page.getByRole("link", { name: /^greeter-/ })).toHaveText([metadata.name]);
     await expect(state).toHaveText("Running");
     await button("GET").click();
-    await expect(page.getByRole("status", { name: "Answer" })).toContainText(`Hello from ${version}`);
+    await expect(page.getByRole("status", { name: "Response" })).toContainText(`Hello from ${version}`);
   }
 });

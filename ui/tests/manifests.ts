@@ -1,13 +1,13 @@
-/** Objects that several tests need. */
+/** Manifests shared by multiple tests. */
 
-/** A pod of the toolbox that runs `script`. */
+/** A toolbox pod that runs `script`. */
 export function shellPod(name: string, script: string, labels = {}): string {
   const container = { name: "main", image: "coracle.local/samples/toolbox", command: ["sh", "-c", script] };
   const spec = { containers: [container], terminationGracePeriodSeconds: 0 };
   return JSON.stringify({ apiVersion: "v1", kind: "Pod", metadata: { name, labels }, spec });
 }
 
-/** A workload `web` of the sample that answers HTTP, with `GREETING` in its environment. */
+/** A workload named `web` that runs the `hello` sample with the `GREETING` environment variable. */
 export function web(greeting: string, kind = "Deployment"): string {
   return `
 apiVersion: apps/v1

@@ -1,4 +1,4 @@
-/** Dropping a module on the console, and asking the gateway for it. */
+/** Helpers for dropping a module on the console and sending requests through the gateway. */
 import { readFileSync } from "node:fs";
 import { get, type IncomingMessage } from "node:http";
 import { join } from "node:path";
@@ -6,10 +6,10 @@ import { text } from "node:stream/consumers";
 import type { Locator, Page } from "@playwright/test";
 import type { Cluster } from "./cluster";
 
-/** The sample that answers with the name of its pod. */
+/** The sample that responds with its pod name. */
 export const HELLO = join(import.meta.dirname, "../../wasm-samples/prebuilt/hello.wasm");
 
-/** Drags a file over the page and lets it go. Returns the dialog that this opens. */
+/** Drags and drops a file onto the page. Returns the deploy dialog. */
 export async function drop(page: Page, name: string, bytes: Buffer = readFileSync(HELLO)): Promise<Locator> {
   const dataTransfer = await page.evaluateHandle(
     ({ name, base64 }) => {
@@ -26,7 +26,7 @@ export async function drop(page: Page, name: string, bytes: Buffer = readFileSyn
   return page.getByRole("dialog", { name: `Deploy ${name}` });
 }
 
-/** What the gateway of the cluster's node answers for a URL. */
+/** Requests a URL through the node's gateway and returns the response body. */
 export async function visit(cluster: Cluster, url: string): Promise<string> {
   const { host, port, pathname: path } = new URL(url);
   const options = { host: cluster.report.nodeIPs[0], port, path, headers: { host }, agent: false };

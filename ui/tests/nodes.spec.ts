@@ -1,10 +1,10 @@
-/** Cordon and drain, in a cluster that no other test shares. */
+/** Cordon and drain tests, run in a dedicated cluster. */
 import { confirm, expect, test } from "./fixtures";
 import { shellPod, web } from "./manifests";
 
 test.use({ clusterFlags: [["--agents", "1"], { scope: "worker" }] });
 
-test("a drain asks before something is lost, and waits for a budget", async ({
+test("drain requires confirmation for unmanaged pods and respects disruption budgets", async ({
   page,
   open,
   cluster,
@@ -28,7 +28,7 @@ test("a drain asks before something is lost, and waits for a budget", async ({
   await page.getByRole("button", { name: "Drain" }).click();
   const dialog = page.getByRole("dialog");
   const pods = dialog.getByRole("listitem").filter({ hasText: namespace });
-  await expect(pods).toHaveText([`${namespace}/lone Nothing will replace it`]);
+  await expect(pods).toHaveText([`${namespace}/lone Will not be recreated`]);
   await expect(dialog.getByRole("button", { name: "Drain" })).toBeDisabled();
   await dialog.getByText("Evict pods even if").click();
   await dialog.getByRole("button", { name: "Drain" }).click();

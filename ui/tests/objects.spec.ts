@@ -1,8 +1,8 @@
-/** Any object: its list, its editor, its graph, and what can be done to it. */
+/** Tests for object lists, the editor, the ownership graph and actions. */
 import { confirm, expect, expectAccessible, test } from "./fixtures";
 import { web } from "./manifests";
 
-test("a custom resource is listed live, with its own columns and few rows in the document", async ({
+test("lists a custom resource in a live, virtualized table with its printer columns", async ({
   page,
   open,
   cluster,
@@ -48,7 +48,7 @@ spec:
   await expect(table.getByRole("link")).toHaveText(["boat-121", "boat-12"]);
 });
 
-test("the editor completes, validates, shows a dry run and keeps what others changed", async ({
+test("the editor autocompletes, validates, shows a dry run and preserves concurrent changes", async ({
   page,
   open,
   cluster,
@@ -63,13 +63,13 @@ test("the editor completes, validates, shows a dry run and keeps what others cha
   await expect(page.getByText("1/1 ready")).toBeVisible();
   await page.getByRole("textbox", { name: "YAML" }).getByText("progressDeadlineSeconds").click();
   await page.keyboard.press("End");
-  // The text follows the object, and the cursor stays where it is.
+  // Live updates must not move the cursor.
   await label("first");
   await expect(page.getByText("team: first")).toBeVisible();
   await page.keyboard.type("\nminR");
   await page.getByRole("option", { name: /minReadySeconds/ }).click();
   await page.keyboard.insertText("x");
-  await expect(page.getByText(/Line \d+: This has to be a whole number./)).toBeVisible();
+  await expect(page.getByText(/Line \d+: Expected an integer./)).toBeVisible();
   await expectAccessible(page);
 
   expectedErrors.push(/422/);
@@ -86,10 +86,10 @@ test("the editor completes, validates, shows a dry run and keeps what others cha
 
   await label("other");
   await page.getByRole("button", { name: "Apply" }).click();
-  await expect(page.getByRole("dialog").getByRole("alert")).toContainText("Somebody has changed the object");
+  await expect(page.getByRole("dialog").getByRole("alert")).toContainText("The object has been modified");
   await page.getByRole("button", { name: "Back", exact: true }).click();
   await page.getByRole("button", { name: "Review changes" }).click();
-  // The controller may write the status between a read and the write, which is then tried again.
+  // A concurrent status update can cause a conflict, which the editor retries.
   expectedErrors.push(/409/);
   await confirm(page, "Apply");
   expect(await cluster.api("GET", path)).toMatchObject({
@@ -98,14 +98,14 @@ test("the editor completes, validates, shows a dry run and keeps what others cha
   });
 });
 
-test("a manifest is created, drawn as a graph, and deleted with what goes along", async ({
+test("applies a manifest, shows the ownership graph and deletes dependents", async ({
   page,
   open,
   cluster,
   namespace,
   expectedErrors,
 }) => {
-  // Whether an object exists is learnt by asking for it.
+  // The editor checks whether each object exists with a GET, which returns 404.
   expectedErrors.push(/404.*\/(web|key)\)/);
   await open("/create");
   await page
@@ -133,7 +133,7 @@ test("a manifest is created, drawn as a graph, and deleted with what goes along"
 });
 
 for (const kind of ["Deployment", "StatefulSet"]) {
-  test(`a ${kind} is restarted and rolled back`, async ({ page, open, cluster, namespace }) => {
+  test(`restarts and rolls back a ${kind}`, async ({ page, open, cluster, namespace }) => {
     const plural = `${kind.toLowerCase()}s`;
     const template = async () =>
       (await cluster.api("GET", `/apis/apps/v1/namespaces/${namespace}/${plural}/web`)).spec.template;

@@ -2,14 +2,14 @@
 import { expect, expectAccessible, test } from "./fixtures";
 import { shellPod, web } from "./manifests";
 
-test("logs of several pods are followed and searched, also of the previous container", async ({
+test("follows and searches logs from multiple pods and previous containers", async ({
   page,
   open,
   cluster,
   namespace,
   expectedErrors,
 }) => {
-  // A log may be asked for between two runs of its container.
+  // A log request can fail while the container is restarting.
   expectedErrors.push(/\/log\?.*400|400.*\/log\?/);
   await cluster.apply(shellPod("long", "seq 1 300; echo the end; sleep infinity"), namespace);
   await open("/logs");
@@ -33,7 +33,7 @@ test("logs of several pods are followed and searched, also of the previous conta
   await expect(log).toHaveText("twicefirst run");
 });
 
-test("a pod without a shell is debugged, and its page opens on another origin", async ({
+test("opens a pod's port on a separate origin and debugs a pod without a shell", async ({
   page,
   open,
   cluster,
@@ -61,7 +61,7 @@ test("a pod without a shell is debugged, and its page opens on another origin", 
   await expect(screen).toContainText("ahoy-42");
   await expectAccessible(page);
   await page.keyboard.type("exit 3\n");
-  await expect(page.getByText("The command has ended with exit code 3.")).toBeVisible();
+  await expect(page.getByText("Command exited with code 3.")).toBeVisible();
   await page.keyboard.press("Shift+Tab");
-  await expect(page.getByRole("checkbox", { name: "For screen readers" })).toBeFocused();
+  await expect(page.getByRole("checkbox", { name: "Screen reader mode" })).toBeFocused();
 });

@@ -1,11 +1,11 @@
-/** What others wrote stays text; other sites get nothing; a user gets what the roles allow, and clear words elsewhere. */
+/** Tests for XSS, CSRF and clickjacking protection, and for users with limited RBAC permissions. */
 import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { expect, expectAccessible, test } from "./fixtures";
 import { shellPod } from "./manifests";
 
-/** Without slashes, so that it can be the name of a role. */
+/** Contains no slashes, so it is a valid Role name. */
 const MARKUP = `"'><img src=x id=injected onerror=alert(1)>`;
 
 test("markup in names, annotations, events, logs and terminals is shown as text", async ({
@@ -16,7 +16,7 @@ test("markup in names, annotations, events, logs and terminals is shown as text"
 }) => {
   const dialogs: string[] = [];
   page.on("dialog", (dialog) => dialogs.push(dialog.message()));
-  // A title and a request for it, a link, the clipboard, and a colour outside the palette.
+  // Escape sequences that set and query the title, add a link, write to the clipboard and set a true color.
   const escapes = String.raw`\033]0;owned\007\033[21t\033]8;;https://example.com\007link\033]8;;\007\033]52;c;b3duZWQ=\007 \033[38;2;255;160;0mamber\033[0m`;
   const pod = JSON.parse(shellPod("evil", `printf '${escapes} %s\\n' "$MARKUP" | tee /tmp/out; sleep infinity`));
   pod.metadata.annotations = { note: MARKUP };
@@ -58,14 +58,14 @@ test("markup in names, annotations, events, logs and terminals is shown as text"
   const link = page.locator(".xterm-rows").getByText("link");
   await link.hover({ force: true });
   await link.click({ force: true });
-  // Whatever the terminal had answered would now be part of the command.
+  // Any terminal response to the escape sequences would corrupt this command.
   await page.keyboard.type("echo $((6*7))\n");
   await expect(page.locator(".xterm-rows > div").filter({ hasText: /^42\s*$/ })).toBeVisible();
   await expect(page).toHaveTitle("evil · Coracle");
   expect([dialogs, page.context().pages().length]).toEqual([[], 1]);
 });
 
-test("the policy stops a script that did get into the page", async ({ page, open, expectedErrors }) => {
+test("the Content Security Policy blocks injected scripts", async ({ page, open, expectedErrors }) => {
   expectedErrors.push(/Content Security Policy/);
   await open("/nowhere");
   const violated = await page.evaluate(
@@ -89,7 +89,7 @@ test("another site can neither act for a signed-in user nor frame the console", 
   await open("/r/configmaps");
   await expect(page.getByText("Signed in as admin")).toBeVisible();
   expect(await context.cookies()).toEqual([]);
-  // Another port of the same host: the hardest case, since it counts as the same site.
+  // A different port on the same host is the hardest case, because it is same-site.
   const site = createServer((_, response) => response.setHeader("Content-Type", "text/html").end("<body>")).listen(
     0,
     "127.0.0.1",
@@ -126,7 +126,7 @@ test("another site can neither act for a signed-in user nor frame the console", 
   }
 });
 
-test("who may view one namespace sees it, and clear words elsewhere", async ({
+test("a namespace viewer has read-only access and sees permission errors elsewhere", async ({
   page,
   cluster,
   namespace,
@@ -160,18 +160,18 @@ subjects: [{kind: ServiceAccount, name: viewer, namespace: ${namespace}}]
   await page.getByRole("link", { name: "Pods", exact: true }).click();
   await page.getByRole("table", { name: "Pods" }).getByRole("link", { name: "mine" }).click();
   await page.getByRole("link", { name: "Terminal" }).click();
-  await expect(page.getByText("You may not run commands in this pod.")).toBeVisible();
+  await expect(page.getByText("You do not have permission to run commands in this pod.")).toBeVisible();
   await page.getByRole("link", { name: "YAML" }).click();
-  await expect(page.getByText("You may read this object, but not change it.")).toBeVisible();
+  await expect(page.getByText("You have read-only access to this object.")).toBeVisible();
   await expect(page.getByRole("button", { name: "Delete" })).toBeHidden();
 
   expectedErrors.push(/403.*\/(nodes|pods)\?/);
   await page.getByRole("link", { name: "Nodes" }).click();
-  await expect(page.getByText("You may not list Nodes in this cluster.")).toBeVisible();
+  await expect(page.getByText("You do not have permission to list Nodes in this cluster.")).toBeVisible();
   await page.getByRole("button", { name: /^Namespace:/ }).click();
   await page.getByRole("combobox").fill("kube-system");
   await page.keyboard.press("Enter");
   await page.getByRole("link", { name: "Pods", exact: true }).click();
-  await expect(page.getByText("You may not list Pods in kube-system.")).toBeVisible();
+  await expect(page.getByText("You do not have permission to list Pods in kube-system.")).toBeVisible();
   await expectAccessible(page);
 });

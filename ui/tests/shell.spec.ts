@@ -1,9 +1,9 @@
-/** What surrounds every view: sign-in, navigation, the palette, themes, narrow screens. */
+/** Tests for sign-in, navigation, the command palette, themes and narrow screens. */
 import { createHash } from "node:crypto";
 import { expect, expectAccessible, test } from "./fixtures";
 import { web } from "./manifests";
 
-test("a code signs in once, and signing out ends its token", async ({ page, cluster, expectedErrors }) => {
+test("sign-in codes are single-use, and signing out revokes the token", async ({ page, cluster, expectedErrors }) => {
   const address = /http\S+#code=\S+/.exec(await cluster.run("ui", "--no-open"))?.[0] ?? "";
   await page.goto(address);
   const user = page.getByText(/^Signed in as \w/);
@@ -17,18 +17,18 @@ test("a code signs in once, and signing out ends its token", async ({ page, clus
   await page.getByRole("button", { name: "Sign out" }).click();
   await expect.poll(status).toBe(401);
   await page.goto(address);
-  await expect(page.getByRole("alert")).toHaveText("This address was used already, or is too old.");
+  await expect(page.getByRole("alert")).toHaveText("This sign-in link has expired or was already used.");
   await expectAccessible(page);
 
   await page.getByLabel("Token").fill("wrong");
   await page.keyboard.press("Enter");
-  await expect(page.getByRole("alert")).toHaveText("The server does not accept this token.");
+  await expect(page.getByRole("alert")).toHaveText("The token is invalid or has expired.");
   await page.getByLabel("Token").fill(cluster.tokens.admin);
   await page.keyboard.press("Enter");
   await expect(page.getByText("Signed in as admin")).toBeVisible();
 });
 
-test("a new tab shares the session until one of the two signs out", async ({ page, context, cluster, open }) => {
+test("tabs share a session and sign out together", async ({ page, context, cluster, open }) => {
   await open("/");
   await expect(page.getByText("Signed in as admin")).toBeVisible();
   const other = await context.newPage();
@@ -38,8 +38,8 @@ test("a new tab shares the session until one of the two signs out", async ({ pag
   await expect(page.getByLabel("Token")).toBeVisible();
 });
 
-// The server's half, the exchange with a real issuer, has its own test.
-test("OpenID Connect checks the state and proves the challenge", async ({ page, cluster }) => {
+// The server-side token exchange with a real issuer is tested separately.
+test("OpenID Connect validates the state and sends the PKCE verifier", async ({ page, cluster }) => {
   let challenge = "";
   await page.route("**/ui/api/config", (route) => route.fulfill({ json: { oidc: true } }));
   await page.route("**/ui/api/oidc/authorize", (route) => {
@@ -62,7 +62,7 @@ test("OpenID Connect checks the state and proves the challenge", async ({ page, 
   await expect(page.getByRole("heading", { name: "Nodes" })).toBeVisible();
 });
 
-test("the keyboard alone finds an object, scales it and changes the theme", async ({
+test("finds an object, scales it and changes the theme using only the keyboard", async ({
   page,
   open,
   cluster,
@@ -70,7 +70,7 @@ test("the keyboard alone finds an object, scales it and changes the theme", asyn
 }) => {
   await cluster.apply(web("one"), namespace);
   await open("/nowhere");
-  await expect(page.getByText("The console has no such page.")).toBeVisible();
+  await expect(page.getByText("This page does not exist.")).toBeVisible();
   const run = async (typed: string, option: string) => {
     await page.keyboard.press("Control+k");
     await expect(page.getByRole("combobox")).toBeFocused();
@@ -94,7 +94,7 @@ test("the keyboard alone finds an object, scales it and changes the theme", asyn
   await expectAccessible(page);
 });
 
-test("a dialog says what is wrong, closes on Escape, and gives the focus back", async ({
+test("dialogs show validation errors, close on Escape and restore focus", async ({
   page,
   open,
   cluster,
@@ -105,9 +105,9 @@ test("a dialog says what is wrong, closes on Escape, and gives the focus back", 
   const [opener, dialog] = [page.getByRole("button", { name: "Scale" }), page.getByRole("dialog")];
   await opener.click();
   await page.getByLabel("Replicas").fill("1.5");
-  await expect(dialog).toContainText("A whole number");
+  await expect(dialog).toContainText("Must be a non-negative integer");
   await page.getByLabel("Replicas").fill("3");
-  await expect(dialog).not.toContainText("A whole number");
+  await expect(dialog).not.toContainText("Must be a non-negative integer");
   await page.keyboard.press("Escape");
   await expect(dialog).toBeHidden();
   await expect(opener).toBeFocused();
@@ -122,7 +122,7 @@ test("a dialog says what is wrong, closes on Escape, and gives the focus back", 
   await expect(page.getByRole("main")).toBeFocused();
 });
 
-test("on a phone the navigation is a drawer, and no page is wider than the screen", async ({ page, open }) => {
+test("uses a navigation drawer and avoids horizontal overflow on phones", async ({ page, open }) => {
   await page.setViewportSize({ width: 360, height: 740 });
   await open("/r");
   await page.getByRole("button", { name: "Navigation" }).click();
@@ -138,7 +138,7 @@ test("on a phone the navigation is a drawer, and no page is wider than the scree
   await expectAccessible(page);
 });
 
-test("a dialog that keys open takes what is typed", async ({ page, open, cluster, namespace }) => {
+test("dialogs opened with the keyboard focus their input", async ({ page, open, cluster, namespace }) => {
   await cluster.apply(web("one"), namespace);
   await open(`/r/deployments.apps/${namespace}/web`);
   const [opener, replicas] = [page.getByRole("button", { name: "Scale" }), page.getByLabel("Replicas")];

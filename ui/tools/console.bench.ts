@@ -1,6 +1,6 @@
 /**
- * `npm run bench`: how soon the console is usable, and what 5,000 pods of which 100 a second change cost the browser
- * and the server. It prints numbers and asserts none. Linux only; give it an optimised `$CORACLE_BIN` and a quiet machine.
+ * `npm run bench`: measures page load time, and browser and server load with 5,000 pods and 100 updates per second.
+ * Prints results without asserting on them. Requires Linux, a release build in `$CORACLE_BIN` and an idle machine.
  */
 import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -13,14 +13,14 @@ const PODS = Number(process.env.PODS ?? 5000);
 const CHANGES_PER_SECOND = 100;
 const PODS_PER_DEPLOYMENT = 50;
 const MEASURED_MS = 10_000;
-/** Until the browser has finished making a tab, or the last page of a list has arrived. */
+/** Time to wait for a new tab to initialize, or for the last page of a list to arrive. */
 const SETTLE_MS = { tab: 2000, list: 3000 };
 const VIEWS = [
   { route: "/", rows: "main table tbody a" },
   { route: "/r/pods", rows: ".resource-table tbody a" },
 ];
 
-test("opening", async () => {
+test("page load", async () => {
   const [cluster, browser] = [await Cluster.start(), new PlainBrowser()];
   await cluster.apply(web("hello"));
   for (const view of VIEWS) {
@@ -46,7 +46,7 @@ test("the browser under load", async ({ browser }) => {
     for (const view of VIEWS) {
       const page = await open(browser, cluster, view);
       console.log(`${view.route}: first rows after ${(await page.evaluate<number>("usable")).toFixed(0)} ms`);
-      console.log(`  at rest: ${await frames(page, false)}`);
+      console.log(`  idle: ${await frames(page, false)}`);
       console.log(`  scrolling: ${await frames(page, true)}`);
       console.log(`  ${await memory(browser, page)}`);
       await page.close();
@@ -54,7 +54,7 @@ test("the browser under load", async ({ browser }) => {
   });
 });
 
-// The changes themselves cost the server ten times as much, and that drifts; so the two states take turns.
+// The updates cost the server ten times more than the console does, and that cost drifts, so interleave measurements.
 test("the server under load", async ({ browser }) => {
   await underLoad(async (cluster) => {
     for (const view of VIEWS) {
@@ -66,7 +66,7 @@ test("the server under load", async ({ browser }) => {
         more.push(watched - (await serverLoad(cluster)));
       }
       const all = more.map((percent) => percent.toFixed(1)).join(", ");
-      console.log(`${view.route}: the server takes ${percentile(more, 0.5).toFixed(1)} % of a core more (${all})`);
+      console.log(`${view.route}: additional server CPU: ${percentile(more, 0.5).toFixed(1)}% of a core (${all})`);
     }
   });
 });
@@ -76,11 +76,11 @@ async function underLoad(measure: (cluster: Cluster) => Promise<void>): Promise<
   const names = await createPods(cluster);
   const stopChanging = keepChanging(cluster, names);
   await measure(cluster);
-  console.log(`${names.length} pods, ${(await stopChanging()).toFixed(0)} changes a second`);
+  console.log(`${names.length} pods, ${(await stopChanging()).toFixed(0)} updates per second`);
   await cluster.stop();
 }
 
-/** A script that signs in, and has `usable` resolve to the time at which the first of `rows` has been painted. */
+/** Returns a script that signs in and resolves `window.usable` with the time the first row was painted. */
 function signedIn(cluster: Cluster, rows: string): string {
   return `sessionStorage.setItem("coracle.token", ${JSON.stringify(cluster.tokens.admin)});
     window.usable = new Promise(function look(resolve) {
@@ -89,7 +89,7 @@ function signedIn(cluster: Cluster, rows: string): string {
     });`;
 }
 
-/** A page that shows all of a view. */
+/** Opens a view and waits for it to load completely. */
 async function open(browser: Browser, cluster: Cluster, view: { route: string; rows: string }): Promise<Page> {
   const page = await browser.newPage();
   await page.addInitScript(signedIn(cluster, view.rows));
@@ -117,7 +117,7 @@ async function createPods(cluster: Cluster): Promise<string[]> {
   );
 }
 
-/** Annotates one pod after another. The function that it returns stops that, and tells the rate that was reached. */
+/** Continuously annotates pods. Returns a function that stops the updates and reports the achieved rate. */
 function keepChanging(cluster: Cluster, names: string[]): () => Promise<number> {
   const start = performance.now();
   const seconds = () => (performance.now() - start) / 1000;
@@ -144,7 +144,9 @@ function keepChanging(cluster: Cluster, names: string[]): () => Promise<number> 
   };
 }
 
-/** Returns a function that tells how long the page's main thread has computed since. Other load hardly changes that. */
+/**
+ * Returns a function that reports main thread CPU time since this call. CPU time is mostly independent of system load.
+ */
 async function mainThreadMs(page: Page): Promise<() => Promise<number>> {
   const session = await page.context().newCDPSession(page);
   await session.send("Performance.enable", { timeDomain: "threadTicks" });
@@ -170,10 +172,10 @@ async function frames(page: Page, scroll: boolean): Promise<string> {
     [MEASURED_MS, scroll] as const,
   );
   const rate = (gaps.length * 1000) / gaps.reduce((sum, gap) => sum + gap);
-  return `${rate.toFixed(1)} frames a second, 99 % within ${percentile(gaps, 0.99).toFixed(0)} ms, ${((await busyMs()) / gaps.length).toFixed(1)} ms of the main thread each`;
+  return `${rate.toFixed(1)} fps, p99 frame time ${percentile(gaps, 0.99).toFixed(0)} ms, main thread ${((await busyMs()) / gaps.length).toFixed(1)} ms per frame`;
 }
 
-/** The heap with its garbage, and what the tab's process has for itself, which is what a task manager shows. */
+/** Reports heap usage, including garbage, and the renderer's private memory as shown by a task manager. */
 async function memory(browser: Browser, page: Page): Promise<string> {
   const { usedSize } = await (await page.context().newCDPSession(page)).send("Runtime.getHeapUsage");
   const { processInfo } = await (await browser.newBrowserCDPSession()).send("SystemInfo.getProcessInfo");
@@ -183,7 +185,7 @@ async function memory(browser: Browser, page: Page): Promise<string> {
   return `heap ${(usedSize / 1e6).toFixed(0)} MB, tab ${((Math.max(...kilobytes) * 1024) / 1e6).toFixed(0)} MB`;
 }
 
-/** The percentage of a core that the cluster takes from now on for a while. */
+/** Measures the cluster's CPU usage as a percentage of one core. */
 async function serverLoad(cluster: Cluster): Promise<number> {
   // User and system time, in hundredths of a second (proc(5)).
   const ticks = () => {

@@ -1,4 +1,4 @@
-/** Chromium with nothing attached. Playwright has each request reported to it, which makes a page open half as fast. */
+/** Runs Chromium without instrumentation. Playwright's request tracking doubles page load time. */
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -10,10 +10,10 @@ import { chromiumPath } from "../tests/cluster";
 const FLAGS = `--headless --disable-gpu --no-first-run --disable-background-networking --disable-component-update
   --disable-sync --disable-extensions --remote-debugging-pipe --window-size=1360,850`.split(/\s+/);
 
-// biome-ignore lint/suspicious/noExplicitAny: each command of the DevTools protocol has an answer of its own
+// biome-ignore lint/suspicious/noExplicitAny: each DevTools command has a different result type
 type Answer = any;
 
-/** A browser that is driven by the DevTools protocol on descriptors 3 and 4. */
+/** A browser controlled through the DevTools protocol on file descriptors 3 and 4. */
 export class PlainBrowser {
   private readonly profile = mkdtempSync(join(tmpdir(), "coracle-chromium-"));
   private readonly child: ChildProcess;
@@ -30,7 +30,7 @@ export class PlainBrowser {
     });
   }
 
-  /** A tab with an empty cache, in which `source` runs before each page. */
+  /** Opens a tab with an empty cache that runs `source` before each page load. */
   async newTab(source: string) {
     const context = await this.send("Target.createBrowserContext");
     const target = await this.send("Target.createTarget", { url: "about:blank", ...context });
@@ -38,7 +38,7 @@ export class PlainBrowser {
     await this.send("Page.enable", {}, sessionId);
     await this.send("Page.addScriptToEvaluateOnNewDocument", { source }, sessionId);
     return {
-      /** Opens an address, and answers what `expression` resolves to there. */
+      /** Navigates to `url` and returns the awaited value of `expression`. */
       open: async (url: string, expression: string) => {
         await this.send("Page.navigate", { url }, sessionId);
         return (await this.send("Runtime.evaluate", { expression, awaitPromise: true }, sessionId)).result.value;

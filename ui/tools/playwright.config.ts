@@ -1,4 +1,4 @@
-/** The benchmark runs as the tests do, but is none of them. */
+/** Benchmark configuration, based on the browser test configuration. */
 import { defineConfig } from "@playwright/test";
 import tests from "../playwright.config";
 

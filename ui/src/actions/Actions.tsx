@@ -1,4 +1,4 @@
-/** What can be done to an object: as buttons, and in the palette. Only what the user may do is offered. */
+/** Object actions, shown as buttons and in the command palette. Actions the user is not authorized for are hidden. */
 import "./actions.css";
 import { Ban, CircleCheck, History, type LucideIcon, RotateCw, Scaling, Trash2, Truck } from "lucide-react";
 import { type ComponentType, type ReactNode, useMemo, useState } from "react";
@@ -19,7 +19,7 @@ interface Action {
   icon: LucideIcon;
   dialog: ComponentType<ActionProps>;
   applies: (props: ObjectProps) => boolean;
-  /** The right that it takes, on the object or on its subresource. */
+  /** The RBAC verb required on the object or its subresource. */
   verb: string;
   subresource?: string;
 }
@@ -63,7 +63,7 @@ const ACTIONS: Action[] = [
   },
 ];
 
-/** The buttons, and the dialog of the one that was pressed. `renderDelete` replaces the dialog that deletes. */
+/** Renders the action buttons and the selected action's dialog. `renderDelete` overrides the delete dialog. */
 export function Actions({
   renderDelete,
   ...props

@@ -1,6 +1,6 @@
-/** The objects that an action reaches. */
+/** The list of objects affected by an action. */
 
-/** A list of things, each with a remark. */
+/** Renders a list of names, each with a note. */
 export function Affected({ label, entries }: { label: string; entries: [thing: string, remark: string][] }) {
   return (
     <ul className="affected" aria-label={label} tabIndex={0}>

@@ -1,28 +1,28 @@
-/** The dialog that all actions share: it asks, does, and stays open to show a refusal. */
+/** The confirmation dialog shared by all actions. It stays open and shows the error if the action fails. */
 import type { ReactNode } from "react";
 import { useAction } from "../api/hooks";
 import { Button, Dialog, ErrorNotice, toast } from "../components";
 import type { ObjectProps } from "../objects/tabs";
 
-/** What the dialog of an action is given. */
+/** Props passed to every action dialog. */
 export interface ActionProps extends ObjectProps {
   onClose: () => void;
 }
 
 interface ConfirmProps {
-  /** The button's label, which the title begins with. */
+  /** The submit button label, also used as the title prefix. */
   verb: string;
   name: string;
   danger?: boolean;
   wide?: boolean;
   isDisabled?: boolean;
-  /** Does it, and returns the words that confirm it. */
+  /** Performs the action and returns a success message. */
   run: () => Promise<string>;
   onClose: () => void;
   children: ReactNode;
 }
 
-/** A form in a dialog. */
+/** A dialog that runs an action when the user confirms it. */
 export function Confirm({ verb, name, danger, wide, isDisabled, run, onClose, children }: ConfirmProps) {
   const action = useAction();
   const submit = async () => {

@@ -1,4 +1,4 @@
-/** Deletes an object, after showing what goes along. */
+/** The delete dialog, which previews the dependents that are deleted with an object. */
 import { useState } from "react";
 import { useLocation } from "wouter";
 import { request } from "../api/client";
@@ -13,16 +13,16 @@ import { Affected } from "./Affected";
 import { type ActionProps, Confirm } from "./Confirm";
 
 const DEFINITIONS = "customresourcedefinitions.apiextensions.k8s.io";
-/** How many objects of one kind are named. */
+/** Maximum number of names listed per kind. */
 const NAMES_MAX = 4;
 
-/** What else is lost, though no reference says so. */
+/** Side effects of deletion that owner references do not reveal. */
 const WARNINGS: Record<string, string> = {
-  persistentvolumeclaims: "Its volume and the data on it go too, unless the volume's reclaim policy is Retain.",
-  nodes: "The pods that it runs are deleted too. Drain it first to move them in order.",
+  persistentvolumeclaims: "The bound volume and its data will also be deleted, unless the reclaim policy is Retain.",
+  nodes: "Pods on this node will also be deleted. Drain the node first to evict them gracefully.",
 };
 
-/** The dialog. A namespace or a definition takes all its objects along, so its name has to be typed. */
+/** Deleting a namespace or CRD deletes all of its objects, so the user must type its name to confirm. */
 export function Delete({ resource, object, onClose }: ActionProps) {
   const [, navigate] = useLocation();
   const { name, uid, ownerReferences } = object.metadata;
@@ -49,23 +49,24 @@ export function Delete({ resource, object, onClose }: ActionProps) {
       onClose={onClose}
     >
       <p role="status">
-        This {resource.kind} is deleted for good. {along.loading && "Looking for what goes along…"}
-        {along.value && members.length === 0 && !WARNINGS[id] && "Nothing else goes along."}
-        {members.length > 0 && (orphan ? "These stay, without an owner:" : "These go along:")}
+        This {resource.kind} will be permanently deleted. {along.loading && "Checking for dependents…"}
+        {along.value && members.length === 0 && !WARNINGS[id] && "It has no dependents."}
+        {members.length > 0 &&
+          (orphan ? "These dependents will be orphaned:" : "These dependents will also be deleted:")}
       </p>
       {members.length > 0 && <Affected label="Dependents" entries={byKind(members)} />}
       {(along.error || along.value?.incomplete) && (
-        <p className="muted">There may be more, of kinds that you may not list.</p>
+        <p className="muted">This list may be incomplete because some resource types could not be listed.</p>
       )}
       {WARNINGS[id] && <Notice tone="warn">{WARNINGS[id]}</Notice>}
       {controller && (
         <Notice tone="info">
-          The {controller.kind} {controller.name} may make another in its place.
+          The {controller.kind} {controller.name} may create a replacement.
         </Notice>
       )}
       {members.length > 0 && !holdsOthers && (
         <Checkbox isSelected={orphan} onChange={setOrphan}>
-          Keep the dependents
+          Keep dependents
         </Checkbox>
       )}
       {holdsOthers && (
@@ -77,7 +78,7 @@ export function Delete({ resource, object, onClose }: ActionProps) {
 
 async function goesAlong({ resource, object: { metadata } }: ObjectProps) {
   if (resourceId(resource) === "namespaces") return scan(metadata.name);
-  // A definition is named as the resource that it defines.
+  // A CRD's name is the ID of the resource it defines.
   if (resourceId(resource) === DEFINITIONS) return scan(undefined, (kind) => resourceId(kind) === metadata.name);
   const { members, incomplete } = await scan(metadata.namespace);
   return { members: collectedWith(metadata.uid, members), incomplete };

@@ -1,4 +1,4 @@
-/** Back to an earlier template, as `kubectl rollout undo` does it, after a look at what that changes. */
+/** The rollback dialog: `kubectl rollout undo` with a diff preview. */
 import type { Deployment } from "kubernetes-types/apps/v1";
 import { useState } from "react";
 import { patch } from "../api/client";
@@ -12,7 +12,7 @@ import { isPaused, Paused } from "./workloads";
 
 const Diff = deferred(() => import("../editor/Diff"));
 
-/** Offers the earlier revisions, the last one first. */
+/** Lists previous revisions, newest first, and rolls back to the selected one. */
 export function RollBack({ resource, object, onClose }: ActionProps) {
   const { name, uid } = object.metadata;
   const holders = useList<RevisionHolder>(
@@ -30,9 +30,9 @@ export function RollBack({ resource, object, onClose }: ActionProps) {
   };
   return (
     <Confirm verb="Roll back" name={name} wide isDisabled={!target || isPaused(object)} run={run} onClose={onClose}>
-      <ErrorNotice error={holders.error} action="see its revisions" />
+      <ErrorNotice error={holders.error} action="list revisions" />
       {holders.loading && <Loading />}
-      {!holders.loading && !holders.error && !target && <p>It has no earlier revision.</p>}
+      {!holders.loading && !holders.error && !target && <p>No previous revisions found.</p>}
       {target && (
         <>
           <Select

@@ -11,7 +11,7 @@ import { Affected } from "./Affected";
 import { type ActionProps, Confirm } from "./Confirm";
 import { evict, loss, stays } from "./drain";
 
-/** Whether a node takes no new pods. */
+/** Whether a node is marked unschedulable. */
 export function isCordoned(node: KubeObject): boolean {
   return (node as Node).spec?.unschedulable === true;
 }
@@ -22,18 +22,20 @@ export function Cordon({ object, onClose }: ActionProps) {
   const { name } = object.metadata;
   const run = async () => {
     await setCordoned(object, cordon);
-    return cordon ? `${name} takes no new pods.` : `${name} takes pods again.`;
+    return cordon ? `Cordoned ${name}.` : `Uncordoned ${name}.`;
   };
   return (
     <Confirm verb={cordon ? "Cordon" : "Uncordon"} name={name} run={run} onClose={onClose}>
       <p>
-        {cordon ? "No new pods are scheduled to it. Those that it has stay." : "New pods may be scheduled to it again."}
+        {cordon
+          ? "No new pods will be scheduled on this node. Existing pods keep running."
+          : "New pods can be scheduled on this node again."}
       </p>
     </Confirm>
   );
 }
 
-/** Cordons a node and evicts its pods. The page does this, so it stops when the dialog is closed. */
+/** Cordons a node and evicts its pods. The drain runs in the browser, so closing the dialog cancels it. */
 export function Drain({ object, onClose }: ActionProps) {
   const { name } = object.metadata;
   const pods = useList<Pod>(PODS, podsOf(NODES, object));
@@ -55,8 +57,8 @@ export function Drain({ object, onClose }: ActionProps) {
   return (
     <Dialog title={`Drain ${name}`} onClose={onClose}>
       <p>
-        It is cordoned and its pods are evicted, as far as their disruption budgets allow. Pods of DaemonSets and static
-        pods stay.
+        Draining cordons the node and evicts its pods, respecting PodDisruptionBudgets. DaemonSet pods and static pods
+        are not evicted.
       </p>
       {pods.loading && <Loading />}
       {leaving.length > 0 && (
@@ -64,17 +66,19 @@ export function Drain({ object, onClose }: ActionProps) {
           label="Pods to evict"
           entries={leaving.map((pod) => {
             const { namespace, name, uid, deletionTimestamp } = pod.metadata;
-            return [`${namespace}/${name}`, deletionTimestamp ? "Stopping" : (blocked[uid] ?? loss(pod) ?? "")];
+            return [`${namespace}/${name}`, deletionTimestamp ? "Terminating" : (blocked[uid] ?? loss(pod) ?? "")];
           })}
         />
       )}
       {needsConsent && (
         <Checkbox isSelected={accepted} onChange={setAccepted}>
-          Evict pods even if something is lost with them
+          Evict pods even if they have no controller or use emptyDir volumes
         </Checkbox>
       )}
       <ErrorNotice error={action.error ?? pods.error} action="drain this node" />
-      {action.pending && <Notice tone="info">Evicting. Closing this dialog stops it; the node stays cordoned.</Notice>}
+      {action.pending && (
+        <Notice tone="info">Evicting pods. Closing this dialog cancels the drain and leaves the node cordoned.</Notice>
+      )}
       {isDrained && <Notice tone="ok">{name} is drained.</Notice>}
       <div className="dialog-actions">
         <Button onPress={onClose}>{isDrained ? "Done" : "Cancel"}</Button>

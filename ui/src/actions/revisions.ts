@@ -1,9 +1,9 @@
-/** The history of a workload: ReplicaSets for a Deployment, ControllerRevisions for the others. */
+/** Rollout history: ReplicaSets for Deployments, ControllerRevisions for other workloads. */
 import type { ControllerRevision, ReplicaSet } from "kubernetes-types/apps/v1";
 import type { PodTemplateSpec } from "kubernetes-types/core/v1";
 import type { Stored } from "../api/types";
 
-/** A template that a workload has had. */
+/** One revision of a workload's pod template. */
 export interface Revision {
   number: number;
   template: PodTemplateSpec;
@@ -11,16 +11,16 @@ export interface Revision {
   cause?: string;
 }
 
-/** What keeps a revision. */
+/** A ReplicaSet or ControllerRevision. */
 export type RevisionHolder = Stored<Partial<Pick<ReplicaSet, "spec"> & Pick<ControllerRevision, "data" | "revision">>>;
 
-/** The revisions of the workload `uid`, the newest first. */
+/** Returns the revisions of the workload with this UID, newest first. */
 export function revisionsOf(uid: string, holders: readonly RevisionHolder[]): Revision[] {
   return holders
     .filter(({ metadata }) => metadata.ownerReferences?.some((owner) => owner.uid === uid))
     .map(({ metadata: { annotations, creationTimestamp }, spec, data, revision }) => {
       const stored = spec?.template ?? (data as Pick<ReplicaSet, "spec"> | undefined)?.spec?.template;
-      // The hash is the controller's, and `$patch` belongs to the patch that a ControllerRevision holds.
+      // Strip the controller's hash label and the `$patch` directive stored in ControllerRevisions.
       const { $patch: _, ...template } = structuredClone(stored ?? {}) as PodTemplateSpec & { $patch?: string };
       delete template.metadata?.labels?.["pod-template-hash"];
       const number = revision ?? Number(annotations?.["deployment.kubernetes.io/revision"] ?? 0);

@@ -1,4 +1,4 @@
-/** Scale and restart, as `kubectl scale` and `kubectl rollout restart` do them. */
+/** Dialogs equivalent to `kubectl scale` and `kubectl rollout restart`. */
 import type { Scale as ScaleObject } from "kubernetes-types/autoscaling/v1";
 import { useState } from "react";
 import { json, patch } from "../api/client";
@@ -8,7 +8,7 @@ import type { KubeObject } from "../api/types";
 import { ErrorNotice, Notice, TextField } from "../components";
 import { type ActionProps, Confirm } from "./Confirm";
 
-/** Sets the replicas of anything that has the subresource `scale`. */
+/** Sets the replica count of any object with a `scale` subresource. */
 export function Scale({ resource, object, onClose }: ActionProps) {
   const path = `${objectPath(resource, object)}/scale`;
   const scale = useAsync(path, (signal) => json<ScaleObject>(path, { signal }));
@@ -20,7 +20,7 @@ export function Scale({ resource, object, onClose }: ActionProps) {
   const controller = ownerReferences?.find((owner) => owner.controller);
   const run = async () => {
     await patch(path, "merge", { spec: { replicas: Number(replicas) } });
-    return `${name} is scaled to ${Number(replicas)}.`;
+    return `Scaled ${name} to ${Number(replicas)}.`;
   };
   return (
     <Confirm verb="Scale" name={name} isDisabled={!isWhole} run={run} onClose={onClose}>
@@ -30,12 +30,12 @@ export function Scale({ resource, object, onClose }: ActionProps) {
         autoFocus
         value={replicas}
         onChange={setTyped}
-        validate={() => (isWhole || typed === undefined ? undefined : "A whole number, 0 or more.")}
-        description={current === undefined ? "…" : `It asks for ${current} now.`}
+        validate={() => (isWhole || typed === undefined ? undefined : "Must be a non-negative integer.")}
+        description={current === undefined ? "…" : `Currently set to ${current}.`}
       />
       {controller && (
         <Notice tone="warn">
-          The {controller.kind} {controller.name} controls it, and may undo this.
+          The {controller.kind} {controller.name} manages this object and may revert the change.
         </Notice>
       )}
       <ErrorNotice error={scale.error} />
@@ -43,7 +43,7 @@ export function Scale({ resource, object, onClose }: ActionProps) {
   );
 }
 
-/** Replaces all pods, by a change of the template that means nothing else. */
+/** Triggers a rollout by updating an annotation on the pod template. */
 export function Restart({ resource, object, onClose }: ActionProps) {
   const { name } = object.metadata;
   const run = async () => {
@@ -53,7 +53,7 @@ export function Restart({ resource, object, onClose }: ActionProps) {
   };
   return (
     <Confirm verb="Restart" name={name} isDisabled={isPaused(object)} run={run} onClose={onClose}>
-      <p>Its pods are replaced by new ones, at the pace that its update strategy sets.</p>
+      <p>All pods will be replaced according to the workload's update strategy.</p>
       <Paused object={object} />
     </Confirm>
   );
@@ -64,9 +64,11 @@ export function isPaused(object: KubeObject & { spec?: { paused?: boolean } }): 
   return object.spec?.paused === true;
 }
 
-/** Says so if they are. */
+/** Shows a warning if rollouts are paused. */
 export function Paused({ object }: { object: KubeObject }) {
   return (
-    isPaused(object) && <Notice tone="warn">Its rollouts are paused. Remove spec.paused in its YAML first.</Notice>
+    isPaused(object) && (
+      <Notice tone="warn">Rollouts are paused. Remove spec.paused in the YAML tab to resume them.</Notice>
+    )
   );
 }

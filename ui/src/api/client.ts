@@ -1,9 +1,11 @@
-/** Requests to the API server with the user's bearer token. No other module calls `fetch`; no cookie is ever sent. */
+/**
+ * API client that authenticates with the user's bearer token and never sends cookies. No other module calls `fetch`.
+ */
 import { token } from "../session/token";
 import { later } from "./priority";
 import type { StatusCause } from "./types";
 
-/** A refusal by the server, or with code 0 no answer at all. */
+/** An error response from the server. Code 0 means that no response was received. */
 export class ApiError extends Error {
   constructor(
     readonly code: number,
@@ -14,10 +16,10 @@ export class ApiError extends Error {
   }
 }
 
-/** Query parameters. Those that are undefined or empty are left out; an array repeats its parameter. */
+/** Query parameters. Undefined and empty values are omitted; an array repeats the parameter. */
 export type Query = Record<string, string | number | boolean | string[] | undefined>;
 
-/** What a request may have beside its path. */
+/** Options for an API request. */
 export interface RequestOptions {
   method?: string;
   query?: Query;
@@ -25,15 +27,15 @@ export interface RequestOptions {
   body?: unknown;
   headers?: Record<string, string>;
   signal?: AbortSignal;
-  /** A pod answers, through the proxy: any status is returned, none ends the session, and no redirect is followed. */
+  /** For requests proxied to a pod: return any status, do not sign out on 401, and do not follow redirects. */
   foreign?: boolean;
-  /** In place of the session's token; empty for none. */
+  /** Overrides the session token. An empty string sends no token. */
   bearer?: string;
-  /** No row of a view depends on it, so it waits for the lists that are under way. */
+  /** Delays the request until in-flight list requests have rendered. */
   isMinor?: boolean;
 }
 
-/** The name under which the console's writes appear in `managedFields`. */
+/** The field manager name for writes made by the console. */
 export const FIELD_MANAGER = "coracle-console";
 
 const PATCH_TYPES = {
@@ -43,7 +45,7 @@ const PATCH_TYPES = {
   apply: "application/apply-patch+yaml",
 };
 
-/** Sends a request. Throws an `ApiError` unless the answer is a success; a 401 also ends the session. */
+/** Sends a request. Throws an `ApiError` on a non-2xx response; a 401 also signs the user out. */
 export async function request(path: string, options: RequestOptions = {}): Promise<Response> {
   const { method, query, body, signal, foreign } = options;
   const bearer = options.bearer ?? token.get();
@@ -68,14 +70,14 @@ export async function request(path: string, options: RequestOptions = {}): Promi
       cache: "no-store",
     });
   } catch (error) {
-    throw signal?.aborted ? error : new ApiError(0, "The API server does not answer.");
+    throw signal?.aborted ? error : new ApiError(0, "Failed to connect to the API server.");
   }
   if (response.ok || foreign) return response;
   if (response.status === 401 && bearer && bearer === token.get()) token.set("");
   throw await refusal(response);
 }
 
-/** Sends a request and decodes its answer. */
+/** Sends a request and parses the JSON response. */
 export async function json<T>(path: string, options?: RequestOptions): Promise<T> {
   return (await request(path, options)).json();
 }
@@ -91,7 +93,7 @@ export function patch<T>(path: string, type: keyof typeof PATCH_TYPES, body: unk
   return json(path, { method: "PATCH", body, headers, query: { fieldManager: FIELD_MANAGER, ...query } });
 }
 
-/** Base64 with the alphabet for URLs and no padding (RFC 4648, section 5). */
+/** Encodes bytes as URL-safe base64 without padding (RFC 4648, section 5). */
 export function base64url(bytes: Uint8Array): string {
   return btoa(String.fromCharCode(...bytes))
     .replaceAll("+", "-")
@@ -99,12 +101,12 @@ export function base64url(bytes: Uint8Array): string {
     .replaceAll("=", "");
 }
 
-/** Any thrown value as an `ApiError`. */
+/** Converts any thrown value to an `ApiError`. */
 export function toApiError(error: unknown): ApiError {
   return error instanceof ApiError ? error : new ApiError(0, error instanceof Error ? error.message : String(error));
 }
 
-/** `path` with its query string. */
+/** Appends a query string to `path`. */
 export function withQuery(path: string, query: Query = {}): string {
   const parameters = new URLSearchParams();
   for (const [name, value] of Object.entries(query)) {
@@ -120,6 +122,6 @@ async function refusal(response: Response): Promise<ApiError> {
     const status = JSON.parse(text);
     return new ApiError(response.status, String(status.message ?? text), status.details?.causes);
   } catch {
-    return new ApiError(response.status, text.trim() || `The server answered ${response.status}.`);
+    return new ApiError(response.status, text.trim() || `The server responded with status ${response.status}.`);
   }
 }

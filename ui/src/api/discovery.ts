@@ -1,4 +1,4 @@
-/** The resources that the server has, from aggregated discovery (KEP-3352). */
+/** API resource discovery, using aggregated discovery (KEP-3352). */
 import { Store, useStore } from "../store";
 import { type ApiError, json, toApiError } from "./client";
 import { type Resource, resourceId } from "./resources";
@@ -34,12 +34,12 @@ interface ApiGroup {
 
 const discovery = new Store<Discovery>({ resources: [], loading: true });
 
-/** The resources as last read. */
+/** Returns the cached discovery result. */
 export function useDiscovery(): Discovery {
   return useStore(discovery);
 }
 
-/** Reads the resources again. Discovery cannot be watched, so views that offer all kinds call this as they open. */
+/** Reloads discovery. Discovery cannot be watched, so views that show all resource types call this on mount. */
 export async function refreshDiscovery(): Promise<DiscoveredResource[]> {
   const headers = { Accept: "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList" };
   const before = discovery.get();
@@ -57,12 +57,12 @@ export async function refreshDiscovery(): Promise<DiscoveredResource[]> {
   return discovery.get().resources;
 }
 
-/** The resource with kubectl's name `id`. */
+/** Finds a resource by its kubectl name, such as `deployments.apps`. */
 export function findById<R extends Resource>(resources: R[], id: string): R | undefined {
   return resources.find((resource) => resourceId(resource) === id);
 }
 
-/** The resource of an object or a reference, whatever its version. */
+/** Finds the resource for an object or reference, ignoring the API version. */
 export function findByKind<R extends Resource>(
   resources: R[],
   of: { apiVersion?: string; kind?: string },
@@ -73,7 +73,7 @@ export function findByKind<R extends Resource>(
 
 function groupResources(group: ApiGroup): DiscoveredResource[] {
   const byPlural = new Map<string, DiscoveredResource>();
-  // Versions come in the order of preference.
+  // Versions are sorted by preference.
   for (const { version, resources = [] } of group.versions ?? []) {
     for (const { resource, responseKind, scope, verbs = [], shortNames = [], subresources = [] } of resources) {
       if (byPlural.has(resource) || !responseKind || !verbs.includes("list")) continue;

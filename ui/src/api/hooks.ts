@@ -1,4 +1,4 @@
-/** The API as React hooks. Components that ask for the same collection share one watch. */
+/** React hooks for the API. Components that use the same collection share one watch. */
 import { useCallback, useEffect, useMemo, useState, useSyncExternalStore } from "react";
 import { token } from "../session/token";
 import { type ApiError, toApiError } from "./client";
@@ -6,43 +6,43 @@ import { apiPath, type Resource } from "./resources";
 import type { KubeObject, Row, Stored } from "./types";
 import { type Collection, type Form, LOADING, Watch, type WatchSpec } from "./watch";
 
-/** Which objects of a resource. An absent or empty namespace means all. */
+/** Filters for a list or watch. An unset or empty namespace selects all namespaces. */
 export interface Selection {
   namespace?: string;
   labelSelector?: string;
   fieldSelector?: string;
 }
 
-/** The live objects of a resource. Without a resource nothing is asked, and the collection is empty. */
+/** Watches a resource's objects. If `resource` is undefined, sends no request and returns an empty collection. */
 export function useList<T = KubeObject>(resource: Resource | undefined, selection?: Selection): Collection<Stored<T>> {
   return useWatch(resource && watchSpec(resource, "objects", selection));
 }
 
-/** The live rows of a resource, with the server's columns. */
+/** Watches a resource as a server-side Table. */
 export function useTable(resource: Resource | undefined, selection?: Selection): Collection<Row> {
   return useWatch(resource && watchSpec(resource, "table", selection));
 }
 
-/** The live metadata of a resource's objects. */
+/** Watches only the metadata of a resource's objects. */
 export function useMetadata(resource: Resource | undefined, selection?: Selection): Collection<KubeObject> {
   return useWatch(resource && watchSpec(resource, "metadata", selection));
 }
 
-/** One live object. It is undefined while loading, after an error, and while no such object exists. */
+/** Watches one object. `object` is undefined while loading, if loading fails, or if the object does not exist. */
 export function useObject<T = KubeObject>(resource: Resource | undefined, namespace: string | undefined, name: string) {
   const { items, loading, error } = useList<T>(resource, { namespace, fieldSelector: nameSelector(name) });
   return { object: items[0], loading, error };
 }
 
-/** The field selector for one name. */
+/** Builds a field selector that matches an object name. */
 export function nameSelector(name: string): string {
   return `metadata.name=${name.replace(/[\\,=]/g, "\\$&")}`;
 }
 
-/** The result of one asynchronous call, made again when `key` changes. No call is made without a key. */
+/** Runs an async function and reruns it when `key` changes. Does nothing while `key` is undefined. */
 export function useAsync<T>(key: string | undefined, call: (signal: AbortSignal) => Promise<T>) {
   const [result, setResult] = useState<{ key: string; value?: T; error?: ApiError }>();
-  // biome-ignore lint/correctness/useExhaustiveDependencies: the key stands for everything that the call depends on
+  // biome-ignore lint/correctness/useExhaustiveDependencies: the key covers all dependencies of the call
   useEffect(() => {
     if (key === undefined) return;
     const abort = new AbortController();
@@ -56,7 +56,7 @@ export function useAsync<T>(key: string | undefined, call: (signal: AbortSignal)
   return { value: current?.value, error: current?.error, loading: key !== undefined && !current };
 }
 
-/** The state of something that the user sets off. `run` never throws: a failure becomes `error`. */
+/** Tracks a user-triggered action. `run` never throws; failures are stored in `error`. */
 export function useAction() {
   const [state, setState] = useState<{ pending: boolean; error?: ApiError }>({ pending: false });
   const run = useCallback(async (action: () => Promise<unknown>) => {
@@ -71,7 +71,7 @@ export function useAction() {
   return { ...state, run };
 }
 
-/** How long a watch outlives its last reader, so that going back to a view shows it at once. */
+/** How long a watch stays open without subscribers, so that navigating back renders immediately. */
 const LINGER_MS = 10_000;
 const EMPTY: Collection<never> = { ...LOADING, loading: false };
 
@@ -83,13 +83,13 @@ interface SharedWatch {
 
 const shared = new Map<string, SharedWatch>();
 
-// What one user has read is not shown to the next.
+// Clear cached data when the user changes.
 token.subscribe(() => {
   for (const { watch } of shared.values()) watch.stop();
   shared.clear();
 });
 
-/** Several collections at once, in the order of `specs`. */
+/** Watches several collections and returns them in the order of `specs`. */
 export function useWatches<T = KubeObject>(specs: WatchSpec[]): Collection<T>[] {
   const allKeys = JSON.stringify(specs);
   const source = useMemo(() => {
@@ -103,7 +103,7 @@ export function useWatches<T = KubeObject>(specs: WatchSpec[]): Collection<T>[] 
         };
       },
       get() {
-        // A view that is on its way out after signing out asks for nothing.
+        // Do not start watches from a view that is unmounting after sign-out.
         if (!token.get()) return last;
         const now = keys.map((key) => entryFor(key).watch.store.get());
         if (now.some((collection, index) => collection !== last[index])) last = now;
@@ -114,7 +114,7 @@ export function useWatches<T = KubeObject>(specs: WatchSpec[]): Collection<T>[] 
   return useSyncExternalStore(source.subscribe, source.get) as Collection<T>[];
 }
 
-/** What `useWatches` takes for a resource. */
+/** Builds the `WatchSpec` for a resource. */
 export function watchSpec(resource: Resource & { verbs?: string[] }, form: Form, selection: Selection = {}): WatchSpec {
   return {
     path: apiPath(resource, selection.namespace),
@@ -125,17 +125,17 @@ export function watchSpec(resource: Resource & { verbs?: string[] }, form: Form,
   };
 }
 
-/** One collection; without a spec an empty one. */
+/** Watches one collection. Returns an empty collection if `spec` is undefined. */
 export function useWatch<T>(spec: WatchSpec | undefined): Collection<T> {
   return useWatches<T>(spec ? [spec] : [])[0] ?? EMPTY;
 }
 
-/** Starts the watch that a view is about to read. */
+/** Starts a watch before the view that needs it renders. */
 export function prefetch(spec: WatchSpec): void {
   entryFor(JSON.stringify(spec));
 }
 
-/** A watch starts as soon as a rendering asks for it, so that the request runs while the page is laid out. */
+/** Gets or starts a shared watch. Called during render so that the request overlaps with layout. */
 function entryFor(key: string): SharedWatch {
   let entry = shared.get(key);
   if (!entry) {

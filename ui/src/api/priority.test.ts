@@ -13,7 +13,7 @@ async function waitedMs(listMs: number): Promise<number> {
   return waited;
 }
 
-test("a minor request follows the painting of a list, but does not wait for a long one", async () => {
+test("low-priority requests wait for lists to paint, up to a timeout", async () => {
   expect(await waitedMs(100)).toBeGreaterThan(116);
   expect(await waitedMs(100)).toBeLessThan(150);
   expect(await waitedMs(60_000)).toBe(400);

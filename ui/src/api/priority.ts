@@ -1,17 +1,17 @@
-/** What a view shows comes first: other requests wait until the lists that are under way have been painted. */
+/** Request prioritization: low-priority requests wait until in-flight lists have been painted. */
 
-/** How long they wait at most. Lists may be long, and a hidden tab paints nothing. */
+/** Maximum delay for low-priority requests. Lists can be slow, and background tabs never paint. */
 const WAIT_MS_MAX = 400;
 
 let lists: Promise<unknown> | undefined;
 let answers: Promise<unknown> | undefined;
 
-/** Has other requests wait for this one. */
+/** Makes low-priority requests wait for this list request. */
 export function first<T>(list: Promise<T>): Promise<T> {
   answers = Promise.allSettled([answers, list]).then(() => {});
   const all = Promise.allSettled([lists, list]).then(async () => {
     if (lists !== all) return;
-    // One frame for the rendering that the list sets off, and one to paint it.
+    // Wait one frame for the list to render and another for it to paint.
     await painted().then(painted);
     if (lists === all) lists = undefined;
   });
@@ -19,12 +19,12 @@ export function first<T>(list: Promise<T>): Promise<T> {
   return list;
 }
 
-/** Resolves when it is the turn of a request that no row depends on. */
+/** Resolves when a low-priority request may be sent. */
 export function later(): Promise<unknown> {
   return atMost(WAIT_MS_MAX, lists);
 }
 
-/** Resolves when the lists that are under way have been answered, or after `ms`. */
+/** Resolves when all in-flight list requests have completed, or after `ms`. */
 export function listed(ms: number): Promise<unknown> {
   return atMost(ms, answers);
 }

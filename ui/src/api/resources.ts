@@ -1,7 +1,7 @@
-/** Resources, and their paths in the API and in the console. */
+/** Resource types, their API paths and their console routes. */
 import type { KubeObject } from "./types";
 
-/** What is needed to address a resource. */
+/** Identifies an API resource type. */
 export interface Resource {
   /** Empty for the core group. */
   group: string;
@@ -11,7 +11,7 @@ export interface Resource {
   namespaced: boolean;
 }
 
-/** A built-in resource, for views that need not wait for discovery. */
+/** Defines a built-in resource, so that views can use it without waiting for discovery. */
 export function builtIn(group: string, plural: string, kind: string, namespaced = true, version = "v1"): Resource {
   return { group, version, plural, kind, namespaced };
 }
@@ -33,7 +33,7 @@ export const CRON_JOBS = builtIn("batch", "cronjobs", "CronJob");
 export const INGRESSES = builtIn("networking.k8s.io", "ingresses", "Ingress");
 export const ENDPOINT_SLICES = builtIn("discovery.k8s.io", "endpointslices", "EndpointSlice");
 
-/** kubectl's name of a resource, as `pods` or `deployments.apps`. */
+/** Returns a resource's kubectl name, such as `pods` or `deployments.apps`. */
 export function resourceId({ plural, group }: Pick<Resource, "plural" | "group">): string {
   return group ? `${plural}.${group}` : plural;
 }
@@ -43,30 +43,30 @@ export function apiVersion({ group, version }: Resource): string {
   return group ? `${group}/${version}` : version;
 }
 
-/** The API's path of a collection, or with `name` of an object. Without `namespace` it spans all namespaces. */
+/** Returns the API path of a collection, or of an object if `name` is set. Omit `namespace` for all namespaces. */
 export function apiPath(resource: Resource, namespace?: string, name?: string): string {
   const scope = resource.namespaced && namespace ? `/namespaces/${segment(namespace)}` : "";
   const collection = `/${resource.group ? "apis" : "api"}/${apiVersion(resource)}${scope}/${resource.plural}`;
   return name ? `${collection}/${segment(name)}` : collection;
 }
 
-/** The API's path of a stored object. */
+/** Returns the API path of an existing object. */
 export function objectPath(resource: Resource, { metadata }: KubeObject): string {
   return apiPath(resource, metadata.namespace, metadata.name);
 }
 
-/** The console's route of a list. */
+/** Returns the route of a resource's list page. */
 export function listRoute(resource: Pick<Resource, "plural" | "group">): string {
   return `/r/${resourceId(resource)}`;
 }
 
-/** The console's route of an object, or of one of its tabs: `yaml`, `events`, `related`, `logs`, `terminal`. */
+/** Returns the route of an object page or one of its tabs: `yaml`, `events`, `related`, `logs`, `terminal`. */
 export function objectRoute(resource: Resource, object: { name: string; namespace?: string }, tab?: string): string {
   const namespace = resource.namespaced && object.namespace ? segment(object.namespace) : "-";
   return `${listRoute(resource)}/${namespace}/${segment(object.name)}${tab ? `/${tab}` : ""}`;
 }
 
-/** Names also come from links that others wrote: none may lead to another path. */
+/** Encodes a path segment. Names can come from untrusted links, so this also prevents path traversal. */
 function segment(name: string): string {
   return /^\.\.?$/.test(name) ? "%00" : encodeURIComponent(name);
 }

@@ -1,4 +1,4 @@
-/** Which pods belong to an object. */
+/** Selectors for the pods that belong to an object. */
 import type { LabelSelector } from "kubernetes-types/meta/v1";
 import type { Selection } from "./hooks";
 import { type Resource, resourceId } from "./resources";
@@ -13,7 +13,7 @@ const BY_LABEL_SELECTOR = [
 ];
 const BY_LABELS = ["services", "replicationcontrollers"];
 
-/** The pods that a workload or a Service selects, or that a node runs; undefined for other objects. */
+/** Returns list options for the pods of a workload, Service or node, or undefined for other objects. */
 export function podsOf(
   resource: Resource,
   object: KubeObject & { spec?: { selector?: unknown } },
@@ -27,7 +27,7 @@ export function podsOf(
   return labelSelector ? { namespace: object.metadata.namespace, labelSelector } : undefined;
 }
 
-/** A selector in the form that a query takes. */
+/** Formats a label selector as a query parameter value. */
 export function formatSelector({ matchLabels = {}, matchExpressions = [] }: LabelSelector): string {
   const expressions = matchExpressions.map(({ key, operator, values = [] }) => {
     if (operator === "Exists") return key;

@@ -1,7 +1,7 @@
 import { expect, test } from "vitest";
 import { share } from "./share";
 
-test("equal parts are shared, and the value stays what it was", () => {
+test("shares equal subtrees without changing the value", () => {
   const like = { spec: { ports: [{ port: 80 }, { port: 81 }], labels: { a: "b" } }, none: [], gone: 1 };
   const text = '{"spec":{"ports":[{"port":80}],"labels":{"a":"b"}},"none":{},"__proto__":{}}';
   const shared = share(JSON.parse(text), like);

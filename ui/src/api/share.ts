@@ -1,9 +1,12 @@
-/** Structural sharing: pods of one workload, and versions of one object, are nearly alike and need not be kept twice. */
+/**
+ * Structural sharing. Saves memory because a workload's pods, and successive versions of an object, are nearly
+ * identical.
+ */
 
-/** Puts the parts of `like` in the place of equal parts of `fresh`, which was just parsed. Neither may be changed later. */
+/** Replaces subtrees of the newly parsed `fresh` with equal subtrees of `previous`. Do not mutate either afterward. */
 export function share<T>(fresh: T, like: unknown): T {
   if (fresh === like || !isComposite(fresh) || !isComposite(like) || Array.isArray(fresh) !== Array.isArray(like)) {
-    // Of two equal strings, too, one is enough.
+    // Deduplicate equal strings too.
     return (fresh === like ? like : fresh) as T;
   }
   const members: Record<string, unknown> = fresh;

@@ -1,30 +1,33 @@
-/** Streams as WebSockets. Over HTTP/1.1 a browser has six connections, so no request that lasts may hold one. */
+/**
+ * Streaming over WebSockets. Browsers allow only six HTTP/1.1 connections per host, which long-running requests would
+ * exhaust.
+ */
 import { token } from "../session/token";
 import { ApiError, base64url, type Query, request, withQuery } from "./client";
 
-/** What a stream has beside its path. */
+/** Options for a streaming request. */
 export interface StreamOptions {
   query?: Query;
-  /** Ends the stream without an error. */
+  /** Closes the stream without an error. */
   signal: AbortSignal;
   onOpen?: () => void;
-  /** Gets each line without its end. What it throws ends the stream. */
+  /** Called for each line, without the trailing newline. Throwing closes the stream. */
   onLine: (line: string) => void;
 }
 
-/** The longest line of a byte stream, in characters. A longer one is delivered in pieces. */
+/** Maximum buffered line length, in characters. Longer lines are delivered in chunks. */
 const LINE_CHARS_MAX = 1 << 16;
 
-/** Follows a watch, a log or the history until it ends. Throws an `ApiError` if the server refuses it. */
+/** Streams a watch, log or metrics history until it closes. Throws an `ApiError` if the server rejects the request. */
 export async function streamLines(path: string, options: StreamOptions): Promise<void> {
   if (await receive(openSocket(path, options.query, "binary.k8s.io"), options)) return;
-  // Browsers hide why a handshake failed; the same request without the upgrade tells.
+  // Browsers do not expose handshake errors, so repeat the request over plain HTTP to get the error.
   const response = await request(path, { query: options.query, signal: options.signal });
   await response.body?.cancel();
-  throw new ApiError(0, "No WebSocket could be opened to the API server.");
+  throw new ApiError(0, "Failed to open a WebSocket connection to the API server.");
 }
 
-/** Opens a WebSocket. Browsers cannot set headers there, so the token goes as a subprotocol. */
+/** Opens a WebSocket. Browsers cannot set WebSocket headers, so the token is sent as a subprotocol. */
 export function openSocket(path: string, query: Query | undefined, protocol: string): WebSocket {
   const bearer = base64url(new TextEncoder().encode(token.get()));
   const url = `${location.origin.replace(/^http/, "ws")}${withQuery(path, query)}`;
@@ -33,7 +36,7 @@ export function openSocket(path: string, query: Query | undefined, protocol: str
   return socket;
 }
 
-/** Closes a socket and calls none of its handlers again. */
+/** Closes a socket and detaches its handlers. */
 export function closeSocket(socket: WebSocket): void {
   socket.onmessage = socket.onclose = null;
   // Browsers log a warning for a socket that is closed during its handshake.

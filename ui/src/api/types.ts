@@ -1,7 +1,7 @@
-/** The shapes that all objects of the API share. Those of single kinds come from `kubernetes-types`. */
+/** Types shared by all API objects. Kind-specific types come from `kubernetes-types`. */
 import type { ObjectMeta } from "kubernetes-types/meta/v1";
 
-/** Metadata as the server returns it: name and UID are always there. */
+/** Metadata returned by the server, which always includes a name and UID. */
 export type Metadata = ObjectMeta & { name: string; uid: string };
 
 /** Any object that the server has stored. */
@@ -11,10 +11,10 @@ export interface KubeObject {
   metadata: Metadata;
 }
 
-/** A stored object of a known kind, as `Stored<Pod>`. */
+/** A stored object of a known kind, such as `Stored<Pod>`. */
 export type Stored<T> = Omit<T, "metadata"> & KubeObject;
 
-/** A column of the server's Table. Those with a priority above 0 are kubectl's `-o wide`. */
+/** A Table column. kubectl shows columns with a priority above 0 only with `-o wide`. */
 export interface Column {
   name: string;
   type: string;
@@ -22,14 +22,14 @@ export interface Column {
   priority: number;
 }
 
-/** A row of the server's Table, with the metadata of its object. */
+/** A Table row with its object's metadata. */
 export interface Row extends KubeObject {
   cells: unknown[];
-  /** When it arrived, in Unix milliseconds: ages in its cells count from then. */
+  /** When the row was received, in Unix milliseconds. Ages in its cells are relative to this time. */
   receivedMs: number;
 }
 
-/** One cause of a refusal, often a field. */
+/** One cause of an API error, often an invalid field. */
 export interface StatusCause {
   reason?: string;
   field?: string;

@@ -46,7 +46,7 @@ beforeEach(async () => {
 
 afterEach(() => watch.stop());
 
-test("events follow the pages of the list, and are published together", async () => {
+test("applies events after a paginated list and publishes them in a batch", async () => {
   expect(names()).toEqual(["a", "b"]);
   expect(stream.query?.resourceVersion).toBe("5");
   const published = vi.fn();
@@ -58,7 +58,7 @@ test("events follow the pages of the list, and are published together", async ()
   expect(published).toHaveBeenCalledOnce();
 });
 
-test("a broken watch goes on from its last bookmark", async () => {
+test("resumes an interrupted watch from the last bookmark", async () => {
   stream.send("BOOKMARK", { metadata: { resourceVersion: "9" } });
   stream.fail(new ApiError(0, "gone"));
   await vi.advanceTimersByTimeAsync(0);
@@ -67,20 +67,20 @@ test("a broken watch goes on from its last bookmark", async () => {
   expect([disconnected.get(), watch.store.get().error, stream.query?.resourceVersion]).toEqual([0, undefined, "9"]);
 });
 
-test("a version that is too old leads to a new list", async () => {
+test("relists when the resource version has expired", async () => {
   vi.mocked(json).mockResolvedValueOnce(page(["z"], { resourceVersion: "20" }));
   stream.send("ERROR", { code: 410 });
   await settle();
   expect([names(), stream.query?.resourceVersion]).toEqual([["z"], "20"]);
 });
 
-test("a refusal is final", async () => {
+test("does not retry after a 403", async () => {
   stream.fail(new ApiError(403, "no"));
   await settle();
   expect([disconnected.get(), watch.store.get().error?.code]).toEqual([0, 403]);
 });
 
-test("no name leads to another path", () => {
+test("prevents path traversal through object names", () => {
   const resolved = (namespace: string, name: string) => new URL(apiPath(PODS, namespace, name), "http://a").pathname;
   expect(resolved("..", "../secrets?x")).toBe("/api/v1/namespaces/%00/pods/..%2Fsecrets%3Fx");
 });

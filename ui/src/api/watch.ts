@@ -1,6 +1,6 @@
 /**
- * List and watch: keeps a collection current, as client-go's reflector does. Changes are published in batches,
- * so that a busy cluster costs a few renderings a second. An object that did not change keeps its identity.
+ * Keeps a collection up to date with list and watch, like client-go's reflector. Changes are batched, so a busy cluster
+ * causes only a few renders per second. Unchanged objects keep their identity.
  */
 import { Store } from "../store";
 import { ApiError, json, type Query, toApiError } from "./client";
@@ -9,48 +9,50 @@ import { share } from "./share";
 import { streamLines } from "./socket";
 import type { Column, KubeObject } from "./types";
 
-/** Whole objects, only their metadata, or rows of the server's Table. */
+/** Response format: full objects, metadata only, or Table rows. */
 export type Form = "objects" | "metadata" | "table";
 
-/** What to follow. */
+/** Describes the collection to watch. */
 export interface WatchSpec {
   path: string;
   form: Form;
   labelSelector?: string;
   fieldSelector?: string;
-  /** For the few resources that cannot be watched, and for questions that are asked once. */
+  /** List without watching. Used for one-off queries and resources that do not support watch. */
   listOnly?: boolean;
 }
 
-/** A collection at one moment. */
+/** A snapshot of a collection. */
 export interface Collection<T> {
-  /** In the order in which they were listed or added. Without `managedFields`. */
+  /** Objects in insertion order, with `managedFields` removed. */
   items: readonly T[];
-  /** Of a Table; otherwise empty. */
+  /** Table columns. Empty for other formats. */
   columns: readonly Column[];
-  /** True until the first list is complete or has failed. `items` may hold its first pages before. */
+  /** True until the initial list completes or fails. `items` may already contain the first pages. */
   loading: boolean;
-  /** Why the items are absent or stale. After 403 and 404 nothing is retried. */
+  /** Set when `items` is missing or stale. 403 and 404 errors are not retried. */
   error?: ApiError;
 }
 
-/** A collection before its first answer. */
+/** The initial state of a collection. */
 export const LOADING: Collection<never> = { items: [], columns: [], loading: true };
 
-/** How many watches have lost the server and are trying again. */
+/** The number of watches that are reconnecting. */
 export const disconnected = new Store(0);
 
-/** Objects in a page of a list: few enough to decode within a frame or two. */
+/** List page size, small enough to parse within a frame or two. */
 const PAGE_ITEMS = 500;
-/** Connections are opened after the listed objects have been painted. No change is missed by that. */
+/**
+ * Delays the watch until the list has been painted. It starts from the list's resource version, so no events are lost.
+ */
 const CONNECT_DELAY_MS = 150;
 const RETRY_MS_MIN = 250;
 const RETRY_MS_MAX = 8000;
-/** The time between two publications grows with the collection, within these bounds. */
+/** Bounds for the batching interval, which grows with the collection size. */
 const PUBLISH_MS_MIN = 30;
 const PUBLISH_MS_MAX = 500;
 
-/** How each form is asked for: a list by its `Accept` header, a watch by the parameter `as`. */
+/** Lists select a format with the `Accept` header; watches use the `as` query parameter. */
 const FORMS: Record<Form, { accept: string; as?: string }> = {
   objects: { accept: "application/json" },
   table: { accept: "application/json;as=Table;g=meta.k8s.io;v=v1", as: "Table" },
@@ -68,7 +70,7 @@ interface Payload {
   columnDefinitions?: Column[];
 }
 
-/** One collection, followed from construction until `stop`. */
+/** Watches one collection from construction until `stop` is called. */
 export class Watch {
   readonly store = new Store<Collection<KubeObject>>(LOADING);
   private objects = new Map<string, KubeObject>();
@@ -125,7 +127,7 @@ export class Watch {
         previous = share(object, previous);
         listed.set(key(object), previous);
       }
-      // A later list replaces what is shown only when it is complete.
+      // Only the initial list publishes partial results. A relist replaces the items once it is complete.
       if (this.loading && page.metadata.continue) {
         this.objects = listed;
         this.publishSoon();
@@ -166,7 +168,7 @@ export class Watch {
     const receivedMs = Date.now();
     const objects =
       payload.rows?.map(({ cells, object }) => ({ cells, receivedMs, metadata: object.metadata })) ?? plain;
-    // They are half of an object's size. `delete` would turn the metadata into a slow, larger dictionary.
+    // managedFields is about half of an object's size. Avoid `delete`, which puts the object in slow dictionary mode.
     for (const { metadata } of objects) metadata.managedFields &&= undefined;
     return objects;
   }
@@ -196,7 +198,7 @@ export class Watch {
   }
 }
 
-/** Lists a collection once. A failure is in the result. */
+/** Lists a collection once. Errors are returned in the result instead of thrown. */
 export function listOnce<T>(spec: WatchSpec): Promise<Collection<T>> {
   const watch = new Watch({ ...spec, listOnly: true });
   return new Promise((resolve) => {

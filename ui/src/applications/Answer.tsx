@@ -1,6 +1,6 @@
 /**
- * Sends a request to an application and shows the answer as text. The console may call no other host, so it goes
- * through the API's proxy to a pod, at the port to which its Service leads, and not through the gateway.
+ * Sends a test request to an application and shows the response as text. The Content Security Policy blocks other
+ * hosts, so the request bypasses the gateway and uses the API server's pod proxy with the Service's target port.
  */
 import { Send } from "lucide-react";
 import { type FormEvent, useEffect, useState } from "react";
@@ -16,11 +16,11 @@ import { useStore } from "../store";
 import { justDeployed } from "../wasm/DropTarget";
 import { type Application, applicationKey, isRolledOut, updatedPod } from "./application";
 
-/** So much of a body is read and shown. */
+/** Maximum response body length to read and display. */
 const BODY_CHARS_MAX = 4096;
 const ANSWER_MS_MAX = 15_000;
 
-/** An application that was just deployed is asked as soon as it is ready. */
+/** The test request form. Sends a request automatically when a newly deployed application becomes ready. */
 export function Answer({ application, service }: { application: Application; service: Service }) {
   const { object, workload, pods } = application;
   const isAllowed = useCan("get", PODS, { namespace: object.namespace, subresource: "proxy" });
@@ -41,25 +41,25 @@ export function Answer({ application, service }: { application: Application; ser
   if (!isAllowed) return null;
   const submit = (event: FormEvent) => {
     event.preventDefault();
-    // Parsed on its own, so that no `..` leads out of the proxy and to the API.
+    // Normalize the path separately so that `..` cannot escape the proxy prefix and reach the API.
     const { pathname, search } = new URL(`http://application/${path.replace(/^\//, "")}`);
     if (proxy) setSent({ url: proxy + pathname + search, at: Date.now() });
   };
   const { status = 0, milliseconds = 0, type, body } = answer.value ?? {};
   return (
     <>
-      <form className="ask" onSubmit={submit}>
-        <TextField label="Try a path" value={path} onChange={setPath} />
+      <form className="request-form" onSubmit={submit}>
+        <TextField label="Request path" value={path} onChange={setPath} />
         <Button type="submit" icon={Send} isDisabled={!proxy} isPending={answer.loading}>
           GET
         </Button>
       </form>
       <ErrorNotice error={answer.error} />
-      <div role="status" aria-label="Answer" className="answer">
+      <div role="status" aria-label="Response" className="response">
         {answer.value && (
           <>
             <div className="row">
-              <Badge tone={status >= 500 ? "bad" : status >= 400 ? "warn" : "ok"}>{status || "Redirect"}</Badge>
+              <Badge tone={status >= 500 ? "error" : status >= 400 ? "warn" : "ok"}>{status || "Redirect"}</Badge>
               <span className="muted">{[SECONDS.format(milliseconds / 1000), type].filter(Boolean).join(" · ")}</span>
             </div>
             {body && <pre tabIndex={0}>{body}</pre>}
@@ -85,7 +85,7 @@ async function ask(url: string, signal: AbortSignal) {
   const milliseconds = performance.now() - began;
   const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
   let body = "";
-  // An answer that breaks off or never ends is shown as far as it came.
+  // Show the partial body if the response is interrupted or times out.
   const next = () => reader?.read().catch(() => undefined);
   for (let chunk = await next(); chunk?.value; chunk = await next()) {
     body += chunk.value;

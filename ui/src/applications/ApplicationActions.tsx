@@ -1,4 +1,4 @@
-/** What can be done to an application: the actions of its workload, and deleting it with what leads to it. */
+/** Application actions: the workload's actions, plus a delete dialog that includes Services and routes. */
 import { FileCode, ScrollText } from "lucide-react";
 import { useState } from "react";
 import { useLocation } from "wouter";
@@ -14,18 +14,18 @@ import { ReferenceLink } from "./links";
 
 interface Props {
   application: Application;
-  /** All of its namespace, with which it may share Services and routes. */
-  neighbours: readonly Application[];
+  /** All applications in the namespace, used to detect shared Services and routes. */
+  neighbors: readonly Application[];
 }
 
-/** The buttons of an application's page. */
-export function ApplicationActions({ application, neighbours }: Props) {
+/** The action buttons on the application page. */
+export function ApplicationActions({ application, neighbors }: Props) {
   const { object, workload, pods } = application;
   const resource = findByKind(useDiscovery().resources, object);
   const stored = object.kind === "Pod" ? pods[0] : workload;
   if (!resource || !stored) return null;
   const renderDelete = (onClose: () => void) => (
-    <Delete application={application} neighbours={neighbours} onClose={onClose} />
+    <Delete application={application} neighbors={neighbors} onClose={onClose} />
   );
   return (
     <>
@@ -42,8 +42,10 @@ export function ApplicationActions({ application, neighbours }: Props) {
   );
 }
 
-/** Services and routes have no owner, so nothing else would take them along. Those that others use stay by default. */
-function Delete({ application, neighbours, onClose }: Props & { onClose: () => void }) {
+/**
+ * Also deletes Services and routes, which have no owner and are not garbage collected. Shared ones are kept by default.
+ */
+function Delete({ application, neighbors, onClose }: Props & { onClose: () => void }) {
   const [, navigate] = useLocation();
   const { resources } = useDiscovery();
   const { object } = application;
@@ -51,7 +53,7 @@ function Delete({ application, neighbours, onClose }: Props & { onClose: () => v
   const [shared] = useState(
     () =>
       new Set(
-        neighbours
+        neighbors
           .filter((other) => other !== application)
           .flatMap(companionsOf)
           .map(applicationKey),
@@ -59,10 +61,10 @@ function Delete({ application, neighbours, onClose }: Props & { onClose: () => v
   );
   const [chosen, setChosen] = useState(companions.filter((companion) => !shared.has(applicationKey(companion))));
   const run = async () => {
-    // The workload goes last: with it go this page and the place for a refusal.
+    // Delete the workload last: that unmounts this dialog, which could then no longer show errors.
     for (const doomed of [...chosen.toReversed(), object]) {
       const resource = findByKind(resources, doomed);
-      if (!resource) throw new Error(`The server has no kind ${doomed.kind}.`);
+      if (!resource) throw new Error(`The server does not recognize kind ${doomed.kind}.`);
       await request(apiPath(resource, doomed.namespace, doomed.name), {
         method: "DELETE",
         body: { propagationPolicy: "Background" },
@@ -76,8 +78,8 @@ function Delete({ application, neighbours, onClose }: Props & { onClose: () => v
   return (
     <Confirm verb="Delete" name={object.name} danger run={run} onClose={onClose}>
       <p>
-        The {object.kind} is deleted for good{object.kind === "Pod" ? "" : ", with its pods"}.{" "}
-        {companions.length > 0 && "These go along:"}
+        The {object.kind} will be permanently deleted{object.kind === "Pod" ? "" : ", along with its pods"}.{" "}
+        {companions.length > 0 && "Also delete:"}
       </p>
       {companions.map((companion) => (
         <Checkbox
@@ -88,7 +90,7 @@ function Delete({ application, neighbours, onClose }: Props & { onClose: () => v
           }
         >
           {`${companion.kind} ${companion.name}`}
-          {shared.has(applicationKey(companion)) && <span className="muted"> also leads to another application</span>}
+          {shared.has(applicationKey(companion)) && <span className="muted"> (shared with another application)</span>}
         </Checkbox>
       ))}
     </Confirm>

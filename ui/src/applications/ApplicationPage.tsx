@@ -1,4 +1,4 @@
-/** Everything about one application: its faults, addresses, traffic, modules and pods. */
+/** The application page: problems, addresses, traffic, modules and pods. */
 import "./applications.css";
 import { PackageOpen } from "lucide-react";
 import { memo } from "react";
@@ -47,7 +47,7 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
         {loading || justDeployed.get()?.key === key ? (
           <Loading />
         ) : (
-          !error && <Empty icon={PackageOpen} title="There is no such application." />
+          !error && <Empty icon={PackageOpen} title="Application not found" />
         )}
       </Page>
     );
@@ -58,11 +58,11 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
   const actions = (
     <>
       <RangeSelect />
-      <ApplicationActions application={application} neighbours={applications} />
+      <ApplicationActions application={application} neighbors={applications} />
     </>
   );
   const status = (
-    <span role="status" aria-label="State">
+    <span role="status" aria-label="Status">
       <Badge tone={state.tone}>{state.label}</Badge>
     </span>
   );
@@ -84,13 +84,13 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
 function Addresses({ application }: { application: Application }) {
   const service = application.services.find(({ spec }) => spec.ports?.[0]?.protocol === "TCP");
   return (
-    <Card title="Where it answers">
+    <Card title="Addresses">
       <ul className="addresses">
         {application.addresses.map((address) => (
           <li key={`${address.via.name} ${address.url ?? address.text}`}>
             <AddressLink address={address} />
             <span className="muted">
-              {address.via.kind === "Service" && !address.url ? "in the cluster" : `by ${address.via.kind}`}
+              {address.via.kind === "Service" && !address.url ? "cluster-internal" : `via ${address.via.kind}`}
             </span>
           </li>
         ))}
@@ -118,8 +118,8 @@ function Details({ application, state }: { application: Application; state: Stat
           ["Schedule", workload?.spec.schedule],
           ["Age", <Age key="age" time={(workload ?? pods[0])?.metadata.creationTimestamp} />],
           [
-            "Made of",
-            <div key="objects" className="made-of">
+            "Resources",
+            <div key="objects" className="resource-links">
               {links}
             </div>,
           ],
@@ -151,12 +151,12 @@ const Charts = memo(
             title="Running pods"
             unit={COUNT}
             history={history}
-            curves={[{ colour: "ok", values: history.count(pods) }]}
+            curves={[{ color: "ok", values: history.count(pods) }]}
           />
         </UsageCharts>
       </>
     );
   },
-  // Pods change far more often than samples arrive.
+  // Rerender only for new metrics; pods change much more often.
   (before, after) => before.numbers === after.numbers && before.hasRoutes === after.hasRoutes,
 );

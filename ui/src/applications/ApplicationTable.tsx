@@ -1,4 +1,4 @@
-/** One row for each application: how it is, where it answers, and its traffic. */
+/** The application table: status, address and traffic for each application. */
 import { memo, useMemo, useState } from "react";
 import { Link } from "wouter";
 import { Sparkline } from "../charts/Chart";
@@ -12,8 +12,8 @@ import { useShowMore } from "./ShowMore";
 import { routeSeries } from "./traffic";
 
 const ROWS_STEP = 30;
-/** What is unwell comes first. Whatever else happens to an application, it keeps its place. */
-const RANKS: Partial<Record<Tone, number>> = { bad: 0, warn: 1 };
+/** Unhealthy applications sort first. Other status changes do not reorder rows. */
+const RANKS: Partial<Record<Tone, number>> = { error: 0, warn: 1 };
 
 interface Props {
   applications: readonly Application[];
@@ -21,7 +21,7 @@ interface Props {
   showNamespace: boolean;
 }
 
-/** The card of the first view that lists what runs. */
+/** The application list on the overview page. */
 export function ApplicationTable({ applications, numbers, showNamespace }: Props) {
   const [filter, setFilter] = useState("");
   const rows = useMemo(() => {
@@ -44,14 +44,14 @@ export function ApplicationTable({ applications, numbers, showNamespace }: Props
   const seriesOf = useMemo(() => routeSeries(numbers.history), [numbers]);
   return (
     <Card
-      title="What runs"
+      title="Workloads"
       flush
       actions={<SearchField label="Filter applications" value={filter} onChange={setFilter} />}
     >
       <table className="applications" aria-label="Applications">
         <thead>
           <tr>
-            {["Name", "State", "Pods", "Address", "Requests", "Errors", "p95"].map((name) => (
+            {["Name", "Status", "Pods", "Address", "Requests", "Errors", "p95"].map((name) => (
               <th key={name}>{name}</th>
             ))}
           </tr>
@@ -70,7 +70,7 @@ export function ApplicationTable({ applications, numbers, showNamespace }: Props
           ))}
         </tbody>
       </table>
-      {rows.length === 0 && <Empty title="No application matches." />}
+      {rows.length === 0 && <Empty title="No matching applications" />}
       {more}
     </Card>
   );

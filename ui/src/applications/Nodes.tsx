@@ -1,4 +1,4 @@
-/** What is left on the nodes. */
+/** The node capacity card. */
 import { useMemo } from "react";
 import { Link } from "wouter";
 import { listRoute, NODES, objectRoute } from "../api/resources";
@@ -19,12 +19,12 @@ const MEASURES = [
 
 interface Props {
   nodes: readonly Node[];
-  /** Those of all namespaces. Without them only what is used is known, and not what is requested. */
+  /** Pods in all namespaces. If omitted, capacity is based on usage only and ignores requests. */
   pods?: readonly Pod[];
   numbers: Numbers;
 }
 
-/** The sum, and the fullest nodes. */
+/** Shows the cluster total and the most utilized nodes. */
 export function Nodes({ nodes, pods, numbers }: Props) {
   const capacities = useMemo(() => {
     const usage = new Map<string, Omit<Amounts, "pods">>();
@@ -34,9 +34,9 @@ export function Nodes({ nodes, pods, numbers }: Props) {
     return capacityOf(nodes, pods ?? [], usage);
   }, [nodes, pods, numbers]);
   const ready = capacities.filter(({ state }) => state === "Ready").length;
-  const note = pods ? "After what pods request or use, whichever is more" : "After what is in use";
+  const note = pods ? "Based on requests or usage, whichever is higher" : "Based on current usage";
   return (
-    <Card title="Left on the nodes" flush actions={<span className="card-note">{note}</span>}>
+    <Card title="Node capacity" flush actions={<span className="card-note">{note}</span>}>
       <ul className="nodes">
         {capacities.length > 1 && (
           <li>
@@ -51,7 +51,9 @@ export function Nodes({ nodes, pods, numbers }: Props) {
           <li key={node.name}>
             <div>
               <Link href={objectRoute(NODES, node)}>{node.name}</Link>{" "}
-              {node.state !== "Ready" && <Badge tone={node.state === "Cordoned" ? "warn" : "bad"}>{node.state}</Badge>}
+              {node.state !== "Ready" && (
+                <Badge tone={node.state === "Cordoned" ? "warn" : "error"}>{node.state}</Badge>
+              )}
             </div>
             <Room {...node} showPods={pods !== undefined} />
           </li>
@@ -63,7 +65,7 @@ export function Nodes({ nodes, pods, numbers }: Props) {
 
 function Room({ allocatable, taken, showPods }: Pick<NodeCapacity, "allocatable" | "taken"> & { showPods: boolean }) {
   return MEASURES.slice(0, showPods ? 3 : 2).map(([measure, title, unit]) => (
-    <div key={measure} className="room">
+    <div key={measure} className="capacity">
       <span className="muted">{title}</span>
       <span>
         {unit.format(Math.max(0, allocatable[measure] - taken[measure]))}{" "}

@@ -1,4 +1,4 @@
-/** The first view: what is broken and why, what runs and where it answers, its traffic, and what is left. */
+/** The overview page: problems, applications, traffic and node capacity. */
 import "./applications.css";
 import { PackageOpen } from "lucide-react";
 import { memo } from "react";
@@ -20,7 +20,7 @@ export function Overview() {
   const { applications, problems, inventory, loading, error } = survey;
   const numbers = useHistory(["route", "namespace"], namespace);
   const nodeNumbers = useHistory(["node"]);
-  // What lies below the table is drawn after it.
+  // Defer content below the table until the table has been painted.
   const isSettled = useAfterPaint(!loading, false);
   const actions = (
     <>
@@ -30,7 +30,10 @@ export function Overview() {
   );
   return (
     <Page title="Applications" status={<Summary survey={survey} />} actions={actions}>
-      <ErrorNotice error={error} action={`list pods in ${namespace || "all namespaces; choose one that is yours"}`} />
+      <ErrorNotice
+        error={error}
+        action={`list pods in ${namespace || "all namespaces. Select a namespace you have access to"}`}
+      />
       {loading && <Loading />}
       <Problems problems={problems} showNamespace={!namespace} />
       {applications.length > 0 && (
@@ -42,7 +45,7 @@ export function Overview() {
       )}
       {!loading && !error && applications.length === 0 && (
         <Card>
-          <Empty icon={PackageOpen} title={namespace ? `Nothing runs in ${namespace} yet` : "Nothing runs yet"}>
+          <Empty icon={PackageOpen} title={namespace ? `No applications in ${namespace}` : "No applications"}>
             Drop a <code>.wasm</code> file anywhere on this page to deploy it, or try{" "}
             <code>coracle run coracle.local/samples/hello</code>
           </Empty>
@@ -57,11 +60,11 @@ export function Overview() {
 
 function Summary({ survey: { applications, problems } }: { survey: LiveSurvey }) {
   if (problems.length === 0) return applications.length > 0 && <Badge tone="ok">No problems</Badge>;
-  const tone = problems[0]?.severity === "error" ? "bad" : "warn";
+  const tone = problems[0]?.severity === "error" ? "error" : "warn";
   return <Badge tone={tone}>{problems.length === 1 ? "1 problem" : `${COUNT.format(problems.length)} problems`}</Badge>;
 }
 
-// Pods change far more often than samples arrive.
+// Memoized because pods change much more often than metrics.
 const Traffic = memo(function Traffic({ numbers }: { numbers: Numbers }) {
   if (numbers.denied || numbers.error) return <NumbersNotice numbers={numbers} />;
   return <TrafficCharts history={numbers.history} series={numbers.history.select("route")} />;

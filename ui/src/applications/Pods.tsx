@@ -1,4 +1,4 @@
-/** The pods of an application, each with the way to its log and its terminal. */
+/** An application's pods, with links to their logs and terminals. */
 import { Link } from "wouter";
 import { objectRoute, PODS } from "../api/resources";
 import { Age, Card, SimpleTable, Status, type Tone } from "../components";
@@ -9,13 +9,13 @@ import { useShowMore } from "./ShowMore";
 const PODS_STEP = 10;
 const ON_ITS_WAY = /^(Pending|Running|ContainerCreating|PodInitializing|Compiling)$/;
 
-/** Those that are not ready come first. */
+/** Lists pods, with unready pods first. */
 export function Pods({ pods }: { pods: readonly Pod[] }) {
   const [shown, more] = useShowMore([...pods.filter((pod) => !isPodReady(pod)), ...pods.filter(isPodReady)], PODS_STEP);
   if (pods.length === 0) return null;
   return (
     <Card title="Pods" flush>
-      <SimpleTable label="Pods" head={["Name", "State", "Restarts", "Node", "Age", "Open"]}>
+      <SimpleTable label="Pods" head={["Name", "Status", "Restarts", "Node", "Age", "Open"]}>
         {shown.map((pod) => {
           const { metadata, spec, status } = pod;
           const [tone, state] = podState(pod);
@@ -54,5 +54,5 @@ function podState(pod: Pod): [Tone, string] {
     state?.terminated?.exitCode ? state.terminated.reason : state?.waiting?.reason,
   );
   const state = reason ?? reasons.find(Boolean) ?? phase;
-  return [ON_ITS_WAY.test(state) ? "info" : "bad", state === "Running" ? "Not ready" : state];
+  return [ON_ITS_WAY.test(state) ? "info" : "error", state === "Running" ? "Not ready" : state];
 }

@@ -1,4 +1,4 @@
-/** What is wrong: each fault with its cause, and the field to change as a link into the editor. */
+/** The problem list. Each problem shows its cause and links to the relevant field in the editor. */
 import { CircleAlert, PencilLine, TriangleAlert } from "lucide-react";
 import { createElement, Fragment, memo } from "react";
 import { Link } from "wouter";
@@ -13,12 +13,12 @@ const PROBLEMS_STEP = 15;
 
 interface Props {
   problems: readonly Problem[];
-  /** On an application's page the cluster's own words stand in place of who suffers. */
+  /** Show the original cluster message instead of the affected applications. Used on the application page. */
   detailed?: boolean;
   showNamespace?: boolean;
 }
 
-/** Nothing while all is well. */
+/** Renders nothing if there are no problems. */
 export function Problems({ problems, ...options }: Props) {
   const [shown, more] = useShowMore(problems, PROBLEMS_STEP);
   if (problems.length === 0) return null;
@@ -43,7 +43,7 @@ const Item = memo(
     const logQuery =
       log && new URLSearchParams({ container: log.container, ...(log.previous && { previous: "true" }) });
     return (
-      <li data-tone={severity === "error" ? "bad" : "warn"}>
+      <li data-tone={severity === "error" ? "error" : "warn"}>
         <Icon role="img" aria-label={severity} />
         <div className="problem-text">
           <div className="problem-title">
@@ -57,12 +57,12 @@ const Item = memo(
           <p className="muted">
             {advice}{" "}
             {log && (
-              <Link href={`${objectRoute(PODS, { namespace, name: log.pod }, "logs")}?${logQuery}`}>Open the log</Link>
+              <Link href={`${objectRoute(PODS, { namespace, name: log.pod }, "logs")}?${logQuery}`}>View logs</Link>
             )}
           </p>
           {detailed && evidence && (
             <details>
-              <summary>What the cluster says</summary>
+              <summary>Original message</summary>
               <pre>{evidence}</pre>
             </details>
           )}
@@ -77,11 +77,11 @@ const Item = memo(
       </li>
     );
   },
-  // Each survey makes its problems anew, and most are as before.
+  // Compare by value: each analysis creates new problem objects, but most are unchanged.
   (before, after) => JSON.stringify(before) === JSON.stringify(after),
 );
 
-/** Lets a path wrap at its dots. */
+/** Allows line breaks at the dots in a field path. */
 function breakable(field: string) {
   return createElement(Fragment, null, ...field.split(/(?=\.)/).flatMap((part) => [createElement("wbr"), part]));
 }

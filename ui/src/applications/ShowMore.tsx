@@ -1,9 +1,9 @@
-/** Long lists begin with a part, so that a large cluster costs no more to draw than a small one. */
+/** Incremental display of long lists, which keeps rendering cost independent of cluster size. */
 import { type ReactNode, useState } from "react";
 import { COUNT } from "../charts/units";
 import { Button } from "../components";
 
-/** The first `step` items, and below them what asks for as many again. */
+/** Returns the visible items and a footer that reveals `step` more. */
 export function useShowMore<T>(items: readonly T[], step: number): [shown: T[], footer: ReactNode] {
   const [limit, setLimit] = useState(step);
   const footer = items.length > limit && (

@@ -1,22 +1,22 @@
-/** Where Ingresses, HTTPRoutes and Services answer. */
+/** Computes the addresses of Ingresses, HTTPRoutes and Services. */
 import { type Reference, referenceTo } from "../diagnosis/finding";
 import type { Gateway, HttpRoute, Ingress, Service } from "../diagnosis/objects";
 import { backendsOf } from "../diagnosis/routes";
 import type { Address } from "./application";
 
-/** A way to a Service, which is named as `namespace/name`. There is no address until a gateway serves it. */
+/** A route's backend Service, as `namespace/name`. `address` is unset until a gateway serves the route. */
 export interface Way {
   service: string;
   via: Reference;
   address?: Address;
 }
 
-/** One for each backend. */
+/** Returns one target per Ingress backend. */
 export function waysOfIngress(ingress: Ingress): Way[] {
   const via = referenceTo("networking.k8s.io/v1", "Ingress", ingress);
   const gateways = ingress.status?.loadBalancer?.ingress ?? [];
   const gateway = gateways.find(({ ports = [] }) => ports.every((port) => !port.error)) ?? gateways[0];
-  // Coracle's gateways report the port for HTTP, then the one for HTTPS.
+  // Coracle gateways report the HTTP port first, then the HTTPS port.
   const [http = 80, https = 443] = gateway?.ports?.map(({ port }) => port) ?? [];
   return backendsOf(ingress).map(({ host, path, backend }) => {
     const isSecure = ingress.spec.tls?.some(({ hosts }) => hosts?.some((pattern) => covers(pattern, host)));
@@ -27,7 +27,7 @@ export function waysOfIngress(ingress: Ingress): Way[] {
   });
 }
 
-/** One for each backend and each host at which a Gateway, of those by `namespace/name`, serves the route. */
+/** Returns one target per backend and served host. `gateways` is keyed by `namespace/name`. */
 export function waysOfHttpRoute(route: HttpRoute, gateways: ReadonlyMap<string, Gateway>): Way[] {
   const via = referenceTo("gateway.networking.k8s.io/v1", "HTTPRoute", route);
   const doors = (route.spec.parentRefs ?? []).flatMap(({ name, namespace = via.namespace, sectionName }) => {
@@ -54,7 +54,7 @@ export function waysOfHttpRoute(route: HttpRoute, gateways: ReadonlyMap<string, 
   );
 }
 
-/** Those of a load balancer or a node port, if any, and then the name within the cluster. */
+/** Returns any load balancer or node port addresses, followed by the cluster DNS addresses. */
 export function addressesOfService(service: Service, nodeAddress: string | undefined): Address[] {
   const via = referenceTo("v1", "Service", service);
   const balancer = service.status?.loadBalancer?.ingress?.[0];
@@ -72,7 +72,7 @@ export function addressesOfService(service: Service, nodeAddress: string | undef
 function webAddress(scheme: string, host: string, port: number, path: string, via: Reference): Address {
   const authority =
     (host.includes(":") ? `[${host}]` : host) + (port === (scheme === "https" ? 443 : 80) ? "" : `:${port}`);
-  // A path may be a regular expression, of which only the beginning is a place.
+  // The path may be a regular expression, so use only its literal prefix.
   const plain = /^\/[\w\-./~%]*?(?=\.?[^\w\-./~%]|$)/.exec(path)?.[0] ?? "/";
   const text = authority + (plain === "/" ? "" : plain);
   return /^[\w.:[\]-]+$/.test(authority) ? { text, url: `${scheme}://${authority}${plain}`, via } : { text, via };

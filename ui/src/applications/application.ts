@@ -1,39 +1,39 @@
-/** An application: a workload that nothing else owns, with its pods and with what leads to them. */
+/** The application model: a top-level workload with its pods, Services and routes. */
 
 import type { Tone } from "../components";
 import { type Finding, type Origin, type Reference, referenceTo } from "../diagnosis/finding";
 import { conditionOf, type Pod, type PodTemplate, type Service, type Workload } from "../diagnosis/objects";
 import { isPodFinished, isPodReady } from "../diagnosis/workloads";
 
-/** The annotation that asks for scaling to zero. */
+/** The annotation that enables scale to zero. */
 export const IDLE_TIME = "scale.coracle.dev/idle-time";
 
-/** Where an application answers. */
+/** An address at which an application is reachable. */
 export interface Address {
-  /** Host, port and path, for people. */
+  /** Host, port and path for display. */
   text: string;
-  /** Absent where a browser cannot go. */
+  /** Unset if the address cannot be opened in a browser. */
   url?: string;
   via: Reference;
 }
 
-/** What the console knows of an application. */
+/** A workload and its related objects. */
 export interface Application {
-  /** Its workload; a pod without an owner; or the owner of its pods, of a kind that the console does not follow. */
+  /** The workload, a standalone pod, or a pod owner of a kind that the console does not watch. */
   object: Reference;
   workload?: Workload;
   template: PodTemplate;
-  /** Where the template is written down. */
+  /** Where the pod template is defined. */
   origin: Origin;
   pods: Pod[];
   services: Service[];
-  /** The Ingresses and HTTPRoutes that lead to it. */
+  /** The Ingresses and HTTPRoutes that route to the application. */
   routes: Reference[];
   addresses: Address[];
   findings: Finding[];
 }
 
-/** How an application is, in a word or two. */
+/** An application's status summary. */
 export interface State {
   tone: Tone;
   label: string;
@@ -41,12 +41,12 @@ export interface State {
   desired: number;
 }
 
-/** Unique among applications. */
+/** Returns a unique key for an application. */
 export function applicationKey({ namespace, kind, name }: Pick<Reference, "namespace" | "kind" | "name">): string {
   return `${namespace}/${kind}/${name}`;
 }
 
-/** The console's route of an application's page. */
+/** Returns the route of an application page. */
 export function applicationRoute({
   namespace = "",
   kind,
@@ -55,12 +55,12 @@ export function applicationRoute({
   return `/applications/${[namespace, kind, name].map(encodeURIComponent).join("/")}`;
 }
 
-/** Its Services, and then its routes. */
+/** Returns references to the application's Services, followed by its routes. */
 export function companionsOf({ services, routes }: Application): Reference[] {
   return [...services.map((service) => referenceTo("v1", "Service", service)), ...routes];
 }
 
-/** How many pods it should have now. */
+/** Returns the desired number of pods. */
 export function desiredPods({ object, workload, pods }: Application): number {
   const live = () => pods.filter((pod) => !isPodFinished(pod) && !pod.metadata.deletionTimestamp).length;
   if (!workload || object.kind === "CronJob") return live();
@@ -70,7 +70,7 @@ export function desiredPods({ object, workload, pods }: Application): number {
   return isOver || workload.spec.suspend ? 0 : Math.max(1, live());
 }
 
-/** Whether the pods of the newest template have replaced all others, as `kubectl rollout status` decides it. */
+/** Whether all pods use the latest template, as in `kubectl rollout status`. */
 export function isRolledOut({ object, workload }: Application): boolean {
   if (!workload || !/^(Deployment|StatefulSet)$/.test(object.kind)) return true;
   const { observedGeneration = 0, replicas = 0, updatedReplicas = 0 } = workload.status ?? {};
@@ -78,8 +78,8 @@ export function isRolledOut({ object, workload }: Application): boolean {
 }
 
 /**
- * A ready pod that runs the current template. The watch of pods may lag that of the workload, so a finished rollout
- * does not imply that the pods at hand are its own.
+ * Finds a ready pod that runs the current template. The pod watch can lag behind the workload watch, so cached pods may
+ * be outdated even after the rollout has finished.
  */
 export function updatedPod({ template, pods }: Application): Pod | undefined {
   const settings = ({ spec }: Pod | PodTemplate) => {
@@ -89,7 +89,7 @@ export function updatedPod({ template, pods }: Application): Pod | undefined {
   return pods.find((pod) => isPodReady(pod) && settings(pod) === settings(template));
 }
 
-/** The state of an application. */
+/** Computes an application's status. */
 export function stateOf(application: Application): State {
   const { object, workload, pods, findings } = application;
   let ready = 0;
@@ -98,23 +98,24 @@ export function stateOf(application: Application): State {
   const state = (tone: Tone, label: string) => ({ tone, label, ready, desired });
   const sleeps = workload?.metadata.annotations?.[IDLE_TIME] !== undefined;
   if (findings.some((finding) => finding.severity === "error"))
-    return ready > 0 ? state("warn", "Degraded") : state("bad", "Failing");
+    return ready > 0 ? state("warn", "Degraded") : state("error", "Failing");
   if (workload?.spec.suspend) return state("neutral", "Suspended");
   if (workload?.spec.paused) return state("neutral", "Paused");
   if (desired === 0) {
     if (object.kind === "CronJob") return state("neutral", "Scheduled");
     if (object.kind === "Job" || !workload)
-      return state("neutral", pods.every(isPodFinished) ? "Completed" : "Stopping");
-    return state("neutral", sleeps ? "Asleep" : "Stopped");
+      return state("neutral", pods.every(isPodFinished) ? "Completed" : "Terminating");
+    return state("neutral", sleeps ? "Idle" : "Stopped");
   }
   if (ready < desired && pods.some(isCompiling)) return state("info", "Compiling");
-  if (ready === 0) return state("info", sleeps && pods.length < 2 && isRolledOut(application) ? "Waking" : "Starting");
+  if (ready === 0)
+    return state("info", sleeps && pods.length < 2 && isRolledOut(application) ? "Activating" : "Starting");
   if (!isRolledOut(application)) return state("info", "Rolling out");
   if (ready < desired) return state("info", "Starting");
-  return findings.length > 0 ? state("warn", "Troubled") : state("ok", "Running");
+  return findings.length > 0 ? state("warn", "Warning") : state("ok", "Running");
 }
 
-/** The letters of generated names. */
+/** The characters Kubernetes uses in generated names. */
 const GENERATED = "[bcdfghjklmnpqrstvwxz2456789]";
 const POD_SUFFIXES: Record<string, RegExp> = {
   Deployment: new RegExp(`^-${GENERATED}{5,10}-${GENERATED}{5}$`),
@@ -124,7 +125,7 @@ const POD_SUFFIXES: Record<string, RegExp> = {
   CronJob: new RegExp(`^-\\d+-${GENERATED}{5}$`),
 };
 
-/** Tells its pods by name. The history of numbers has only names, also of pods that are gone. */
+/** Matches an application's pods by name. The metrics history has only names and includes deleted pods. */
 export function podNameMatcher({ object, pods }: Application): (name: string) => boolean {
   const present = new Set(pods.map((pod) => pod.metadata.name));
   const suffix = POD_SUFFIXES[object.kind];

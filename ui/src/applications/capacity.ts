@@ -1,27 +1,27 @@
-/** What the nodes have, and what is taken of it. */
+/** Computes allocatable and used node resources. */
 import { isNodeReady } from "../diagnosis/nodes";
 import type { Node, Pod } from "../diagnosis/objects";
 import { parseQuantity, podRequest } from "../diagnosis/quantity";
 import { isPodFinished } from "../diagnosis/workloads";
 import { memoized } from "./memoized";
 
-/** Cores, bytes and a count. */
+/** CPU in cores, memory in bytes, and pod count. */
 export interface Amounts {
   cpu: number;
   memory: number;
   pods: number;
 }
 
-/** The room of one node. */
+/** The capacity of one node. */
 export interface NodeCapacity {
   name: string;
   state: "Ready" | "Cordoned" | "Not ready";
   allocatable: Amounts;
-  /** What pods request or what is in use, whichever is more: few wasm pods request anything. */
+  /** The greater of requests and actual usage, because few WebAssembly pods set requests. */
   taken: Amounts;
 }
 
-/** Those that take no pods first, then the fullest. */
+/** Returns node capacities: unavailable nodes first, then by descending utilization. */
 export function capacityOf(
   nodes: readonly Node[],
   pods: readonly Pod[],
@@ -45,12 +45,12 @@ export function capacityOf(
     state === "Ready"
       ? Math.max(...(["cpu", "memory", "pods"] as const).map((it) => taken[it] / allocatable[it] || 0))
       : 2;
-  // In steps of a tenth, so that rows do not change places with every pod.
+  // Sort in 10% buckets so that small changes do not reorder rows.
   const ranked = [...byName.values()].map((node) => ({ node, step: Math.floor(rank(node) * 10) }));
   return ranked.sort((a, b) => b.step - a.step || (a.node.name < b.node.name ? -1 : 1)).map(({ node }) => node);
 }
 
-/** The sum of the nodes that take pods. */
+/** Sums the capacity of ready, schedulable nodes. */
 export function totalOf(nodes: readonly NodeCapacity[]): Pick<NodeCapacity, "allocatable" | "taken"> {
   const total = { allocatable: { cpu: 0, memory: 0, pods: 0 }, taken: { cpu: 0, memory: 0, pods: 0 } };
   for (const node of nodes) {

@@ -9,13 +9,13 @@ import type { Address } from "./application";
 
 interface ReferenceLinkProps {
   to: Reference;
-  /** A tab of the object's page, and its query. */
+  /** The object page tab, optionally with a query string. */
   tab?: string;
   className?: string;
   children?: ReactNode;
 }
 
-/** To an object's page; plain text until discovery knows its kind. */
+/** Links to an object page. Renders plain text until the kind has been discovered. */
 export function ReferenceLink({ to, tab, className, children = `${to.kind} ${to.name}` }: ReferenceLinkProps) {
   const resource = findByKind(useDiscovery().resources, to);
   if (!resource) return <span className={className}>{children}</span>;
@@ -26,7 +26,7 @@ export function ReferenceLink({ to, tab, className, children = `${to.kind} ${to.
   );
 }
 
-/** Opens in a tab that knows nothing of the console's. */
+/** Opens an address in a new tab without an opener or referrer. */
 export function AddressLink({ address: { text, url } }: { address: Address }) {
   if (!url) return <span className="address muted">{text}</span>;
   return (

@@ -1,8 +1,8 @@
-/** The lists that every survey reads. */
+/** The watches required for application analysis. */
 import { watchSpec } from "../api/hooks";
 import * as resources from "../api/resources";
 
-/** Those of a namespace, or of all with the empty one. */
+/** Returns the watch specs for a namespace, or for all namespaces if it is empty. */
 export function surveyedLists(namespace: string) {
   const list = (resource: resources.Resource, fieldSelector?: string) =>
     watchSpec(resource, "objects", { namespace, fieldSelector });

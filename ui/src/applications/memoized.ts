@@ -1,6 +1,6 @@
-/** Watches keep the identity of what did not change, so what is derived from an object is derived once. */
+/** Memoization by object identity, which watches preserve for unchanged objects. */
 
-/** `compute`, remembering its result for as long as the argument lives. */
+/** Caches the result of `compute` until its argument is garbage collected. */
 export function memoized<A extends object, R extends object>(compute: (argument: A) => R): (argument: A) => R {
   const results = new WeakMap<A, R>();
   return (argument) => {

@@ -1,8 +1,8 @@
-/** Computing in slices, by a clock that the test moves. */
+/** Time slicing tests, using a fake clock. */
 import { expect, onTestFinished, test, vi } from "vitest";
 import { sliced } from "./sliced";
 
-test("a long computation is interrupted, and of the inputs meanwhile the last one follows", () => {
+test("yields during a long computation, then processes only the latest input", () => {
   vi.useFakeTimers();
   let clockMs = 0;
   vi.spyOn(performance, "now").mockImplementation(() => clockMs);

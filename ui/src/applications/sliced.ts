@@ -1,15 +1,18 @@
-/** Long computations that leave the page its frames. */
+/** Time slicing for long computations, so that they do not block rendering. */
 import { useEffect, useState } from "react";
 
 /** A computation that yields wherever it may be interrupted. */
 export type Steps<T> = Generator<void, T>;
 
-/** How long it computes before the browser gets a turn: a part of a frame. */
+/** How long to run before yielding to the browser. Shorter than one frame. */
 const SLICE_MS = 5;
-/** After a computation comes a rest of so many times its length, which bounds its share of a core. */
+/** After each computation, idle for this multiple of its duration to limit CPU usage. */
 const REST_FACTOR = 6;
 
-/** The result for a recent `input`. Inputs that come during a computation are skipped, except the last. */
+/**
+ * Returns the latest completed result. If `input` changes during a computation, only the newest value is processed
+ * next.
+ */
 export function useSliced<I, T>(input: I, compute: (input: I) => Steps<T>): T | undefined {
   const [result, setResult] = useState<T>();
   const [submit] = useState(() =>
@@ -18,7 +21,7 @@ export function useSliced<I, T>(input: I, compute: (input: I) => Steps<T>): T | 
         const value = yield* compute(input);
         return () => value;
       } catch (error) {
-        // Thrown in a timer it would leave the view stale and silent; so it reaches the error boundary.
+        // Rethrow during render to reach the error boundary. Throwing in a timer would silently leave the view stale.
         return () => {
           throw error;
         };
@@ -29,7 +32,7 @@ export function useSliced<I, T>(input: I, compute: (input: I) => Steps<T>): T | 
   return result;
 }
 
-/** Returns the function that takes inputs. */
+/** Returns a function that schedules `compute` for an input and passes the result to `publish`. */
 export function sliced<I, T>(compute: (input: I) => Steps<T>, publish: (result: T) => void): (input: I) => void {
   let waiting: { input: I } | undefined;
   let isBusy = false;
@@ -46,7 +49,7 @@ export function sliced<I, T>(compute: (input: I) => Steps<T>, publish: (result: 
     const totalMs = spentMs + performance.now() - began;
     if (!step.done) return void setTimeout(() => advance(steps, totalMs));
     publish(step.value);
-    // What took one slice needs no rest, so the lists of a page that opens show as they come.
+    // Skip the idle period after a single slice, so that lists appear promptly during page load.
     if (spentMs > 0) setTimeout(begin, totalMs * REST_FACTOR);
     else begin();
   };

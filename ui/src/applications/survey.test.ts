@@ -1,4 +1,4 @@
-/** From objects to applications: who belongs to whom, their states, addresses, and the room on nodes. */
+/** Tests for application grouping, status, addresses and node capacity. */
 import { expect, test } from "vitest";
 import type { Gateway, HttpRoute, Ingress, Node, Pod, Service, Workload } from "../diagnosis/objects";
 import { NOW, object, podSpec } from "../diagnosis/testing";
@@ -37,7 +37,7 @@ function surveyed(inventory: Inventory) {
   return step.value;
 }
 
-test("a pod of the same image and older settings is not an updated one", () => {
+test("does not treat a pod with the same image but old settings as updated", () => {
   const current = replica(READY);
   const old = replica(READY);
   old.spec.containers = old.spec.containers.map((container) => ({ ...container, ports: [{ containerPort: 81 }] }));
@@ -45,7 +45,7 @@ test("a pod of the same image and older settings is not an updated one", () => {
   expect(updatedPod(only({ deployments: [deployment(1)], pods: [old, current] }))).toBe(current);
 });
 
-test("pods belong to their topmost owner", () => {
+test("groups pods by top-level owner", () => {
   const pod = (name: string, metadata: object) => object<Pod>(name, { spec: podSpec() }, metadata);
   const { applications } = surveyed({
     deployments: [deployment(1)],
@@ -77,24 +77,24 @@ test.each([
   ["Degraded", deployment(1), [READY, BROKEN]],
   ["Failing", deployment(1), [BROKEN]],
   ["Stopped", deployment(0), []],
-  ["Asleep", deployment(0, sleepy), []],
-  ["Waking", deployment(1, sleepy), [{}]],
+  ["Idle", deployment(0, sleepy), []],
+  ["Activating", deployment(1, sleepy), [{}]],
 ])("%s", (label, workload, statuses) => {
   expect(stateOf(only({ deployments: [workload], pods: statuses.map(replica) })).label).toBe(label);
 });
 
-test("an application at zero keeps its Service and its addresses", () => {
+test("an application scaled to zero keeps its Service and addresses", () => {
   const inventory = { deployments: [deployment(0)], pods: [], services: [service], ingresses: [ingress("a.test")] };
   expect(only(inventory).addresses.map(({ text }) => text)).toEqual(["a.test:8080", "web.shop.svc:80"]);
   expect(surveyed(inventory).problems).toEqual([]);
 });
 
-test("a Service selects nothing only if the pods are known", () => {
+test("reports an unmatched Service selector only when pods are loaded", () => {
   expect(surveyed({ services: [service], deployments: [], pods: [] }).problems).toHaveLength(1);
   expect(surveyed({ services: [service], deployments: [] }).problems).toHaveLength(0);
 });
 
-test("a node that is gone is one problem, with all who suffer from it", () => {
+test("reports an unreachable node once, with all affected applications", () => {
   const nodes = [object<Node>("a", { status: { conditions: [{ type: "Ready", status: "Unknown" }] } })];
   const pods = ["x", "y"].map((name) => object<Pod>(name, { spec: podSpec({}, { nodeName: "a" }) }));
   expect(surveyed({ nodes, pods }).problems).toMatchObject([
@@ -108,33 +108,33 @@ test.each([
   [ingress("a.test", "/", { tls: [{ hosts: ["*.test"] }] }), "https://a.test/"],
   [ingress("*.test"), undefined],
   [ingress("evil@a.test"), undefined],
-])("the address of an Ingress %#", (route, url) => {
+])("computes the Ingress URL %#", (route, url) => {
   expect(waysOfIngress(route)[0]?.address?.url).toBe(url);
 });
 
-test("an HTTPRoute answers at the listeners that take its hosts", () => {
+test("derives HTTPRoute addresses from listeners with matching hostnames", () => {
   const listeners = [
     { name: "a", protocol: "HTTPS", port: 8443, hostname: "*.test" },
     { name: "b", protocol: "HTTP", port: 80, hostname: "other.example" },
   ];
   const spec = {
-    parentRefs: [{ name: "door", namespace: "edge" }],
+    parentRefs: [{ name: "gateway", namespace: "edge" }],
     hostnames: ["a.test"],
     rules: [{ backendRefs: [{ name: "web" }] }],
   };
   const ways = waysOfHttpRoute(
     object<HttpRoute>("web", { spec }),
-    new Map([["edge/door", object<Gateway>("door", { spec: { listeners } })]]),
+    new Map([["edge/gateway", object<Gateway>("gateway", { spec: { listeners } })]]),
   );
   expect(ways).toMatchObject([{ service: "shop/web", address: { url: "https://a.test:8443/" } }]);
 });
 
-test("pods that are gone are told by their names", () => {
+test("matches deleted pods by name", () => {
   const names = ["web-b2c4d-bbbbb", "web-admin-b2c4d", "web-api-b2c4d-bbbbb", "web"];
   expect(names.filter(podNameMatcher(only({ deployments: [deployment(0)] })))).toEqual(["web-b2c4d-bbbbb"]);
 });
 
-test("of a node is taken what pods request or use, whichever is more", () => {
+test("used node capacity is the greater of requests and usage", () => {
   const node = object<Node>("a", { status: { ...READY, allocatable: { cpu: "2", memory: "1Gi", pods: "110" } } });
   const requests = (cpu: string) => ({ resources: { requests: { cpu, memory: "1Ki" } } });
   const spec = podSpec(requests("250m"), {

@@ -1,6 +1,6 @@
 /**
- * From objects to applications and to what is wrong. This runs whenever a watch reports changes, so it looks at each
- * object a bounded number of times, and finds things by maps.
+ * Groups objects into applications and diagnoses problems. This runs on every watch update, so it uses indexes and
+ * visits each object a bounded number of times.
  */
 import type { KubeObject } from "../api/types";
 import { type Certificate, parseCertificate } from "../diagnosis/certificate";
@@ -30,7 +30,7 @@ import { type Application, applicationKey, desiredPods } from "./application";
 import { memoized } from "./memoized";
 import type { Steps } from "./sliced";
 
-/** The objects of some namespaces. A list that is absent is unknown, which is not the same as empty. */
+/** The objects to analyze. An undefined list means unknown, not empty. */
 export interface Inventory {
   pods?: readonly Pod[];
   deployments?: readonly Workload[];
@@ -48,22 +48,22 @@ export interface Inventory {
   nodes?: readonly Node[];
 }
 
-/** A finding, with what suffers from it. */
+/** A finding and the applications it affects. */
 export interface Problem extends Finding {
-  /** Empty for a fault of an object that belongs to no application. */
+  /** Empty if the object does not belong to an application. */
   applications: Reference[];
 }
 
-/** What runs, and what is wrong. */
+/** The applications and problems found in an inventory. */
 export interface Survey {
   applications: Application[];
-  /** Errors first. */
+  /** Sorted with errors first. */
   problems: Problem[];
 }
 
-/** Pods are many, and sorting one in costs less than a look at the clock. */
+/** Pods are processed in batches because grouping one pod is cheaper than reading the clock. */
 const PODS_PER_STEP = 100;
-/** For so many Services that select nothing, the labels that were meant are looked for among all applications. */
+/** Maximum number of Services that get a selector suggestion. Each suggestion scans the namespace's applications. */
 const GUESSES_MAX = 20;
 
 const WORKLOADS = [
@@ -100,7 +100,7 @@ export function* survey(inventory: Inventory, now: number): Steps<Survey> {
   return { applications, problems: [...problems.values()].sort((a, b) => (order(a) < order(b) ? -1 : 1)) };
 }
 
-/** Findings with one key are one problem, however many suffer from it. */
+/** Returns the key used to merge duplicate findings into one problem. */
 export function problemKey({ object, field, title }: Finding): string {
   return `${applicationKey(object)} ${field} ${title}`;
 }
@@ -110,7 +110,7 @@ type Report = (findings: Finding[], sufferers: Iterable<Application>) => void;
 function diagnose(application: Application, context: Context): Finding[] {
   const { object, workload, pods, origin } = application;
   if (!workload) return diagnosePods(pods, origin, context);
-  // Of a CronJob only the last run counts.
+  // For a CronJob, diagnose only the latest Job.
   const run = (pod: Pod) => controllerOf(pod)?.name ?? "";
   const last = object.kind === "CronJob" ? pods.map(run).sort().at(-1) : undefined;
   const current = last === undefined ? pods : pods.filter((pod) => run(pod) === last);
@@ -153,14 +153,14 @@ function* group(inventory: Inventory): Steps<Application[]> {
     if (index % PODS_PER_STEP === 0) yield;
     const { owner, key } = ownerOf(pod);
     const known = byOwner.get(key);
-    // What is left of a deleted workload is no application.
+    // Ignore terminating pods of a deleted workload.
     if (!known && pod.metadata.deletionTimestamp && owner.kind !== "Pod") continue;
     (known ?? add(owner, pod, { object: referenceTo("v1", "Pod", pod), path: "spec", spec: pod.spec })).pods.push(pod);
   }
   return applications;
 }
 
-/** A Deployment's ReplicaSets are named after it and the hash of their template, so they need not be watched. */
+/** Finds a pod's owner. Deployment names are derived from ReplicaSet names, which avoids watching ReplicaSets. */
 const ownerOf = memoized((pod: Pod) => {
   const { namespace, labels } = pod.metadata;
   const controller = controllerOf(pod);
@@ -174,7 +174,7 @@ const ownerOf = memoized((pod: Pod) => {
   return { owner, key: applicationKey(owner) };
 });
 
-/** Gives applications their Services. Returns the applications behind each Service. */
+/** Attaches Services to applications. Returns the applications selected by each Service. */
 function* linkServices(
   inventory: Inventory,
   applications: Application[],
@@ -198,23 +198,23 @@ function* linkServices(
     const { selector = {} } = service.spec;
     const candidates = Object.entries(selector).map((label) => byLabel.get(`${namespace} ${label}`) ?? []);
     if (candidates.length === 0) continue;
-    const neighbours = byNamespace.get(namespace) ?? [];
+    const neighbors = byNamespace.get(namespace) ?? [];
     const fewest = candidates.reduce((a, b) => (b.length < a.length ? b : a));
     let selected = fewest.filter(({ template }) => selects(selector, template.metadata?.labels));
-    // Controllers add labels of their own to pods.
+    // Fall back to pod labels, because controllers add labels that are not in the template.
     if (selected.length === 0)
-      selected = neighbours.filter(({ pods }) => pods.some((pod) => selects(selector, pod.metadata.labels)));
+      selected = neighbors.filter(({ pods }) => pods.some((pod) => selects(selector, pod.metadata.labels)));
     backends.set(keyOf(service), selected);
     for (const application of selected) {
       application.services.push(service);
       application.addresses.push(...addressesOfService(service, nodeAddress));
     }
-    // A custom resource that is at zero has neither pods nor a template here, but its Service is marked.
+    // A custom resource scaled to zero has no pods or known template, but its Service is annotated.
     const isInDoubt =
       !inventory.pods || !inventory.deployments || annotations?.["scale.coracle.dev/activation"] !== undefined;
     if (selected.length === 0 && isInDoubt) continue;
     const others = () =>
-      guesses++ < GUESSES_MAX ? neighbours.map(({ template }) => template.metadata?.labels ?? {}) : [];
+      guesses++ < GUESSES_MAX ? neighbors.map(({ template }) => template.metadata?.labels ?? {}) : [];
     const templates = selected.map(({ template }) => template);
     report(diagnoseService(service, templates, others), selected);
   }
@@ -233,7 +233,7 @@ function* linkRoutes(
       for (const application of backends.get(service) ?? []) {
         if (!reached.has(application)) application.routes.push(via);
         reached.add(application);
-        // The addresses of routes come before those of Services.
+        // List route addresses before Service addresses.
         if (address && !application.addresses.some(({ url }) => url && url === address.url))
           application.addresses.unshift(address);
       }
@@ -266,7 +266,7 @@ function contextOf(inventory: Inventory, now: number): Context {
 const warningsByUid = memoized((warnings: readonly Event[]) => {
   const byUid = new Map<string, Event[]>();
   for (const event of warnings) append(byUid, event.involvedObject.uid ?? "", event);
-  // Times are whole seconds; within one, the later in the list is the newer.
+  // Timestamps have one-second resolution. On a tie, treat the later list entry as newer.
   for (const events of byUid.values()) events.reverse().sort((a, b) => timeOf(b) - timeOf(a));
   return byUid;
 });

@@ -1,8 +1,8 @@
-/** Which of the history's routes lead to an application. */
+/** Maps route metrics to applications. */
 import type { History, Series } from "../charts/history";
 import type { Application } from "./application";
 
-/** A lookup of the series of an application. A route to several Services has a series for each. */
+/** Returns a function that looks up an application's route series. A route has one series per backend Service. */
 export function routeSeries(history: History): (application: Application) => Series[] {
   const byRoute = new Map<string, Series>();
   for (const series of history.select("route")) {

@@ -1,4 +1,4 @@
-/** Follows the objects that applications are made of. */
+/** Watches and analyzes the objects that make up applications. */
 import { useEffect, useMemo, useState } from "react";
 import { useCan } from "../api/access";
 import type { ApiError } from "../api/client";
@@ -21,20 +21,20 @@ import { surveyedLists } from "./lists";
 import { useSliced } from "./sliced";
 import { type Inventory, type Survey, survey } from "./survey";
 
-/** Some findings come with time alone, such as the end of a certificate. */
+/** Refresh interval for time-dependent findings, such as certificate expiry. */
 const CLOCK_MS = 5000;
 
-/** A survey as it is now. */
+/** The latest analysis and its loading state. */
 export interface LiveSurvey extends Survey {
   inventory: Inventory;
   loading: boolean;
-  /** Why pods cannot be listed. Of other lists the survey does without. */
+  /** Error from listing pods. Errors from other lists are ignored. */
   error?: ApiError;
 }
 
 const NOT_YET: LiveSurvey = { applications: [], problems: [], inventory: {}, loading: true };
 
-/** The applications of a namespace, or of all with the empty one. */
+/** Analyzes the applications in a namespace, or in all namespaces if it is empty. */
 export function useSurvey(namespace: string): LiveSurvey {
   const scope = { namespace };
   const { resources: served } = useDiscovery();
@@ -55,7 +55,7 @@ export function useSurvey(namespace: string): LiveSurvey {
     httpRoutes?.length || !namespace ? findById(served, "gateways.gateway.networking.k8s.io") : undefined;
   const allGateways = useIfAllowed<Gateway>(gatewayResource, {});
   const gateways = useIfAllowed<Gateway>(allGateways ? undefined : gatewayResource, scope) ?? allGateways;
-  // Secrets are not read without need.
+  // Read Secrets only if a route uses TLS.
   const hasTls =
     core.ingresses.items.some(({ spec }) => spec.tls) ||
     gateways?.some(({ spec }) => spec.listeners.some(({ tls }) => tls));
@@ -74,9 +74,9 @@ export function useSurvey(namespace: string): LiveSurvey {
   };
   const now = useNow();
   const { error } = core.pods;
-  // The lists of a page that opens come one by one, and none is worth a survey before the last.
+  // Lists arrive one at a time during page load. Skip the analysis until all have loaded.
   const lists = Object.values(inventory).map((list) => (loading ? undefined : list));
-  // biome-ignore lint/correctness/useExhaustiveDependencies: the inventory is new at each rendering, its lists are not
+  // biome-ignore lint/correctness/useExhaustiveDependencies: inventory changes on every render, but its lists are stable
   const input = useMemo(
     () => ({ namespace, inventory: loading ? {} : inventory, now, loading }),
     [...lists, namespace, now, loading],
@@ -87,14 +87,14 @@ export function useSurvey(namespace: string): LiveSurvey {
   return { ...(result?.namespace === namespace ? result : NOT_YET), error };
 }
 
-/** For lists that many users may not read: asking first spares them a refused request. */
+/** Watches a resource only if the user can list it, which avoids 403 errors for commonly restricted resources. */
 function useIfAllowed<T>(resource: resources.Resource | undefined, selection: Selection) {
   const isAllowed = useCan("list", resource ?? resources.PODS, { namespace: selection.namespace || undefined });
   const list = useList<T>(isAllowed ? resource : undefined, selection);
   return isAllowed && resource ? known(list) : undefined;
 }
 
-/** Stale items are better than none while the server is away. */
+/** Returns the items once loaded. Keeps stale items while the server is unreachable. */
 function known<T>(list: { items: readonly T[]; loading: boolean; error?: ApiError }): readonly T[] | undefined {
   return list.loading || (list.error && list.items.length === 0) ? undefined : list.items;
 }

@@ -1,4 +1,4 @@
-/** Values over time as a picture. The pointer, or the arrow keys, read the values of a moment. */
+/** Time series charts. Hover or use the arrow keys to inspect a sample. */
 import "./charts.css";
 import { type KeyboardEvent, type PointerEvent, useState } from "react";
 import { nearest, pathsOf, peakOf, SIZE, shareOf, spanOf } from "./geometry";
@@ -7,9 +7,9 @@ import { axisEnd, RATE, show, type Unit } from "./units";
 
 /** One line of a chart. */
 export interface Curve {
-  /** Needed where there are several. */
+  /** Required if the chart has multiple lines. */
   label?: string;
-  colour: "accent" | "bad" | "violet" | "blue" | "muted" | "ok";
+  color: "accent" | "error" | "violet" | "blue" | "muted" | "ok";
   values: Values;
 }
 
@@ -17,13 +17,13 @@ interface ChartProps {
   title: string;
   unit: Unit;
   history: History;
-  /** The first is the one that counts: its value is the headline. */
+  /** The first line provides the headline value. */
   curves: [Curve, ...Curve[]];
-  /** Beside the headline, about the sample with this index. */
+  /** Returns the note shown next to the headline for a sample index. */
   note?: (index: number) => string | undefined;
 }
 
-/** A card with the newest value and the way to it. */
+/** A card that shows the latest value and a line chart. */
 export function Chart({ title, unit, history, curves, note }: ChartProps) {
   const { times } = history;
   const [moment, setMoment] = useState<number>();
@@ -54,11 +54,11 @@ export function Chart({ title, unit, history, curves, note }: ChartProps) {
           {note?.(index)}
           {others
             .filter(({ values }) => typeof values[index] === "number")
-            .map(({ label, colour, values }) => (
+            .map(({ label, color, values }) => (
               <span
                 key={label}
                 className="chart-key"
-                data-colour={colour}
+                data-color={color}
               >{`${label} ${show(unit, values[index])}`}</span>
             ))}
         </span>
@@ -89,19 +89,19 @@ export function Chart({ title, unit, history, curves, note }: ChartProps) {
   );
 }
 
-/** A rate as a small line without axes, beside its number. */
+/** A small inline rate chart without axes. */
 export function Sparkline({ history, values }: { history: History; values: Values }) {
   return (
     <span className="sparkline">
-      <Curves history={history} curves={[{ colour: "accent", values }]} top={Math.max(RATE.axisMin, peakOf(values))} />
+      <Curves history={history} curves={[{ color: "accent", values }]} top={Math.max(RATE.axisMin, peakOf(values))} />
     </span>
   );
 }
 
-/** How much of a whole is taken, from 0 to 1. The numbers stand beside it, so it is only a picture. */
+/** A utilization bar for a ratio from 0 to 1. Hidden from screen readers because the values are also shown as text. */
 export function Meter({ share }: { share: number }) {
   return (
-    <span className="meter" data-tone={share > 0.9 ? "bad" : share > 0.75 ? "warn" : "info"} aria-hidden>
+    <span className="meter" data-tone={share > 0.9 ? "error" : share > 0.75 ? "warn" : "info"} aria-hidden>
       <span style={{ width: `${Math.min(1, share || 0) * 100}%` }} />
     </span>
   );
@@ -111,10 +111,10 @@ function Curves({ history, curves, top }: { history: History; curves: Curve[]; t
   const span = spanOf(history.times, history.seconds);
   return (
     <svg viewBox={`0 0 ${SIZE} ${SIZE}`} preserveAspectRatio="none" aria-hidden="true">
-      {curves.toReversed().map(({ colour, values }, index) => {
+      {curves.toReversed().map(({ color, values }, index) => {
         const { line, area } = pathsOf(history.times, values, span, top);
         return (
-          <g key={colour} data-colour={colour}>
+          <g key={color} data-color={color}>
             {index === curves.length - 1 && <path className="chart-area" d={area} />}
             <path className="chart-line" d={line} />
           </g>

@@ -1,4 +1,4 @@
-/** The charts on the page of a pod, a node, a namespace or a route. */
+/** Charts for pod, node, namespace and route pages. */
 import { type Resource, resourceId } from "../api/resources";
 import type { KubeObject } from "../api/types";
 import type { SeriesKind } from "./history";
@@ -19,7 +19,7 @@ interface Props {
   object: KubeObject;
 }
 
-/** Nothing for a kind that has no numbers. */
+/** Renders nothing for kinds without metrics. */
 export function ObjectCharts(props: Props) {
   const kind = SERIES_KINDS[resourceId(props.resource)];
   return kind ? <Charts {...props} kind={kind} /> : null;

@@ -1,4 +1,4 @@
-/** The history, its pictures and its units. */
+/** Tests for metrics history, chart geometry and units. */
 import { expect, test } from "vitest";
 import { pathsOf, spanOf } from "./geometry";
 import { History, USAGE } from "./history";
@@ -6,7 +6,7 @@ import { axisEnd, BYTES, CORES, RATE, SECONDS, SHARE } from "./units";
 
 const pod = (id: number, name: string) => ({ id, kind: "pod" as const, name });
 
-test("series go on in the next stream under other ids, and old samples leave", () => {
+test("continues series across streams with new IDs and drops old samples", () => {
   const history = new History(10);
   history.add({ time: 100, series: [pod(0, "a")], points: [[0, 9, 0]] });
   history.add({

@@ -1,11 +1,11 @@
-/** From values over time to the paths of an SVG that is `SIZE` wide and high, and is stretched to its place. */
+/** Converts time series to SVG paths in a `SIZE` by `SIZE` view box that stretches to fit its container. */
 import type { Values } from "./history";
 
 export const SIZE = 1000;
-/** A young history is shown in the shortest of these that holds it, in seconds. */
+/** Time spans in seconds. A short history uses the smallest span that fits. */
 const SPANS = [120, 300, 900, 1800];
 
-/** The times at the left and the right edge. */
+/** The time range of the x-axis. */
 export interface Span {
   from: number;
   to: number;
@@ -18,18 +18,18 @@ export function spanOf(times: readonly number[], seconds: number): Span {
   return { from: to - (SPANS.find((span) => span >= known) ?? seconds), to };
 }
 
-/** Where a time is, from 0 at the left to 1. */
+/** Returns a time's x position, from 0 (left) to 1 (right). */
 export function shareOf(time: number, { from, to }: Span): number {
   return (time - from) / (to - from);
 }
 
-/** The index of the sample that is nearest to a place. */
+/** Returns the index of the sample closest to an x position. */
 export function nearest(times: readonly number[], span: Span, share: number): number {
   const distances = times.map((time) => Math.abs(shareOf(time, span) - share));
   return distances.indexOf(Math.min(...distances));
 }
 
-/** The line through the values, which breaks where one is missing, and the area below it. `top` is the highest value shown. */
+/** Builds the line and area paths, with gaps for missing values. `top` is the y-axis maximum. */
 export function pathsOf(
   times: readonly number[],
   values: Values,
@@ -44,13 +44,13 @@ export function pathsOf(
   });
   const drawn = runs.filter((run) => run.length > 0);
   return {
-    // The step of no length makes a dot of a single value.
+    // The zero-length segment renders an isolated value as a dot.
     line: drawn.map((run) => `M${run.join("L")}h0`).join(""),
     area: drawn.map((run) => `M${run[0]?.[0]},${SIZE}L${run.join("L")}V${SIZE}Z`).join(""),
   };
 }
 
-/** The highest of some values, or 0. */
+/** Returns the largest value, or 0 if there are none. */
 export function peakOf(values: Values): number {
   return values.reduce<number>((peak, value) => Math.max(peak, value ?? 0), 0);
 }

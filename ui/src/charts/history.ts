@@ -1,8 +1,8 @@
-/** The history of numbers as the server streams it (docs/console.md), and sums over its series. */
+/** Stores and aggregates the metrics history streamed by the server (docs/reference/console-api.md). */
 
 export type SeriesKind = "node" | "namespace" | "pod" | "route";
 
-/** What a series is about. */
+/** The labels that identify a series. */
 export interface SeriesName {
   kind: SeriesKind;
   name: string;
@@ -11,17 +11,17 @@ export interface SeriesName {
   service?: string;
 }
 
-/** A value for each time of a history; `null` where there is none. */
+/** One value per timestamp, or `null` if the sample is missing. */
 export type Values = (number | null)[];
 
-/** The numbers of one thing. A point is its time, then the values of `USAGE` or `TRAFFIC`. */
+/** The metrics of one object. Each point is a timestamp followed by the `USAGE` or `TRAFFIC` values. */
 export interface Series extends SeriesName {
   points: [time: number, ...values: Values][];
 }
 
-/** The places in a point of a node, a namespace or a pod. */
+/** Column indexes in a node, namespace or pod point. */
 export const USAGE = { cores: 1, bytes: 2 };
-/** The places in a point of a route. */
+/** Column indexes in a route point. */
 export const TRAFFIC = { requests: 1, errors: 2, p50: 3, p95: 4, p99: 5 };
 
 /** One line of the stream. */
@@ -33,7 +33,7 @@ export interface Line {
   points?: [id: number, ...values: Values][];
 }
 
-/** What has arrived of the last `seconds`. */
+/** A sliding window of the samples received for the last `seconds`. */
 export class History {
   /** Unix seconds, ascending. */
   readonly times: number[] = [];
@@ -42,7 +42,7 @@ export class History {
 
   constructor(readonly seconds: number) {}
 
-  /** Takes in a line. Series outlive the stream that introduced them; their ids do not. */
+  /** Adds a line from the stream. Series persist across streams, but their IDs are valid for only one stream. */
   add({ kinds, time, series = [], points = [] }: Line): void {
     if (kinds) this.beginStream();
     for (const { id, ...name } of series) {
@@ -57,7 +57,7 @@ export class History {
     this.forget(time - this.seconds);
   }
 
-  /** The series of a kind that have points and pass `test`. */
+  /** Returns the non-empty series of a kind that match `test`. */
   select(kind: SeriesKind, test: (series: Series) => boolean = () => true): Series[] {
     const selected = [];
     for (const series of this.byName.values()) {
@@ -66,17 +66,17 @@ export class History {
     return selected;
   }
 
-  /** For each time, the sum of one place of some series. A series that is absent then counts as nothing. */
+  /** Sums a column across series at each timestamp. Missing samples count as 0. */
   sum(series: readonly Series[], place: number): Values {
     return this.fold(series, place, 0, (sum, value) => (sum ?? 0) + value);
   }
 
-  /** For each time, the highest value. Percentiles cannot be added up, but none of the whole exceeds this. */
+  /** Returns the maximum at each timestamp. Percentiles cannot be summed, but their maximum is an upper bound. */
   max(series: readonly Series[], place: number): Values {
     return this.fold(series, place, null, (max, value) => Math.max(max ?? 0, value));
   }
 
-  /** For each time, how many of the series have a point. */
+  /** Counts the series that have a sample at each timestamp. */
   count(series: readonly Series[]): Values {
     return this.fold(series, 0, 0, (count) => (count ?? 0) + 1);
   }
@@ -110,7 +110,7 @@ export class History {
     }
   }
 
-  /** A stream does not introduce a series twice, so those without points are dropped only between two. */
+  /** A stream declares each series only once, so empty series can be dropped only between streams. */
   private beginStream(): void {
     this.byId.clear();
     for (const [key, { points }] of this.byName) if (points.length === 0) this.byName.delete(key);

@@ -1,4 +1,4 @@
-/** The charts of routes, and those of nodes, namespaces and pods. */
+/** Traffic charts for routes, and usage charts for nodes, namespaces and pods. */
 import type { ReactNode } from "react";
 import { json } from "../api/client";
 import { useAsync } from "../api/hooks";
@@ -14,7 +14,7 @@ interface Props {
   series: readonly Series[];
 }
 
-/** Requests, errors and latency of some routes together. */
+/** Aggregated request rate, error rate and latency for a set of routes. */
 export function TrafficCharts({ history, series }: Props) {
   const requests = history.sum(series, TRAFFIC.requests);
   const errors = history.sum(series, TRAFFIC.errors);
@@ -24,33 +24,33 @@ export function TrafficCharts({ history, series }: Props) {
   };
   return (
     <div className="charts">
-      <Chart title="Requests" unit={RATE} history={history} curves={[{ colour: "accent", values: requests }]} />
+      <Chart title="Requests" unit={RATE} history={history} curves={[{ color: "accent", values: requests }]} />
       <Chart
         title="Errors (5xx)"
         unit={RATE}
         history={history}
-        curves={[{ colour: errors.some(Boolean) ? "bad" : "muted", values: errors }]}
+        curves={[{ color: errors.some(Boolean) ? "error" : "muted", values: errors }]}
         note={share}
       />
       <Chart
-        title={series.length > 1 ? "Latency of the slowest route" : "Latency"}
+        title={series.length > 1 ? "Latency (slowest route)" : "Latency"}
         unit={SECONDS}
         history={history}
         curves={[
-          { label: "p95", colour: "violet", values: history.max(series, TRAFFIC.p95) },
-          { label: "p50", colour: "blue", values: history.max(series, TRAFFIC.p50) },
-          { label: "p99", colour: "muted", values: history.max(series, TRAFFIC.p99) },
+          { label: "p95", color: "violet", values: history.max(series, TRAFFIC.p95) },
+          { label: "p50", color: "blue", values: history.max(series, TRAFFIC.p50) },
+          { label: "p99", color: "muted", values: history.max(series, TRAFFIC.p99) },
         ]}
       />
     </div>
   );
 }
 
-/** Processor time and memory of some nodes, namespaces or pods together. `children` are further charts in the row. */
+/** Aggregated CPU and memory usage for nodes, namespaces or pods. `children` adds charts to the row. */
 export function UsageCharts({ history, series, children }: Props & { children?: ReactNode }) {
   const bytes = history.sum(series, USAGE.bytes);
   const running = history.count(series);
-  // An HTTP component has an instance, and so memory, only while it answers.
+  // An HTTP component uses memory only while an instance is handling a request.
   const note = (index: number) => (bytes[index] === 0 && running[index] ? "between requests" : undefined);
   return (
     <div className="charts">
@@ -58,20 +58,20 @@ export function UsageCharts({ history, series, children }: Props & { children?: 
         title="CPU"
         unit={CORES}
         history={history}
-        curves={[{ colour: "blue", values: history.sum(series, USAGE.cores) }]}
+        curves={[{ color: "blue", values: history.sum(series, USAGE.cores) }]}
       />
-      <Chart title="Memory" unit={BYTES} history={history} curves={[{ colour: "violet", values: bytes }]} note={note} />
+      <Chart title="Memory" unit={BYTES} history={history} curves={[{ color: "violet", values: bytes }]} note={note} />
       {children}
     </div>
   );
 }
 
-/** Says why there are no numbers, if there is a reason. */
+/** Explains why metrics are unavailable, if they are. */
 export function NumbersNotice({ numbers }: { numbers: Numbers }) {
   if (!numbers.denied) return <ErrorNotice error={numbers.error} action="read metrics" />;
   return (
-    <Notice tone="neutral" title="You may not read metrics here.">
-      Charts need the right to list in the group metrics.k8s.io.
+    <Notice tone="neutral" title="You do not have permission to read metrics.">
+      Charts require the list permission in the metrics.k8s.io API group.
     </Notice>
   );
 }
@@ -83,7 +83,7 @@ const RANGES = [
   { id: String(7 * 24 * HOUR_SECONDS), label: "Last week" },
 ];
 
-/** Chooses how far back all charts go. Without Prometheus there is nothing to choose. */
+/** Selects the time range for all charts. Hidden unless Prometheus is configured. */
 export function RangeSelect() {
   const seconds = useStore(range);
   const config = useAsync("config", (signal) =>
@@ -91,6 +91,6 @@ export function RangeSelect() {
   );
   if (!config.value?.prometheus) return null;
   return (
-    <Select label="Time shown" value={String(seconds)} options={RANGES} onChange={(id) => range.set(Number(id))} />
+    <Select label="Time range" value={String(seconds)} options={RANGES} onChange={(id) => range.set(Number(id))} />
   );
 }

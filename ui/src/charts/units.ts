@@ -1,12 +1,12 @@
-/** Numbers for people: three digits and a unit. */
+/** Formats numbers with three significant digits and a unit. */
 import { formatCount } from "../components/count";
 
-/** How to write a kind of number, and where an axis of it may end. */
+/** Formatting and axis scaling for a unit. */
 export interface Unit {
   format(value: number): string;
-  /** An axis is never shorter, so that noise does not look like load. */
+  /** The smallest axis maximum, so that noise does not look like load. */
   axisMin: number;
-  /** Whether round values are powers of two. */
+  /** Whether to round the axis to a power of two. */
   binary?: boolean;
 }
 
@@ -35,12 +35,12 @@ export const BYTES: Unit = {
   binary: true,
 };
 
-/** A value, or a dash for none. */
+/** Formats a value, or returns a dash if it is missing. */
 export function show(unit: Unit, value: number | null | undefined): string {
   return value === null || value === undefined ? "–" : unit.format(value);
 }
 
-/** The round value at which an axis ends that has room for `peak`. Its half is round too. */
+/** Rounds `peak` up to an axis maximum whose midpoint is also a round number. */
 export function axisEnd(unit: Unit, peak: number): number {
   const least = Math.max(peak, unit.axisMin);
   if (unit.binary) return 2 ** Math.ceil(Math.log2(least));

@@ -1,4 +1,4 @@
-/** Follows the history of numbers for as long as a view shows it. */
+/** Streams the metrics history while a view is mounted. */
 import { useEffect, useState } from "react";
 import { useCan } from "../api/access";
 import { type ApiError, type Query, toApiError } from "../api/client";
@@ -8,20 +8,20 @@ import { Store, useStore } from "../store";
 import { History, type Line, type SeriesKind } from "./history";
 
 const PATH = "/ui/api/history";
-/** What the server keeps itself; Prometheus has more. */
+/** The server's built-in retention period. Longer ranges require Prometheus. */
 export const HOUR_SECONDS = 3600;
 const RETRY_MS_MIN = 500;
 const RETRY_MS_MAX = 30_000;
 const POD_METRICS = builtIn("metrics.k8s.io", "pods", "PodMetrics", true, "v1beta1");
 const NODE_METRICS = builtIn("metrics.k8s.io", "nodes", "NodeMetrics", false, "v1beta1");
 
-/** How many seconds all charts show. */
+/** The time range of all charts, in seconds. */
 export const range = new Store(HOUR_SECONDS);
 
-/** A history at one moment. The history itself changes in place, and this is new after each sample. */
+/** Wraps the history, which is mutated in place. A new wrapper is created for each sample to trigger a render. */
 export interface Numbers {
   history: History;
-  /** The user may not read metrics. */
+  /** Whether the user lacks permission to read metrics. */
   denied?: boolean;
   error?: ApiError;
 }
@@ -29,7 +29,7 @@ export interface Numbers {
 const NOTHING: Numbers = { history: new History(HOUR_SECONDS) };
 const DENIED: Numbers = { ...NOTHING, denied: true };
 
-/** The series of some kinds: of one namespace unless that is empty, and of one name if that is given. */
+/** Streams series of the given kinds, optionally filtered by namespace and name. */
 export function useHistory(kinds: SeriesKind[], namespace = "", name?: string): Numbers {
   const seconds = useStore(range);
   const isAllowed = useCan("list", kinds.includes("node") ? NODE_METRICS : POD_METRICS, {
@@ -49,7 +49,7 @@ export function useHistory(kinds: SeriesKind[], namespace = "", name?: string): 
   return latest.key === key ? latest.numbers : NOTHING;
 }
 
-/** The server ends a stream after a while, and one of Prometheus' numbers when it has sent them. */
+/** Reconnects live streams, which the server closes periodically. Prometheus ranges are fetched once. */
 async function follow(history: History, scope: Query, publish: (numbers: Numbers) => void, signal: AbortSignal) {
   const isLive = history.seconds <= HOUR_SECONDS;
   for (let pauseMs = RETRY_MS_MIN; !signal.aborted; pauseMs = Math.min(2 * pauseMs, RETRY_MS_MAX)) {
@@ -65,7 +65,7 @@ async function follow(history: History, scope: Query, publish: (numbers: Numbers
       await streamLines(PATH, { query, signal, onLine });
       if (!isLive) return publish({ history });
     } catch (thrown) {
-      // The shell says when the server is away; what there is stays in view.
+      // The shell already reports connection errors, so keep showing the existing data.
       const error = toApiError(thrown);
       if (error.code !== 0) publish({ history, error });
       if (error.code >= 400 && error.code < 500) return;

@@ -1,11 +1,11 @@
-/** Times as ages that keep running, by one timer for the whole page. */
+/** Live-updating ages, driven by one shared timer. */
 import { useSyncExternalStore } from "react";
 import { Store } from "../store";
 
 const clock = new Store(Date.now());
 setInterval(() => clock.set(Date.now()), 1000);
 
-/** How long ago `time` (RFC 3339) was. */
+/** Shows the time elapsed since `time` (RFC 3339). */
 export function Age({ time }: { time: string | undefined }) {
   const text = useSyncExternalStore(clock.subscribe, () => (time ? formatAge(clock.get() - Date.parse(time)) : "–"));
   return (
@@ -15,7 +15,7 @@ export function Age({ time }: { time: string | undefined }) {
   );
 }
 
-/** A duration in its largest fitting unit, as `45s`, `12m`, `5h` or `3d`. */
+/** Formats a duration with a single unit, such as `45s`, `12m`, `5h` or `3d`. */
 export function formatAge(ms: number): string {
   const seconds = Math.max(0, Math.floor(ms / 1000));
   if (seconds < 120) return `${seconds}s`;

@@ -1,4 +1,4 @@
-/** Dialogs. React Aria keeps the focus in them, and hides the page from screen readers meanwhile. */
+/** Modal dialogs. React Aria traps focus and hides the rest of the page from screen readers. */
 import { X } from "lucide-react";
 import type { ReactNode } from "react";
 import * as Aria from "react-aria-components";
@@ -11,7 +11,7 @@ interface DialogProps {
   children: ReactNode;
 }
 
-/** A modal dialog, open for as long as it is rendered. Its buttons go into a `div.dialog-actions`. */
+/** A modal dialog that is open while mounted. Put its buttons in a `div.dialog-actions`. */
 export function Dialog({ title, onClose, wide, children }: DialogProps) {
   return (
     <Aria.ModalOverlay className="scrim" isOpen isDismissable onOpenChange={onClose}>

@@ -1,8 +1,8 @@
-/** Renderings that need not hold up the next frame. */
+/** Defers non-urgent rendering until after the next paint. */
 import { useEffect, useState } from "react";
 import { painted } from "../api/priority";
 
-/** `value`, a frame late: what was typed or listed is painted before what follows from it is computed. */
+/** Returns `value` delayed by one frame, so that urgent updates are painted before derived state is computed. */
 export function useAfterPaint<T>(value: T, initial = value): T {
   const [late, setLate] = useState(initial);
   useEffect(() => void painted().then(() => setLate(() => value)), [value]);

@@ -1,4 +1,4 @@
-/** The controls of the first view. They are the browser's own elements, so that it need not wait for React Aria. */
+/** Basic controls. They use native elements to keep React Aria out of the initial bundle. */
 import { ChevronDown, type LucideIcon, Search } from "lucide-react";
 import type { ComponentProps, ReactNode } from "react";
 
@@ -6,12 +6,12 @@ interface ButtonProps extends Omit<ComponentProps<"button">, "className" | "disa
   variant?: "plain" | "primary" | "danger" | "quiet";
   icon?: LucideIcon;
   isDisabled?: boolean;
-  /** What it set off is under way: it keeps the focus, but cannot be pressed. */
+  /** The action is in progress. The button keeps focus but ignores presses. */
   isPending?: boolean;
   onPress?: () => void;
 }
 
-/** A button. One with an icon alone needs an `aria-label`. */
+/** A button. Icon-only buttons need an `aria-label`. */
 export function Button({
   variant = "plain",
   icon: Icon,
@@ -37,7 +37,7 @@ export function Button({
   );
 }
 
-/** A button that stays pressed. */
+/** A toggle button. */
 export function Toggle(props: { isSelected: boolean; onChange: (isSelected: boolean) => void; children: ReactNode }) {
   return (
     <Button aria-pressed={props.isSelected} onPress={() => props.onChange(!props.isSelected)}>
@@ -46,7 +46,7 @@ export function Toggle(props: { isSelected: boolean; onChange: (isSelected: bool
   );
 }
 
-/** A field that narrows what is shown. The key `/` moves the focus to it. */
+/** A filter input. Pressing `/` focuses it. */
 export function SearchField({
   label,
   value,
@@ -74,14 +74,14 @@ export function SearchField({
 
 interface SelectProps {
   label: string;
-  /** In a toolbar the label is for screen readers only. */
+  /** Makes the label visible. By default, it is available only to screen readers. */
   showLabel?: boolean;
   value: string;
   options: readonly { id: string; label: string }[];
   onChange: (id: string) => void;
 }
 
-/** A choice of one among a few. It is the browser's own, which phones and screen readers know best. */
+/** A dropdown. Uses the native element for the best mobile and screen reader support. */
 export function Select({ label, showLabel, value, options, onChange }: SelectProps) {
   return (
     <label className="field">

@@ -1,6 +1,6 @@
-/** Counts as text. */
+/** Integer formatting. */
 
-/** A whole number with commas. `toLocaleString` would load the browser's locale data, which delays the first view. */
+/** Formats an integer with thousands separators. Avoids `toLocaleString`, whose locale data delays the first render. */
 export function formatCount(count: number): string {
   return String(Math.round(count)).replace(/\B(?=(\d{3})+$)/g, ",");
 }

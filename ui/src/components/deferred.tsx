@@ -1,9 +1,9 @@
-/** Components whose code is loaded when they are first shown. */
+/** Lazy-loaded components. */
 import { type ComponentType, type ReactNode, useEffect } from "react";
 import { Store, useStore } from "../store";
 import { Loading } from "./notices";
 
-/** As `lazy`, with a fallback of its own and a way to fetch the code ahead. */
+/** Like `React.lazy`, with a built-in fallback and a `preload` method. */
 export function deferred<P extends object>(
   load: () => Promise<{ default: ComponentType<P> }>,
   fallback: ReactNode = <Loading />,

@@ -1,4 +1,4 @@
-/** The fields of forms, with React Aria's labelling and validation. */
+/** Form fields with React Aria labeling and validation. */
 import { Check } from "lucide-react";
 import { type ReactNode, useLayoutEffect, useRef } from "react";
 import * as Aria from "react-aria-components";
@@ -10,12 +10,12 @@ interface TextFieldProps extends Aria.TextFieldProps {
   multiline?: boolean;
 }
 
-/** A labelled field for text. With `autoFocus`, typing replaces the value that it is given, even one that comes late. */
+/** A labeled text field. `autoFocus` also selects the initial value, even if it loads asynchronously. */
 export function TextField({ label, description, placeholder, multiline, autoFocus, ...props }: TextFieldProps) {
   const Input = multiline ? Aria.TextArea : Aria.Input;
   const input = useRef<HTMLInputElement & HTMLTextAreaElement>(null);
   const isEdited = useRef(false);
-  // After a key press React Aria's own `autoFocus` waits, and the dialog takes the focus meanwhile.
+  // React Aria delays `autoFocus` after a key press, which lets the dialog steal focus.
   useLayoutEffect(() => {
     if (autoFocus) input.current?.focus();
   }, [autoFocus]);

@@ -1,4 +1,4 @@
-/** The design system: views import from here. A module is loaded only with the views that use it. */
+/** Design system exports. Each module is bundled only with the views that use it. */
 
 export * from "./Age";
 export * from "./afterPaint";

@@ -1,29 +1,29 @@
-/** Pages, cards and the small things that show state. */
+/** Pages, cards and status indicators. */
 import { type ReactNode, useEffect } from "react";
 
-/** What a colour means. It is never the only sign of it. */
-export type Tone = "neutral" | "info" | "ok" | "warn" | "bad";
+/** A semantic color. Always pair it with text or an icon. */
+export type Tone = "neutral" | "info" | "ok" | "warn" | "error";
 
 interface PageProps {
   title: string;
-  /** Above the title, as a way back. */
+  /** The breadcrumb shown above the title. */
   parent?: ReactNode;
-  /** Beside the title. */
+  /** Shown next to the title. */
   status?: ReactNode;
   actions?: ReactNode;
-  /** The page is as high as the window, and its content scrolls by itself. */
+  /** Fills the viewport height. The content handles its own scrolling. */
   fill?: boolean;
   children: ReactNode;
 }
 
-/** Names the browser's tab. */
+/** Sets the document title. */
 export function useTitle(title: string): void {
   useEffect(() => {
     document.title = `${title} · Coracle`;
   }, [title]);
 }
 
-/** The frame of every view; it also names the browser's tab. */
+/** The common page layout. Also sets the document title. */
 export function Page({ title, parent, status, actions, fill, children }: PageProps) {
   useTitle(title);
   return (
@@ -46,12 +46,12 @@ export function Page({ title, parent, status, actions, fill, children }: PagePro
 interface CardProps {
   title?: string;
   actions?: ReactNode;
-  /** The content reaches the edges, as a table does. */
+  /** Removes the body padding, for example for tables. */
   flush?: boolean;
   children: ReactNode;
 }
 
-/** A section on a surface of its own. */
+/** A bordered section with an optional header. */
 export function Card({ title, actions, flush, children }: CardProps) {
   return (
     <section className="card" aria-label={title}>
@@ -66,7 +66,7 @@ export function Card({ title, actions, flush, children }: CardProps) {
   );
 }
 
-/** A word on a tinted ground. */
+/** A short label with a colored background. */
 export function Badge({ tone = "neutral", children }: { tone?: Tone; children: ReactNode }) {
   return (
     <span className="badge" data-tone={tone}>
@@ -75,7 +75,7 @@ export function Badge({ tone = "neutral", children }: { tone?: Tone; children: R
   );
 }
 
-/** A state in words, behind a dot of its colour. */
+/** Status text with a colored dot. */
 export function Status({ tone, children }: { tone: Tone; children: ReactNode }) {
   return (
     <span className="status" data-tone={tone}>
@@ -84,10 +84,10 @@ export function Status({ tone, children }: { tone: Tone; children: ReactNode }) 
   );
 }
 
-/** Names with their values. Pairs without a value are left out. */
+/** A list of name-value pairs. Pairs without a value are omitted. */
 export function Facts({ facts }: { facts: [name: string, value: ReactNode][] }) {
   return (
-    <dl className="facts">
+    <dl className="description-list">
       {facts
         .filter(([, value]) => value || value === 0)
         .map(([name, value]) => (
@@ -100,7 +100,7 @@ export function Facts({ facts }: { facts: [name: string, value: ReactNode][] }) 
   );
 }
 
-/** A short table with all its rows, which are the children. It scrolls sideways where it does not fit. */
+/** A non-virtualized table whose rows are passed as children. Scrolls horizontally on overflow. */
 export function SimpleTable({ label, head, children }: { label: string; head: string[]; children: ReactNode }) {
   return (
     <div className="simple-table" tabIndex={0}>

@@ -1,16 +1,16 @@
-/** What a view says in place of, or beside, its content: nothing here, not yet, not allowed, failed. */
+/** Notices and empty, loading and error states. */
 import { CircleAlert, CircleCheck, Info, Lock, type LucideIcon, TriangleAlert } from "lucide-react";
 import type { ReactNode } from "react";
 import type { ApiError } from "../api/client";
 import type { Tone } from "./layout";
 
-const ICONS = { neutral: Lock, info: Info, ok: CircleCheck, warn: TriangleAlert, bad: CircleAlert };
+const ICONS = { neutral: Lock, info: Info, ok: CircleCheck, warn: TriangleAlert, error: CircleAlert };
 
-/** A message in a box. Screen readers announce a bad one at once. */
+/** An inline message. Screen readers announce errors immediately. */
 export function Notice({ tone, title, children }: { tone: Tone; title?: string; children?: ReactNode }) {
   const Icon = ICONS[tone];
   return (
-    <div className="notice" data-tone={tone} role={tone === "bad" ? "alert" : "status"}>
+    <div className="notice" data-tone={tone} role={tone === "error" ? "alert" : "status"}>
       <Icon />
       <div>
         {title && <strong>{title}</strong>}
@@ -20,19 +20,28 @@ export function Notice({ tone, title, children }: { tone: Tone; title?: string; 
   );
 }
 
-/** A failed request, if there is one. `action` completes "You may not …", as "list pods in all namespaces". */
-export function ErrorNotice({ error, action = "do this" }: { error: ApiError | undefined; action?: string }) {
+/** Shows a request error, if any. `action` completes "You do not have permission to …", for example "list pods". */
+export function ErrorNotice({
+  error,
+  action = "perform this action",
+}: {
+  error: ApiError | undefined;
+  action?: string;
+}) {
   if (!error) return null;
-  // Admission refuses with 403 as well; only the authorizer's message names a user.
+  // Admission also returns 403, but only authorization errors mention the user.
   const isDenied = error.code === 403 && /User ".*" cannot/.test(error.message);
   return (
-    <Notice tone={isDenied ? "neutral" : "bad"} title={isDenied ? `You may not ${action}.` : undefined}>
+    <Notice
+      tone={isDenied ? "neutral" : "error"}
+      title={isDenied ? `You do not have permission to ${action}.` : undefined}
+    >
       {error.message}
     </Notice>
   );
 }
 
-/** Stands where content would be. */
+/** A placeholder for a view with no content. */
 export function Empty({ icon: Icon, title, children }: { icon?: LucideIcon; title: string; children?: ReactNode }) {
   return (
     <div className="empty">
@@ -43,7 +52,7 @@ export function Empty({ icon: Icon, title, children }: { icon?: LucideIcon; titl
   );
 }
 
-/** Shows only after a moment, so that quick answers cause no flicker. */
+/** A spinner. Appears after a short delay to avoid flicker on fast responses. */
 export function Loading() {
   return <div className="loading" role="status" aria-label="Loading" />;
 }

@@ -1,4 +1,4 @@
-/** Short messages that confirm what was done. */
+/** Toast notifications. */
 import { CircleCheck } from "lucide-react";
 import { Store, useStore } from "../store";
 
@@ -6,14 +6,14 @@ const TOAST_MS = 4000;
 const message = new Store("");
 let toastTimer: ReturnType<typeof setTimeout> | undefined;
 
-/** Confirms for a few seconds that something was done. Failures belong where they happened, and stay. */
+/** Shows a success message for a few seconds. Show errors inline instead, so that they stay visible. */
 export function toast(text: string): void {
   clearTimeout(toastTimer);
   message.set(text);
   toastTimer = setTimeout(() => message.set(""), TOAST_MS);
 }
 
-/** Where `toast` shows its text. */
+/** The container for toast messages. */
 export function Toaster() {
   const text = useStore(message);
   return (

@@ -1,8 +1,8 @@
-/** Why the API server refuses to create a workload's pods. */
+/** Diagnoses admission errors that prevent a workload from creating pods. */
 import { containerPath, type Finding, inSpec, type Origin, sentence } from "./finding";
 import { largestDemand } from "./quantity";
 
-/** Explains the error that a controller got when it created a pod. */
+/** Explains a controller's pod creation error. */
 export function diagnoseRefusal(message: string, origin: Origin): Finding {
   const found = (title: string, cause: string, advice: string, field: string) =>
     inSpec(origin, field, { title, cause, advice, evidence: message });
@@ -15,17 +15,17 @@ export function diagnoseRefusal(message: string, origin: Origin): Finding {
     );
   if (exceeded) {
     const [, quota = "", resource = "", requested, used, limited] = exceeded;
-    const cause = `A pod needs ${requested} of ${resource}; the quota ${quota} allows ${limited}, of which ${used} is used.`;
+    const cause = `The pod needs ${requested} of ${resource}, but quota ${quota} allows ${limited} and ${used} is already used.`;
     if (/^(count\/)?pods$/.test(resource)) {
       const object = { apiVersion: "v1", kind: "ResourceQuota", namespace: origin.object.namespace, name: quota };
       return {
-        ...found("Quota exceeded", cause, "Raise the quota, or run fewer pods.", ""),
+        ...found("Quota exceeded", cause, "Increase the quota or run fewer pods.", ""),
         object,
         field: `spec.hard.${resource}`,
       };
     }
     const { field } = largestDemand(origin.spec, ...sideOf(resource));
-    return found("Quota exceeded", cause, "Ask for less, run fewer pods, or have the quota raised.", field);
+    return found("Quota exceeded", cause, "Reduce the pod's resources, run fewer pods, or increase the quota.", field);
   }
   const [, quota, unset, container = ""] =
     /failed quota: (\S+): must specify (\S+) for: ([^,;\s]+)/.exec(message) ?? [];
@@ -33,9 +33,9 @@ export function diagnoseRefusal(message: string, origin: Origin): Finding {
     const [resource, side] = sideOf(unset);
     const field = `${containerPath(origin.spec, container)}.resources.${side}.${resource}`;
     return found(
-      "Quota needs a value",
-      `The quota ${quota} counts ${unset}, which the container ${container} does not set.`,
-      "Set it.",
+      "Missing request or limit",
+      `Quota ${quota} requires ${unset}, which container ${container} does not set.`,
+      "Set this value in the container's resources.",
       field,
     );
   }
@@ -43,37 +43,37 @@ export function diagnoseRefusal(message: string, origin: Origin): Finding {
   if (range) {
     const { field } = largestDemand(origin.spec, range[2] ?? "", range[1] === "maximum" ? "limits" : "requests");
     return found(
-      "Outside the limit range",
+      "LimitRange violation",
       sentence(`The ${range[0]}`),
-      "Keep within the namespace's LimitRange.",
+      "Adjust the resources to satisfy the namespace's LimitRange.",
       field,
     );
   }
   const account = /serviceaccount "(.+?)" not found/.exec(message)?.[1];
   if (account) {
-    const cause = `The pods run as the ServiceAccount ${account}, which does not exist.`;
+    const cause = `The pods use ServiceAccount ${account}, which does not exist.`;
     return found(
       "Missing ServiceAccount",
       cause,
-      "Create it in this namespace, or name another.",
+      "Create the ServiceAccount in this namespace or use a different one.",
       "serviceAccountName",
     );
   }
   const [, level, violator = ""] = /violates PodSecurity "([^":]+)(?:.*?containers? "(.+?)")?/.exec(message) ?? [];
   if (level) {
     const field = violator ? `${containerPath(origin.spec, violator)}.securityContext` : "";
-    const cause = `The namespace admits only pods that meet the security standard “${level}”.`;
-    return found("Pod security refuses", cause, "Set what the server's message lists.", field);
+    const cause = `The namespace enforces the “${level}” Pod Security Standard.`;
+    return found("Pod Security violation", cause, "Set the fields listed in the original message.", field);
   }
   return found(
-    "Pods are refused",
+    "Pod creation failed",
     sentence(message.replace(/^.*? is (forbidden|invalid): /, "")),
-    "Correct the pod's template.",
+    "Fix the pod template.",
     "",
   );
 }
 
-/** Webhooks and policies say what they like, so their words are looked at before any others. */
+/** Webhook and policy messages are arbitrary text that could match other patterns, so they are checked first. */
 function policy(evidence: string, origin: Origin): Finding | undefined {
   const template = origin.path.replace(/\.?spec$/, "") || "spec";
   const found = (title: string, cause: string, advice: string, field = template): Finding => ({
@@ -86,18 +86,21 @@ function policy(evidence: string, origin: Origin): Finding | undefined {
     const part = /\blabel/i.test(why) ? `${template}.metadata.labels` : undefined;
     const field = /\bimage/i.test(why) ? `${origin.path}.containers[${imageNamed(origin, why)}].image` : part;
     const what = type === "webhook" ? "Webhook" : "Policy";
-    const cause = sentence(`The admission ${what.toLowerCase()} ${judge} refuses the pods${why ? `: ${why}` : ""}`);
-    return found(`${what} refuses`, cause, "Give the pods what it demands, or ask who runs it.", field);
+    const cause = sentence(`Admission ${what.toLowerCase()} ${judge} denied pod creation${why ? `: ${why}` : ""}`);
+    return found(
+      `${what} denied the request`,
+      cause,
+      "Update the pod template to comply, or contact your cluster administrator.",
+      field,
+    );
   }
   const [, webhook, failure = ""] = /failed calling webhook "(.+?)": (.*)/s.exec(evidence) ?? [];
   if (!webhook) return undefined;
-  const cause = sentence(
-    `The admission webhook ${webhook} must approve the pods and cannot be asked: ${failure.split('": ').at(-1)}`,
-  );
+  const cause = sentence(`Failed to call admission webhook ${webhook}: ${failure.split('": ').at(-1)}`);
   return found(
-    "Webhook does not answer",
+    "Webhook unavailable",
     cause,
-    "Bring its server back, or correct its clientConfig or failurePolicy.",
+    "Restore the webhook server, or fix the webhook's clientConfig or failurePolicy.",
   );
 }
 
@@ -108,7 +111,7 @@ function imageNamed(origin: Origin, text: string): number {
   );
 }
 
-/** A quota's `limits.memory`, `requests.memory` or `memory`, in parts. */
+/** Parses a quota resource name such as `limits.memory`, `requests.memory` or `memory`. */
 function sideOf(name: string): [resource: string, side: "requests" | "limits"] {
   return [name.replace(/^(requests|limits)\./, ""), name.startsWith("limits.") ? "limits" : "requests"];
 }

@@ -1,5 +1,5 @@
-/** The time of validity of an X.509 certificate (RFC 5280, section 4.1). Nothing is verified here. */
-/** Milliseconds since the epoch. */
+/** Parses the validity period of an X.509 certificate (RFC 5280, section 4.1). Does not verify the certificate. */
+/** A validity period, in Unix milliseconds. */
 export interface Certificate {
   notBefore: number;
   notAfter: number;
@@ -8,25 +8,28 @@ export interface Certificate {
 const EXPLICIT_VERSION = 0xa0;
 const UTC_TIME = 0x17;
 
-/** Reads the first certificate of a Secret's `tls.crt`, which is PEM in base64; `null` if there is none. */
+/**
+ * Parses the first certificate in a Secret's `tls.crt` (base64-encoded PEM). Returns `null` if it is missing or
+ * invalid.
+ */
 export function parseCertificate(data: string | undefined): Certificate | null {
   try {
     const pem = /-----BEGIN CERTIFICATE-----([^-]+)-----END/.exec(atob(data ?? ""))?.[1] ?? "";
     const [certificate] = elements(atob(pem));
     const [signed] = elements(certificate?.content ?? "");
-    // After the version come the serial number, the algorithm, the issuer and the validity.
+    // The fields after the version are serial number, algorithm, issuer and validity.
     const validity = elements(signed?.content ?? "").filter((it) => it.tag !== EXPLICIT_VERSION)[3];
     const [notBefore, notAfter] = elements(validity?.content ?? "").map(parseTime);
     return notBefore === undefined || notAfter === undefined || Number.isNaN(notBefore + notAfter)
       ? null
       : { notBefore, notAfter };
   } catch {
-    // Not base64.
+    // Invalid base64.
     return null;
   }
 }
 
-/** Splits DER, as a string of bytes, into its elements. */
+/** Splits a DER-encoded binary string into elements. */
 function elements(der: string): { tag: number; content: string }[] {
   const found = [];
   for (let at = 0; at + 2 <= der.length; ) {

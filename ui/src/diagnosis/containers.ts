@@ -1,12 +1,12 @@
-/** Why a container does not start, does not keep running, or does not become ready. */
+/** Diagnoses containers that fail to start, crash, or do not become ready. */
 import { type Context, containerPath, type Finding, inSpec, type Origin, sentence } from "./finding";
 import { type Container, type ContainerStatus, type Event, type Pod, type Termination, timeOf } from "./objects";
 
-/** A container that runs again is still reported for so long after it ended, or a crash loop would come and go. */
+/** How long to keep reporting a termination after a restart, so that crash loop findings do not flap. */
 const RECENT_END_MS = 60_000;
-/** A program may take so long to listen, beyond the probe's initial delay, before failed probes count as a fault. */
+/** Grace period after a probe's initial delay before failures are reported. */
 const START_PATIENCE_MS = 20_000;
-/** So many failed probes count at once. */
+/** The number of probe failures that triggers a finding even during the grace period. */
 const PROBE_FAILURES_MIN = 3;
 /** The exit codes of a container that was stopped or killed. */
 const STOPPED = [137, 143];
@@ -15,7 +15,7 @@ const TRAPPED = 139;
 type Text = Pick<Finding, "title" | "cause" | "advice"> & { field: string };
 type ProbeName = "readiness" | "liveness" | "startup";
 
-/** What is wrong with one container of a pod, if anything. */
+/** Returns the finding for a container, if it has a problem. */
 export function diagnoseContainer(
   pod: Pod,
   status: ContainerStatus,
@@ -64,15 +64,15 @@ function cannotStart(container: Container, reason: string, message: string): Tex
     case "InvalidImageName":
       return {
         title: "Invalid image name",
-        cause: `“${image}” is not the name of an image.`,
-        advice: "Write it as registry/repository:tag, in lower case.",
+        cause: `“${image}” is not a valid image reference.`,
+        advice: "Use the format registry/repository:tag in lowercase.",
         field: "image",
       };
     case "ErrImageNeverPull":
       return {
-        title: "Image not on the node",
-        cause: `The node does not have ${image}, and the pull policy forbids fetching it.`,
-        advice: "Allow pulling with IfNotPresent, or load the image on the node.",
+        title: "Image not present on node",
+        cause: `Image ${image} is not present on the node, and imagePullPolicy is Never.`,
+        advice: "Set imagePullPolicy to IfNotPresent or load the image onto the node.",
         field: "imagePullPolicy",
       };
     case "CreateContainerConfigError":
@@ -85,27 +85,27 @@ function cannotStart(container: Container, reason: string, message: string): Tex
 }
 
 function cannotPull(image: string | undefined, message: string): Text {
-  // The image's own name must not be taken for the registry's words.
+  // Remove the image name so that it cannot match the error patterns below.
   const words = image ? message.replaceAll(`"${image}"`, "") : message;
   if (/not found|manifest unknown|name unknown/i.test(words)) {
-    const advice = "Correct its name or tag, or push it.";
-    return { title: "Image not found", cause: `The registry has no image ${image}.`, advice, field: "image" };
+    const advice = "Check the image name and tag, or push the image.";
+    return { title: "Image not found", cause: `Image ${image} was not found in the registry.`, advice, field: "image" };
   }
   if (/unauthorized|denied|forbidden|credentials|\b40[13]\b/i.test(words)) {
     return {
-      title: "Registry refuses",
-      cause: `The registry does not hand out ${image}: it is private, or does not exist.`,
-      advice: "Check the name, and name a Secret with credentials for this registry.",
+      title: "Registry access denied",
+      cause: `The registry denied access to ${image}. The image is private or does not exist.`,
+      advice: "Check the image name and add an image pull Secret for this registry.",
       field: "imagePullSecrets",
     };
   }
   const host = /failed to reach (\S+?):? /.exec(words)?.[1];
   return {
-    title: host ? "Registry unreachable" : "Image cannot be pulled",
+    title: host ? "Registry unreachable" : "Image pull failed",
     cause: host ? `The node cannot reach ${host} to pull ${image}.` : `The node cannot pull or use ${image}.`,
     advice: host
-      ? "Check the registry's name and the node's network."
-      : "Name an image of WebAssembly that the node may run.",
+      ? "Check the registry hostname and the node's network connectivity."
+      : "Use a WebAssembly image that the node is allowed to run.",
     field: "image",
   };
 }
@@ -125,22 +125,22 @@ function missingSource(container: Container, message: string): Text | undefined 
     return source?.name === name && (key === undefined || source?.key === key);
   });
   const all = (container.envFrom ?? []).findIndex((it) => it[byName]?.name === name);
-  const user = variable >= 0 ? `The variable ${container.env?.[variable]?.name}` : "The environment";
+  const user = variable >= 0 ? `Environment variable ${container.env?.[variable]?.name}` : "The envFrom field";
   const field =
     variable >= 0
       ? `env[${variable}].valueFrom.${byKey}.${key ? "key" : "name"}`
       : `envFrom[${Math.max(all, 0)}].${byName}.name`;
   return key
     ? {
-        title: `Missing key in a ${kind}`,
-        cause: `${user} comes from the key ${key}, which the ${kind} ${name} does not have.`,
-        advice: `Add the key to the ${kind}, or name another.`,
+        title: `Missing ${kind} key`,
+        cause: `${user} references key ${key}, which does not exist in ${kind} ${name}.`,
+        advice: `Add the key to the ${kind} or use a different key.`,
         field,
       }
     : {
         title: `Missing ${kind}`,
-        cause: `${user} comes from the ${kind} ${name}, which does not exist.`,
-        advice: `Create the ${kind} in this namespace, or name another.`,
+        cause: `${user} references ${kind} ${name}, which does not exist.`,
+        advice: `Create the ${kind} in this namespace or use a different one.`,
         field,
       };
 }
@@ -150,24 +150,26 @@ function cannotCreate(container: Container, message: string): Text {
   if (missing) {
     return {
       title: "Missing import",
-      cause: `The module imports ${missing[1]}, which the runtime does not offer.`,
+      cause: `The module imports ${missing[1]}, which the runtime does not provide.`,
       advice: sentence(missing[2] ?? ""),
       field: "image",
     };
   }
   if (/privileged|capabilit|runAs|non-root/i.test(message)) {
-    const advice = "Take the demand out of the security context.";
-    return { title: "Privilege refused", cause: sentence(message), advice, field: "securityContext" };
+    const advice = "Remove or change the setting in the security context.";
+    return { title: "Security context rejected", cause: sentence(message), advice, field: "securityContext" };
   }
   return {
-    title: "Container cannot start",
+    title: "Container failed to start",
     cause: sentence(message),
-    advice: container.command ? "Check that the image has this command." : "Name an image with a module that can run.",
+    advice: container.command
+      ? "Check that the command exists in the image."
+      : "Use an image that contains a runnable WebAssembly module.",
     field: container.command ? "command" : "image",
   };
 }
 
-/** The end of a run that the pod did not ask for: the present one, or one not long ago. */
+/** Returns the container's current or recent termination, if it was unexpected. */
 function unwantedEnd(pod: Pod, status: ContainerStatus, now: number): Termination | undefined {
   const end = status.state?.terminated ?? status.lastState?.terminated;
   if (!end) return undefined;
@@ -178,35 +180,35 @@ function unwantedEnd(pod: Pod, status: ContainerStatus, now: number): Terminatio
 }
 
 function ended(container: Container, end: Termination, restarts: boolean): Text {
-  const name = `The container ${container.name}`;
+  const name = `Container ${container.name}`;
   if (end.reason === "OOMKilled") {
     const limit = container.resources?.limits?.memory;
     return {
       title: "Out of memory",
-      cause: `${name} was killed for using more than ${limit ? `its limit of ${limit}` : "the memory that it can have"}.`,
-      advice: "Raise the limit, or make the program use less.",
+      cause: `${name} was killed for using more than ${limit ? `its limit of ${limit}` : "the available memory"}.`,
+      advice: "Increase the memory limit or reduce the application's memory usage.",
       field: "resources.limits.memory",
     };
   }
-  if (end.reason === "StartError") return cannotCreate(container, end.message ?? "it could not be started");
-  const title = restarts ? "Crash loop" : "Program failed";
+  if (end.reason === "StartError") return cannotCreate(container, end.message ?? "the container failed to start");
+  const title = restarts ? "Crash loop" : "Container failed";
   const field = container.args ? "args" : container.command ? "command" : "image";
   if (end.exitCode === 0) {
-    const advice = "Run a program that keeps serving, or run this one as a Job.";
-    return { title, cause: `${name} finishes with exit code 0, and is started again and again.`, advice, field };
+    const advice = "Use a long-running command, or run this workload as a Job.";
+    return { title, cause: `${name} repeatedly exits with code 0 and is restarted.`, advice, field };
   }
   const trap = end.exitCode === TRAPPED ? /wasm trap: (.*)/.exec(end.message ?? "")?.[1] : undefined;
   return {
     title,
     cause: trap
-      ? `${name} ended in a trap: ${trap.replaceAll("`", "")}.`
-      : `${name} ended with exit code ${end.exitCode}.`,
-    advice: "Read its last log, then correct the program or what it is started with.",
+      ? `${name} crashed with a WebAssembly trap: ${trap.replaceAll("`", "")}.`
+      : `${name} exited with code ${end.exitCode}.`,
+    advice: "Check the logs, then fix the application or its command and arguments.",
     field,
   };
 }
 
-/** The probe for which the kubelet stopped a container. */
+/** Finds the probe failure that caused the kubelet to kill a container. */
 function fatalProbe(events: readonly Event[], end: Termination) {
   const endedAt = Date.parse(end.finishedAt ?? "");
   for (const name of ["liveness", "startup"] as const) {
@@ -221,7 +223,7 @@ function failingProbe(container: Container, status: ContainerStatus, events: rea
   if (!status.state?.running || status.ready) return undefined;
   const name: ProbeName = container.startupProbe && !status.started ? "startup" : "readiness";
   const probe = container[`${name}Probe`];
-  // A startup probe is expected to fail for a while, and ends the container when that is over.
+  // Startup probes are expected to fail at first. The kubelet kills the container if they keep failing.
   if (!probe || name === "startup") return undefined;
   const failure = failureOf(events, name);
   const probedMs = now - Date.parse(status.state.running.startedAt ?? "") - (probe.initialDelaySeconds ?? 0) * 1000;
@@ -238,7 +240,7 @@ function probeFails(container: Container, name: ProbeName, message: string): Tex
   const handler = (["httpGet", "tcpSocket", "grpc"] as const).find((it) => probe[it]);
   const port = handler && probe[handler]?.port;
   const number = container.ports?.find((it) => it.name === port)?.containerPort ?? port;
-  const effect = name === "readiness" ? "the pod gets no traffic" : "the container is restarted";
+  const effect = name === "readiness" ? "the pod receives no traffic" : "the container is restarted";
   const text = (why: string, advice: string, field: string): Text => ({
     title: `Failing ${name} probe`,
     cause: `${why}, so ${effect}.`,
@@ -247,24 +249,24 @@ function probeFails(container: Container, name: ProbeName, message: string): Tex
   });
   const code = /statuscode: (\d+)/.exec(message)?.[1];
   if (code) {
-    const why = `GET ${probe.httpGet?.path ?? "/"} is answered with ${code}`;
-    return text(why, "Probe a path that answers with 200, or mend the program.", ".httpGet.path");
+    const why = `GET ${probe.httpGet?.path ?? "/"} returned status ${code}`;
+    return text(why, "Probe a path that returns status 200, or fix the application.", ".httpGet.path");
   }
   if (handler && /refused/.test(message)) {
     const declared = container.ports?.map((it) => it.containerPort).filter((it) => it !== number) ?? [];
     const hint = declared.length > 0 ? `; the container declares ${declared.join(", ")}` : "";
     return text(
-      `Nothing listens at port ${number}`,
-      `Probe the port at which the program listens${hint}.`,
+      `The connection to port ${number} was refused`,
+      `Probe the port that the application listens on${hint}.`,
       `.${handler}.port`,
     );
   }
   if (/timeout|timed out|deadline/i.test(message)) {
     return text(
-      "The probe gets no answer in time",
-      "Give it longer, or make the program answer sooner.",
+      "The probe timed out",
+      "Increase timeoutSeconds or make the application respond faster.",
       ".timeoutSeconds",
     );
   }
-  return text("The probe fails", "Check what it asks of the program.", probe.exec ? ".exec.command" : "");
+  return text("The probe failed", "Check the probe configuration.", probe.exec ? ".exec.command" : "");
 }

@@ -1,12 +1,12 @@
 /**
- * What a diagnosis yields, and what it may look at. Everything in this folder but the view is a pure function of
- * objects: it reads their state first, and events only for details, because an event outlives the fault that it tells of.
+ * Diagnosis inputs and results. Diagnoses are pure functions of API objects. They rely on object status and use events
+ * only for details, because events remain after a problem is resolved.
  */
 import type { KubeObject } from "../api/types";
 import type { Certificate } from "./certificate";
 import type { Claim, Event, Node, PodSpec, Service } from "./objects";
 
-/** Names an object. */
+/** Identifies an object. */
 export interface Reference {
   apiVersion: string;
   kind: string;
@@ -14,42 +14,44 @@ export interface Reference {
   name: string;
 }
 
-/** One thing that is wrong. */
+/** A diagnosed problem. */
 export interface Finding {
-  /** An error keeps something from running or answering; a warning does not, or not yet. */
+  /** Errors prevent an application from running or serving requests. Warnings do not, but may become errors. */
   severity: "error" | "warning";
-  /** The kind of fault, in a few words. */
+  /** A short name for the type of problem. */
   title: string;
-  /** Why, in a sentence. */
+  /** One sentence that explains the cause. */
   cause: string;
-  /** What to do about it, in a sentence. */
+  /** One sentence that suggests a fix. */
   advice: string;
   /** The object to change. */
   object: Reference;
   /** The field of `object` to change, such as `spec.template.spec.containers[0].image`. */
   field: string;
-  /** The cluster's own words. */
+  /** The original status or event message. */
   evidence?: string;
-  /** The container whose log may tell more. */
+  /** The container whose logs may have more details. */
   log?: { pod: string; container: string; previous: boolean };
 }
 
-/** The surroundings of an object. What is not loaded, or not the user's to see, is never taken for absent. */
+/**
+ * Cluster state available to a diagnosis. Data that is not loaded or not accessible is treated as unknown, not missing.
+ */
 export interface Context {
   /** Milliseconds since the epoch. */
   now: number;
-  /** Warnings about an object, the newest first. */
+  /** Returns an object's warning events, newest first. */
   events(object: KubeObject): readonly Event[];
-  /** Empty where they are unknown. */
+  /** Nodes by name. Empty if unknown. */
   nodes: ReadonlyMap<string, Node>;
-  /** By `namespace/name`, as the following. */
+  /** Keyed by `namespace/name`, as are `services` and `certificates`. */
   claims?: ReadonlyMap<string, Claim>;
   services?: ReadonlyMap<string, Service>;
   /** The certificates of TLS Secrets; `null` for one that cannot be parsed. */
   certificates?: ReadonlyMap<string, Certificate | null>;
 }
 
-/** Where the spec of a pod is written down: a fault of the pod is mended there. */
+/** Where a pod spec is defined, and therefore where the user should fix it. */
 export interface Origin {
   object: Reference;
   /** The path of the pod's spec in `object`. */
@@ -57,12 +59,12 @@ export interface Origin {
   spec: PodSpec;
 }
 
-/** A reference to an object of a known kind; the items of a list do not name theirs. */
+/** Builds an object reference. The kind is passed explicitly because list items omit it. */
 export function referenceTo(apiVersion: string, kind: string, { metadata }: KubeObject): Reference {
   return { apiVersion, kind, namespace: metadata.namespace, name: metadata.name };
 }
 
-/** An error that is mended at `field` below the pod's spec. */
+/** Builds an error finding for `field`, which is relative to the pod spec. */
 export function inSpec(
   origin: Origin,
   field: string,
@@ -71,11 +73,13 @@ export function inSpec(
   const { object, path } = origin;
   const isImmutable =
     object.kind === "Job" || (object.kind === "Pod" && !/image$|^tolerations|^schedulingGates/.test(field));
-  const advice = isImmutable ? `${text.advice} To change this field, create the ${object.kind} anew.` : text.advice;
+  const advice = isImmutable
+    ? `${text.advice} This field is immutable, so recreate the ${object.kind} to change it.`
+    : text.advice;
   return { severity: "error", object, field: field ? `${path}.${field}` : path, ...text, advice };
 }
 
-/** The path of a container below the pod's spec. Admission may have added containers, so it is found by its name. */
+/** Returns a container's path in the pod spec. Matches by name because admission may inject containers. */
 export function containerPath(spec: PodSpec, name: string): string {
   for (const list of ["containers", "initContainers"] as const) {
     const index = spec[list]?.findIndex((it) => it.name === name) ?? -1;
@@ -84,7 +88,7 @@ export function containerPath(spec: PodSpec, name: string): string {
   return "containers";
 }
 
-/** Makes a sentence of a fragment of the server's. */
+/** Capitalizes a server message and adds final punctuation. */
 export function sentence(fragment: string): string {
   const text = fragment.trim();
   return text && `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.!?]$/.test(text) ? "" : "."}`;

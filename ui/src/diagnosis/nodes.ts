@@ -1,15 +1,15 @@
-/** What is wrong with a node. */
+/** Diagnoses node conditions. */
 import { type Finding, referenceTo } from "./finding";
 import { conditionOf, type Node } from "./objects";
 
-const PRESSURES = { MemoryPressure: "memory", DiskPressure: "disk space", PIDPressure: "process ids" };
+const PRESSURES = { MemoryPressure: "memory", DiskPressure: "disk space", PIDPressure: "process IDs" };
 
-/** Whether a node reports that it can run pods. */
+/** Whether the node's Ready condition is true. */
 export function isNodeReady(node: Node): boolean {
   return conditionOf(node.status?.conditions, "Ready", "True") !== undefined;
 }
 
-/** No field mends a node's machine, so the finding points at where the node reports. */
+/** Node problems cannot be fixed by editing a field, so findings link to `status.conditions`. */
 export function diagnoseNode(node: Node): Finding | undefined {
   const { name } = node.metadata;
   const conditions = node.status?.conditions;
@@ -20,8 +20,9 @@ export function diagnoseNode(node: Node): Finding | undefined {
       severity: "error",
       title: "Node not ready",
       cause:
-        ready.status === "Unknown" ? `The node ${name} has stopped reporting.` : `The node ${name} cannot run pods.`,
-      advice: "Check that its agent runs and reaches the API server; coracle doctor on its machine tells more.",
+        ready.status === "Unknown" ? `Node ${name} has stopped reporting its status.` : `Node ${name} cannot run pods.`,
+      advice:
+        "Check that the agent is running and can reach the API server. Run coracle doctor on the node for details.",
       evidence: ready.message,
       ...at,
     };
@@ -29,12 +30,12 @@ export function diagnoseNode(node: Node): Finding | undefined {
   for (const [type, what] of Object.entries(PRESSURES)) {
     const pressure = conditionOf(conditions, type, "True");
     if (!pressure) continue;
-    const cause = `The node ${name} is short of ${what}, and evicts pods.`;
+    const cause = `Node ${name} is low on ${what} and is evicting pods.`;
     return {
       severity: "warning",
       title: "Node under pressure",
       cause,
-      advice: `Free ${what} on its machine.`,
+      advice: `Free up ${what} on the node.`,
       evidence: pressure.message,
       ...at,
     };

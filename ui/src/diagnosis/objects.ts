@@ -1,4 +1,4 @@
-/** The objects that the diagnosis and the views of applications read, with what the server always fills in. */
+/** API types used by diagnoses and application views. Fields that the server always sets are required. */
 import type * as Core from "kubernetes-types/core/v1";
 import type * as Networking from "kubernetes-types/networking/v1";
 import type { KubeObject, Stored } from "../api/types";
@@ -8,9 +8,9 @@ export type { IngressBackend } from "kubernetes-types/networking/v1";
 
 type WithSpec<T extends { spec?: unknown }> = Stored<T> & { spec: NonNullable<T["spec"]> };
 
-/** Labels, annotations, and lists of resources with their quantities. */
+/** A map of labels, annotations or resource quantities. */
 export type Strings = Record<string, string>;
-/** With the resources of the pod as a whole, which are newer than the package of types. */
+/** Adds pod-level resources, which `kubernetes-types` does not include yet. */
 export type PodSpec = Core.PodSpec & { resources?: Core.ResourceRequirements };
 export type Pod = WithSpec<Core.Pod>;
 export type Service = WithSpec<Core.Service>;
@@ -29,7 +29,7 @@ export interface Condition {
   observedGeneration?: number;
 }
 
-/** What a workload makes its pods of. */
+/** A workload's pod template. */
 export interface PodTemplate {
   metadata?: { labels?: Strings };
   spec: PodSpec;
@@ -55,7 +55,7 @@ export interface Workload extends KubeObject {
   };
 }
 
-/** A reference of the Gateway API; without a namespace it means that of who refers. */
+/** A Gateway API reference. The namespace defaults to that of the referring object. */
 export interface GatewayReference {
   name: string;
   namespace?: string;
@@ -92,7 +92,7 @@ export function keyOf(object: KubeObject): string {
   return `${object.metadata.namespace ?? ""}/${object.metadata.name}`;
 }
 
-/** The condition of this type, if it has this status. */
+/** Finds the condition with the given type and status. */
 export function conditionOf(conditions: Condition[] | undefined, type: string, status: string): Condition | undefined {
   return conditions?.find((it) => it.type === type && it.status === status);
 }
@@ -108,7 +108,7 @@ export function selects(selector: Strings | undefined, labels: Strings | undefin
   return demands.length > 0 && demands.every(([key, value]) => labels?.[key] === value);
 }
 
-/** Labels as `kubectl -l` takes them. */
+/** Formats labels as comma-separated `key=value` pairs. */
 export function labelText(labels: Strings): string {
   return Object.entries(labels)
     .map(([key, value]) => `${key}=${value}`)

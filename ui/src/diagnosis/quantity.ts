@@ -1,9 +1,9 @@
-/** Kubernetes' quantities, and what a pod asks of a node. */
+/** Kubernetes quantity parsing and pod resource requests. */
 import type { Container, PodSpec } from "./objects";
 
 const DECIMAL = { n: -9, u: -6, m: -3, k: 3, M: 6, G: 9, T: 12, P: 15, E: 18 } as Record<string, number>;
 
-/** A quantity such as `250m` or `1.5Gi` as a number; 0 for what is none. */
+/** Parses a quantity such as `250m` or `1.5Gi`. Returns 0 if it is missing or invalid. */
 export function parseQuantity(text: string | undefined): number {
   const [, digits, unit = "", binary] =
     /^([+-]?[\d.]+(?:[eE][+-]?\d+)?)(?:([numkKMGTPE])(i)?)?$/.exec(text ?? "") ?? [];
@@ -13,12 +13,12 @@ export function parseQuantity(text: string | undefined): number {
   return exponent < 0 ? value / 10 ** -exponent : value * 10 ** exponent;
 }
 
-/** What a container requests of a resource; a limit alone is the request too. */
+/** Returns a container's resource request, which defaults to its limit. */
 export function containerRequest({ resources }: Container, resource: string): number {
   return parseQuantity(resources?.requests?.[resource] ?? resources?.limits?.[resource]);
 }
 
-/** What the scheduler reserves for a pod: its containers and sidecars together, or its largest init container. */
+/** Returns a pod's effective request: the sum of its containers and sidecars, or the init container peak if higher. */
 export function podRequest(spec: PodSpec, resource: string): number {
   let [running, peak] = [0, 0];
   for (const container of spec.initContainers ?? []) {
@@ -30,7 +30,7 @@ export function podRequest(spec: PodSpec, resource: string): number {
   return parseQuantity(spec.resources?.requests?.[resource]) || Math.max(running, peak);
 }
 
-/** The field, below a pod's spec, of the container that has most of a resource, and its value there. */
+/** Returns the field path and value of the largest container request or limit for a resource. */
 export function largestDemand(spec: PodSpec, resource: string, side: "requests" | "limits" = "requests") {
   const all = (["containers", "initContainers"] as const).flatMap((list) =>
     (spec[list] ?? []).map(({ resources }, index) => {

@@ -1,4 +1,4 @@
-/** Faults of Services, Ingresses and routes. */
+/** Tests for Service, Ingress and route diagnoses. */
 import { expect, test } from "vitest";
 import type { Context } from "./finding";
 import type { HttpRoute, Ingress, Service } from "./objects";
@@ -15,8 +15,8 @@ const services = new Map([["shop/web", service({ ports: [{ name: "http", port: 8
 
 test.each([
   [{ app: "wbe" }, "Did you mean app=wbe?"],
-  [{ app: "db" }, "Select the labels of the pods that should answer."],
-])("a Service that selects nothing beside %j", (labels, advice) => {
+  [{ app: "db" }, "Update the selector to match the labels of the backend pods."],
+])("suggests a fix for an unmatched selector given labels %j", (labels, advice) => {
   expect(diagnoseService(service({}), [], () => [labels])).toMatchObject([{ field: "spec.selector", advice }]);
 });
 
@@ -24,8 +24,8 @@ test.each([
   ["http", []],
   [8080, []],
   ["web", [{ severity: "error", field: "spec.ports[0].targetPort" }]],
-  [80, [{ severity: "warning", advice: "They declare 8080." }]],
-])("the target port %s", (targetPort, expected) => {
+  [80, [{ severity: "warning", advice: "Declared ports: 8080." }]],
+])("checks target port %s", (targetPort, expected) => {
   const templates = [{ spec: podSpec({ ports: [{ name: "http", containerPort: 8080 }] }) }];
   expect(diagnoseService(service({ ports: [{ port: 80, targetPort }] }), templates, () => [])).toMatchObject(expected);
 });
@@ -39,18 +39,18 @@ test.each<[backend: object, known: Partial<Context>, expected: RegExp]>([
   ],
   [{ name: "wbe" }, {}, /^$/],
   [{ name: "web", port: { number: 81 } }, { services }, /port 81.*backend.service.port$/],
-])("an Ingress to %j", (backend, known, expected) => {
+])("checks Ingress backend %j", (backend, known, expected) => {
   expect(told(diagnoseIngress(ingress(backend), context([], known)))).toMatch(expected);
 });
 
 test.each([
-  ["good", { notBefore: NOW - DAY, notAfter: NOW + 89 * DAY }, /^$/],
-  ["good for days from the start", { notBefore: NOW - DAY, notAfter: NOW + 5 * DAY }, /^$/],
-  ["ending", { notBefore: NOW - 80 * DAY, notAfter: NOW + 10 * DAY }, /^Certificate expires soon/],
-  ["ended", { notBefore: 0, notAfter: NOW - DAY }, /Secret tls ended on 2029-12-31.*spec.tls\[0\].secretName$/],
-  ["unreadable", null, /^Certificate unreadable/],
+  ["valid", { notBefore: NOW - DAY, notAfter: NOW + 89 * DAY }, /^$/],
+  ["valid but short-lived", { notBefore: NOW - DAY, notAfter: NOW + 5 * DAY }, /^$/],
+  ["expiring", { notBefore: NOW - 80 * DAY, notAfter: NOW + 10 * DAY }, /^Certificate expires soon/],
+  ["expired", { notBefore: 0, notAfter: NOW - DAY }, /Secret tls expired on 2029-12-31.*spec.tls\[0\].secretName$/],
+  ["unreadable", null, /^Invalid certificate/],
   ["absent", undefined, /^Missing certificate/],
-])("a certificate that is %s, with an event from when there was none", (_, certificate, expected) => {
+])("checks a certificate that is %s, given an earlier missing-Secret event", (_, certificate, expected) => {
   const certificates = new Map(certificate === undefined ? [] : [["shop/tls", certificate]]);
   const surroundings = context([warning("web", "CertificateNotUsable", "Secret tls does not exist")], { certificates });
   expect(told(diagnoseIngress(ingress({}, { tls: [{ secretName: "tls" }] }), surroundings))).toMatch(expected);
@@ -60,7 +60,7 @@ test.each([
   [{ type: "Accepted", reason: "NoMatchingListenerHostname" }, /spec.hostnames$/],
   [{ type: "ResolvedRefs", message: "Service two does not exist" }, /spec.rules\[1\].backendRefs$/],
   [{ type: "Accepted", observedGeneration: 0 }, /^$/],
-])("an HTTPRoute with the false condition %j", (condition, expected) => {
+])("diagnoses an HTTPRoute with false condition %j", (condition, expected) => {
   const rules = ["one", "two"].map((name) => ({ backendRefs: [{ name }] }));
   const status = { parents: [{ conditions: [{ status: "False", ...condition }] }] };
   expect(told(diagnoseHttpRoute(object<HttpRoute>("web", { spec: { rules }, status })))).toMatch(expected);

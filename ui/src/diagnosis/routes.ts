@@ -1,4 +1,4 @@
-/** Why requests do not reach an application: its Services, Ingresses, HTTPRoutes, and their certificates. */
+/** Diagnoses routing problems in Services, Ingresses, HTTPRoutes and their certificates. */
 import { type Context, type Finding, referenceTo, sentence } from "./finding";
 import {
   conditionOf,
@@ -12,14 +12,14 @@ import {
   type Strings,
 } from "./objects";
 
-/** A certificate is reported so long before its end, unless that is more than a quarter of its life. */
+/** How long before expiry to warn about a certificate. Capped at a quarter of its lifetime. */
 const CERTIFICATE_NOTICE_MS = 14 * 24 * 3600_000;
 
 type Text = Omit<Finding, "object" | "field">;
 
 /**
- * What is wrong with a Service. `selected` are the pods and templates that it selects, so that a workload at zero counts;
- * `others` gives the labels of the rest of its namespace.
+ * Diagnoses a Service. `selected` contains the matching pods and templates, so it covers workloads scaled to zero.
+ * `others` returns the labels of the other workloads in the namespace.
  */
 export function diagnoseService(
   service: Service,
@@ -32,29 +32,31 @@ export function diagnoseService(
   if (selected.length === 0) {
     const nearest = nearestLabels(selector, others());
     const cause = `No pod or workload in this namespace has the labels ${labelText(selector)}.`;
-    const advice = nearest ? `Did you mean ${nearest}?` : "Select the labels of the pods that should answer.";
-    return [{ severity: "error", title: "Service selects nothing", cause, advice, object, field: "spec.selector" }];
+    const advice = nearest
+      ? `Did you mean ${nearest}?`
+      : "Update the selector to match the labels of the backend pods.";
+    return [{ severity: "error", title: "Service matches no pods", cause, advice, object, field: "spec.selector" }];
   }
   const declared = selected
     .flatMap(({ spec }) => [...spec.containers, ...(spec.initContainers ?? [])])
     .flatMap((it) => it.ports ?? []);
   return ports.flatMap(({ port, targetPort = port }, index): Finding[] => {
     const isNamed = typeof targetPort === "string";
-    // A program may listen at a port that it does not declare, but a name must be declared.
+    // Containers can listen on undeclared ports, but named ports must be declared.
     if (
       declared.some((it) => targetPort === (isNamed ? it.name : it.containerPort)) ||
       (!isNamed && declared.length === 0)
     )
       return [];
     const offered = [...new Set(declared.map((it) => (isNamed && it.name) || it.containerPort))].join(", ");
-    const cause = `The Service sends to port ${targetPort}, which its pods do not declare.`;
-    const advice = offered ? `They declare ${offered}.` : "Use the number of the port.";
+    const cause = `The Service targets port ${targetPort}, which its pods do not declare.`;
+    const advice = offered ? `Declared ports: ${offered}.` : "Use a port number instead of a name.";
     const field = `spec.ports[${index}].targetPort`;
     return [{ severity: isNamed ? "error" : "warning", title: "Wrong target port", cause, advice, object, field }];
   });
 }
 
-/** Every backend of an Ingress, with its host, its path and its field. */
+/** Returns every Ingress backend with its host, URL path and field path. */
 export function backendsOf({
   spec,
 }: Ingress): { host?: string; path: string; backend: IngressBackend; field: string }[] {
@@ -71,7 +73,7 @@ export function backendsOf({
     : ofRules;
 }
 
-/** What is wrong with an Ingress. */
+/** Diagnoses an Ingress. */
 export function diagnoseIngress(ingress: Ingress, context: Context): Finding[] {
   const { namespace } = ingress.metadata;
   const object = referenceTo("networking.k8s.io/v1", "Ingress", ingress);
@@ -84,8 +86,8 @@ export function diagnoseIngress(ingress: Ingress, context: Context): Finding[] {
     ? undefined
     : events.find((it) => it.reason === "ClassNotFound");
   if (unserved) {
-    const cause = `No gateway serves the class ${ingress.spec.ingressClassName ?? "that it names"}.`;
-    const advice = "Name the class coracle, or leave the field out.";
+    const cause = `No gateway serves the Ingress class ${ingress.spec.ingressClassName ?? "specified by this Ingress"}.`;
+    const advice = "Set ingressClassName to coracle or omit the field.";
     add(
       { severity: "error", title: "Unknown Ingress class", cause, advice, evidence: unserved.message },
       "spec.ingressClassName",
@@ -96,19 +98,19 @@ export function diagnoseIngress(ingress: Ingress, context: Context): Finding[] {
     const { name, port } = backend.service;
     const service = context.services.get(`${namespace}/${name}`);
     const ports = service?.spec.ports ?? [];
-    const route = `${host ?? "Any host"}${path === "/" ? "" : path} leads to`;
+    const route = `${host ?? "Any host"}${path === "/" ? "" : path} routes to`;
     if (!service) {
-      const cause = `${route} the Service ${name}, which does not exist.`;
+      const cause = `${route} Service ${name}, which does not exist.`;
       add(
-        { severity: "error", title: "Missing Service", cause, advice: "Create it, or name another." },
+        { severity: "error", title: "Missing Service", cause, advice: "Create the Service or use a different one." },
         `${field}.service.name`,
       );
     } else if (
       service.spec.type !== "ExternalName" &&
       !ports.some((it) => (port?.name ? it.name === port.name : it.port === port?.number))
     ) {
-      const cause = `${route} port ${port?.name ?? port?.number}, which the Service ${name} does not have.`;
-      const advice = `It has ${ports.map((it) => it.port).join(", ") || "none"}.`;
+      const cause = `${route} port ${port?.name ?? port?.number}, which Service ${name} does not expose.`;
+      const advice = `Available ports: ${ports.map((it) => it.port).join(", ") || "none"}.`;
       add({ severity: "error", title: "Wrong Service port", cause, advice }, `${field}.service.port`);
     }
   }
@@ -126,7 +128,7 @@ export function diagnoseIngress(ingress: Ingress, context: Context): Finding[] {
   return findings;
 }
 
-/** What a gateway reports about an HTTPRoute. */
+/** Diagnoses an HTTPRoute from its status conditions. */
 export function diagnoseHttpRoute(route: HttpRoute): Finding[] {
   const all = (route.status?.parents ?? []).flatMap((it) => it.conditions ?? []);
   const conditions = all.filter((it) => it.observedGeneration === route.metadata.generation);
@@ -134,14 +136,14 @@ export function diagnoseHttpRoute(route: HttpRoute): Finding[] {
   const refused = conditionOf(conditions, "Accepted", "False");
   if (refused) {
     const field = refused.reason === "NoMatchingListenerHostname" ? "spec.hostnames" : "spec.parentRefs";
-    const advice = "Name a listener that allows this route and its hosts.";
+    const advice = "Reference a listener that allows this route and its hostnames.";
     return [{ ...at, title: "Route not accepted", cause: sentence(refused.message ?? ""), advice, field }];
   }
   const unresolved = conditionOf(conditions, "ResolvedRefs", "False");
   if (!unresolved) return [];
   const cause = sentence(unresolved.message ?? "");
   const rule = route.spec.rules?.findIndex((it) => it.backendRefs?.some(({ name }) => cause.includes(name))) ?? -1;
-  const advice = "Name a Service that exists; one of another namespace needs a ReferenceGrant.";
+  const advice = "Reference an existing Service. Cross-namespace references require a ReferenceGrant.";
   return [
     {
       ...at,
@@ -153,7 +155,7 @@ export function diagnoseHttpRoute(route: HttpRoute): Finding[] {
   ];
 }
 
-/** What is wrong with the certificates of a Gateway's listeners. */
+/** Diagnoses the certificates of a Gateway's listeners. */
 export function diagnoseGateway(gateway: Gateway, context: Context): Finding[] {
   const object = referenceTo("gateway.networking.k8s.io/v1", "Gateway", gateway);
   return gateway.spec.listeners.flatMap(({ tls }, listener) =>
@@ -172,36 +174,38 @@ function certificateFault(
 ): Text | undefined {
   const certificate = context.certificates?.get(`${namespace}/${secret}`);
   const advice =
-    "Put a new one into its tls.crt and tls.key, or name a new Secret and set the annotation gateway.coracle.dev/issuer.";
+    "Update tls.crt and tls.key in the Secret, or use a new Secret name and set the gateway.coracle.dev/issuer annotation.";
   const text = (title: string, what: string, severity: Finding["severity"] = "error"): Text => ({
     severity,
     title,
-    cause: `The certificate in the Secret ${secret} ${what}.`,
+    cause: `The certificate in Secret ${secret} ${what}.`,
     advice,
   });
-  if (certificate === null) return text("Certificate unreadable", "is not PEM of X.509");
+  if (certificate === null) return text("Invalid certificate", "is not a valid PEM-encoded X.509 certificate");
   if (!certificate) {
     if (!complaint || !context.certificates) return undefined;
-    const cause = `There is no certificate in a Secret ${secret}, so clients get a self-signed one.`;
+    const cause = `No certificate was found in Secret ${secret}, so the gateway serves a self-signed certificate.`;
     return {
       severity: "error",
       title: "Missing certificate",
       cause,
-      advice: "Create the Secret, or have it issued.",
+      advice: "Create the Secret or configure a certificate issuer.",
       evidence: complaint,
     };
   }
   const { notBefore, notAfter } = certificate;
   const day = (time: number) => new Date(time).toISOString().slice(0, 10);
-  if (context.now > notAfter) return text("Certificate has expired", `ended on ${day(notAfter)}, so clients refuse it`);
-  if (context.now < notBefore - 3600_000) return text("Certificate not yet valid", `begins on ${day(notBefore)}`);
+  if (context.now > notAfter)
+    return text("Certificate has expired", `expired on ${day(notAfter)}, so clients reject it`);
+  if (context.now < notBefore - 3600_000)
+    return text("Certificate not yet valid", `is not valid until ${day(notBefore)}`);
   const notice = Math.min(CERTIFICATE_NOTICE_MS, (notAfter - notBefore) / 4);
   return notAfter - context.now < notice
-    ? text("Certificate expires soon", `ends on ${day(notAfter)}`, "warning")
+    ? text("Certificate expires soon", `expires on ${day(notAfter)}`, "warning")
     : undefined;
 }
 
-/** The labels that a selector misses by a slip of the finger, as text. */
+/** Suggests labels that differ from the selector by a likely typo. */
 function nearestLabels(selector: Strings, candidates: Strings[]): string | undefined {
   const keys = Object.keys(selector);
   const near = candidates
@@ -210,12 +214,12 @@ function nearestLabels(selector: Strings, candidates: Strings[]): string | undef
       text: labelText(Object.fromEntries(keys.map((key) => [key, labels[key] ?? ""]))),
       distance: keys.reduce((sum, key) => sum + editDistance(selector[key] ?? "", labels[key] ?? ""), 0),
     }));
-  // Two slips would turn any short name into any other.
+  // Allow only one edit for short values, where two edits would match almost anything.
   const slipsMax = Object.values(selector).join("").length > 5 ? 2 : 1;
   return near.filter((it) => it.distance <= slipsMax).sort((a, b) => a.distance - b.distance)[0]?.text;
 }
 
-/** Letters to add, remove, replace, or swap with their neighbour (optimal string alignment). */
+/** Counts insertions, deletions, substitutions and adjacent transpositions (optimal string alignment distance). */
 function editDistance(a: string, b: string): number {
   const rows = [Array.from({ length: b.length + 1 }, (_, index) => index)];
   const at = (i: number, j: number) => rows[i]?.[j] ?? Number.POSITIVE_INFINITY;

@@ -1,10 +1,10 @@
-/** Builders that keep the rows of the tables in tests short. Their objects have only what a test names. */
+/** Object builders for table-driven tests. Objects contain only the fields that a test sets. */
 import type { Context, Origin } from "./finding";
 import type { Event, Pod, PodSpec } from "./objects";
 
 export const NOW = Date.parse("2030-01-01T12:00:00Z");
 
-/** The time so many seconds before `NOW`. */
+/** Returns the timestamp `seconds` before `NOW`. */
 export function ago(seconds: number): string {
   return new Date(NOW - seconds * 1000).toISOString();
 }
@@ -24,7 +24,7 @@ export function pod(spec: PodSpec, status: object): Pod {
   return object("web-1", { spec, status });
 }
 
-/** A warning about the object with this name, and about its container `app`. */
+/** A warning event for the `app` container of the named object. */
 export function warning(about: string, reason: string, message: string, fields: object = {}): Event {
   const involvedObject = { uid: about, fieldPath: "spec.containers{app}" };
   return object(reason, { involvedObject, reason, message, lastTimestamp: ago(1), ...fields });
@@ -35,14 +35,14 @@ export function origin(spec: PodSpec, kind = "Deployment"): Origin {
   return { object: { apiVersion: "apps/v1", kind, namespace: "shop", name: "web" }, path: "spec.template.spec", spec };
 }
 
-/** Surroundings at the time `NOW`. */
+/** A diagnosis context at time `NOW`. */
 export function context(events: Event[] = [], fields: Partial<Context> = {}): Context {
   const about: Context["events"] = ({ metadata }) =>
     events.filter(({ involvedObject }) => involvedObject.uid === metadata.uid);
   return { now: NOW, events: about, nodes: new Map(), ...fields };
 }
 
-/** Findings as `title | cause | field`, without the path of the template. */
+/** Formats findings as `title | cause | field`, without the pod template path prefix. */
 export function told(findings: { title: string; cause: string; field: string }[]): string {
   return findings
     .map(({ title, cause, field }) => `${title} | ${cause} | ${field.replace("spec.template.spec.", "")}`)

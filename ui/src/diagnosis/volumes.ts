@@ -1,8 +1,8 @@
-/** Why a claim is not bound, or a volume not mounted. */
+/** Diagnoses unbound PersistentVolumeClaims and volume mount failures. */
 import { type Context, type Finding, inSpec, type Origin, referenceTo, sentence } from "./finding";
 import type { Claim, Pod } from "./objects";
 
-/** What is wrong with a claim. `scheduling` is the scheduler's message about a pod that waits for it. */
+/** Diagnoses a claim. `scheduling` is the scheduler message for a pod that is waiting for the claim. */
 export function diagnoseClaim(claim: Claim, context: Context, scheduling = ""): Finding | undefined {
   const phase = claim.status?.phase ?? "Pending";
   if (phase === "Bound" || claim.metadata.deletionTimestamp) return undefined;
@@ -10,9 +10,9 @@ export function diagnoseClaim(claim: Claim, context: Context, scheduling = ""): 
   const warning = context.events(claim)[0]?.message;
   const found = (why: string, advice: string, field: string): Finding => ({
     severity: "error",
-    title: "Claim cannot be bound",
-    cause: `The claim ${claim.metadata.name} ${why}.`,
-    advice: `${advice} To change this field, create the claim anew.`,
+    title: "Unbound PersistentVolumeClaim",
+    cause: `Claim ${claim.metadata.name} ${why}.`,
+    advice: `${advice} Recreate the claim to change this field.`,
     object: referenceTo("v1", "PersistentVolumeClaim", claim),
     field: `spec.${field}`,
     evidence: warning ?? (scheduling || undefined),
@@ -20,39 +20,47 @@ export function diagnoseClaim(claim: Claim, context: Context, scheduling = ""): 
   if (phase === "Lost")
     return { ...found(`has lost its volume ${volumeName}`, "", "volumeName"), advice: "Restore the volume." };
   if (warning && /storageclass.* not found/.test(warning)) {
-    const why = `asks for the storage class ${storageClassName}, which does not exist`;
-    return found(why, "Create the class, or leave the field out for the default one.", "storageClassName");
+    const why = `requests storage class ${storageClassName}, which does not exist`;
+    return found(why, "Create the StorageClass, or omit the field to use the default class.", "storageClassName");
   }
   if (/enough free storage/.test(scheduling)) {
     return found(
-      `asks for ${resources?.requests?.storage}, more than any node has free`,
-      "Ask for less.",
+      `requests ${resources?.requests?.storage}, more than any node has available`,
+      "Request less storage.",
       "resources.requests.storage",
     );
   }
   if (!warning && !/persistent volumes to bind|unbound immediate/.test(scheduling)) return undefined;
   if (volumeName)
-    return found(`asks for the volume ${volumeName}, which is absent or does not fit`, "Name another.", "volumeName");
+    return found(
+      `requests volume ${volumeName}, which does not exist or does not match the claim`,
+      "Use a different volume.",
+      "volumeName",
+    );
   const shared = accessModes.find((it) => it.endsWith("Many"));
   if (shared)
-    return found(`asks for ${shared}, which no volume offers`, "A node's disk is ReadWriteOnce.", "accessModes");
+    return found(
+      `requests ${shared}, which no volume supports`,
+      "Use ReadWriteOnce for node-local storage.",
+      "accessModes",
+    );
   return found(
-    "finds no volume, and none is made for it",
-    "Name a class that makes volumes, or create one.",
+    "has no matching volume, and none is being provisioned",
+    "Use a StorageClass with dynamic provisioning, or create a PersistentVolume.",
     "storageClassName",
   );
 }
 
-/** The claim that keeps a pod from being scheduled. */
+/** Finds a claim that prevents a pod from being scheduled. */
 export function diagnoseClaimsOf(pod: Pod, scheduling: string, origin: Origin, context: Context): Finding | undefined {
   for (const volume of pod.spec.volumes ?? []) {
     const name = volume.persistentVolumeClaim?.claimName;
     if (!name) continue;
     if (scheduling.includes(`persistentvolumeclaim "${name}" not found`)) {
       return inSpec(origin, `${volumePath(origin, volume.name)}.persistentVolumeClaim.claimName`, {
-        title: "Missing claim",
-        cause: `The volume ${volume.name} uses the claim ${name}, which does not exist.`,
-        advice: "Create the claim in this namespace, or name another.",
+        title: "Missing PersistentVolumeClaim",
+        cause: `Volume ${volume.name} references claim ${name}, which does not exist.`,
+        advice: "Create the claim in this namespace or use a different one.",
         evidence: scheduling,
       });
     }
@@ -63,7 +71,7 @@ export function diagnoseClaimsOf(pod: Pod, scheduling: string, origin: Origin, c
   return undefined;
 }
 
-/** The volume that keeps a scheduled pod from starting. */
+/** Finds a volume that prevents a scheduled pod from starting. */
 export function diagnoseMounts(pod: Pod, origin: Origin, context: Context): Finding | undefined {
   const evidence = context.events(pod).find((it) => it.reason === "FailedMount")?.message;
   if (!evidence) return undefined;
@@ -75,24 +83,24 @@ export function diagnoseMounts(pod: Pod, origin: Origin, context: Context): Find
   const key = /non-existent \w+ key: (.+)/.exec(rest)?.[1];
   if (key) {
     return inSpec(origin, path + (volume?.secret ? ".secret.items" : volume?.configMap ? ".configMap.items" : ""), {
-      title: `Missing key in a ${kind}`,
-      cause: `The volume ${name} needs the key ${key}, which the ${kind} ${source} does not have.`,
-      advice: `Add the key to the ${kind}, or name another.`,
+      title: `Missing ${kind} key`,
+      cause: `Volume ${name} references key ${key}, which does not exist in ${kind} ${source}.`,
+      advice: `Add the key to the ${kind} or use a different key.`,
       evidence,
     });
   }
   if (rest === "not found") {
     return inSpec(origin, path + (volume?.secret ? ".secret.secretName" : volume?.configMap ? ".configMap.name" : ""), {
       title: `Missing ${kind}`,
-      cause: `The volume ${name} comes from the ${kind} ${source}, which does not exist.`,
-      advice: `Create the ${kind} in this namespace, or name another.`,
+      cause: `Volume ${name} references ${kind} ${source}, which does not exist.`,
+      advice: `Create the ${kind} in this namespace or use a different one.`,
       evidence,
     });
   }
   return inSpec(origin, path + (volume?.hostPath ? ".hostPath" : ""), {
-    title: "Volume cannot be mounted",
-    cause: sentence(name ? `The volume ${name}: ${why}` : why),
-    advice: "Use another kind of volume, or give the node what this one needs.",
+    title: "Volume mount failed",
+    cause: sentence(name ? `Failed to mount volume ${name}: ${why}` : why),
+    advice: "Use a different volume type, or configure the node to support this volume.",
     evidence,
   });
 }

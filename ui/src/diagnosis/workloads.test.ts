@@ -1,4 +1,4 @@
-/** Faults of pods and workloads. The messages are those that a cluster gave. */
+/** Tests for pod and workload diagnoses, using messages captured from a real cluster. */
 import { describe, expect, test } from "vitest";
 import type { Claim, Event, Node, Workload } from "./objects";
 import { ago, context, object, origin, pod, podSpec, told, warning } from "./testing";
@@ -24,29 +24,35 @@ const probed = { readinessProbe: { httpGet: { port: 9090 } } };
 describe("containers", () => {
   test.each<[name: string, container: object, status: object, events: Event[], expected: RegExp]>([
     [
-      "no image",
+      "missing image",
       {},
       waiting("ErrImagePull", "shop/web:v1 not found at 127.0.0.1:6443"),
       [],
       /^Image not found .*shop\/web:v1.*\| containers\[0\].image$/,
     ],
     [
-      "no image, told by an event",
+      "missing image reported by an event",
       {},
       waiting("ImagePullBackOff", "Back-off pulling"),
       [warning("web-1", "Failed", "Failed to pull image: not found")],
       /^Image not found/,
     ],
     [
-      "no registry",
+      "unreachable registry",
       {},
       waiting("ErrImagePull", "RegistryUnavailable: failed to reach r.example: failed to lookup"),
       [],
       /cannot reach r.example to/,
     ],
-    ["private image", {}, waiting("ErrImagePull", "401 Unauthorized"), [], /^Registry refuses .*\| imagePullSecrets$/],
-    ["bad name", {}, waiting("InvalidImageName"), [], /^Invalid image name/],
-    ["never pulled", {}, waiting("ErrImageNeverPull"), [], /imagePullPolicy$/],
+    [
+      "private image",
+      {},
+      waiting("ErrImagePull", "401 Unauthorized"),
+      [],
+      /^Registry access denied .*\| imagePullSecrets$/,
+    ],
+    ["invalid image name", {}, waiting("InvalidImageName"), [], /^Invalid image name/],
+    ["pull policy Never", {}, waiting("ErrImageNeverPull"), [], /imagePullPolicy$/],
     [
       "import",
       {},
@@ -56,21 +62,21 @@ describe("containers", () => {
     ],
     ["privileged", {}, waiting("CreateContainerError", "privileged mode is not available"), [], /securityContext$/],
     [
-      "no Secret",
+      "missing Secret",
       fromKey("secretKeyRef"),
       waiting("CreateContainerConfigError", 'secret "db" not found'),
       [],
-      /^Missing Secret \| The variable P .* db.*env\[1\].valueFrom.secretKeyRef.name$/,
+      /^Missing Secret \| Environment variable P .* db.*env\[1\].valueFrom.secretKeyRef.name$/,
     ],
     [
-      "no key",
+      "missing key",
       fromKey("configMapKeyRef"),
       waiting("CreateContainerConfigError", "couldn't find key p in ConfigMap shop/db"),
       [],
-      /^Missing key in a ConfigMap.*env\[1\].valueFrom.configMapKeyRef.key$/,
+      /^Missing ConfigMap key.*env\[1\].valueFrom.configMapKeyRef.key$/,
     ],
     [
-      "no ConfigMap",
+      "missing ConfigMap",
       { envFrom: [{ configMapRef: { name: "no" } }] },
       waiting("CreateContainerConfigError", 'configmap "no" not found'),
       [],
@@ -83,8 +89,8 @@ describe("containers", () => {
       [],
       /^Crash loop .* trap: call stack exhausted\. \|.*image$/,
     ],
-    ["exit code", { args: ["x"] }, looping(3), [], /exit code 3.*args$/],
-    ["finishes", { command: ["true"] }, looping(0), [], /exit code 0.*command$/],
+    ["exit code", { args: ["x"] }, looping(3), [], /exited with code 3.*args$/],
+    ["exits successfully", { command: ["true"] }, looping(0), [], /exits with code 0.*command$/],
     ["between two crashes", {}, { ...running(1), ...ended(3) }, [], /^Crash loop/],
     ["crashed long ago", {}, { ...running(900), ...ended(3, { finishedAt: ago(901) }), ready: true }, [], /^$/],
     [
@@ -99,20 +105,26 @@ describe("containers", () => {
       { livenessProbe: { httpGet: { path: "/x" } } },
       looping(143),
       unhealthy("Liveness probe failed: HTTP probe failed with statuscode: 500"),
-      /GET \/x is answered with 500.*livenessProbe.httpGet.path$/,
+      /GET \/x returned status 500.*livenessProbe.httpGet.path$/,
     ],
-    ["a crash is not the probe's doing", {}, looping(1), unhealthy("Liveness probe failed: refused"), /^Crash loop/],
-    ["readiness", probed, running(4), unhealthy(REFUSED), /Nothing listens at port 9090.*readinessProbe.httpGet.port$/],
+    ["crash unrelated to the probe", {}, looping(1), unhealthy("Liveness probe failed: refused"), /^Crash loop/],
+    [
+      "readiness",
+      probed,
+      running(4),
+      unhealthy(REFUSED),
+      /connection to port 9090 was refused.*readinessProbe.httpGet.port$/,
+    ],
     ["readiness without events", probed, running(60), [], /^Failing readiness probe/],
-    ["a first probe may fail", probed, running(1), unhealthy(REFUSED, 1), /^$/],
-    ["a startup probe may take its time", { ...probed, startupProbe: {} }, running(60), [], /^$/],
+    ["ignores an initial probe failure", probed, running(1), unhealthy(REFUSED, 1), /^$/],
+    ["ignores a pending startup probe", { ...probed, startupProbe: {} }, running(60), [], /^$/],
     ["ready again", probed, { ...running(60), ready: true }, unhealthy(REFUSED), /^$/],
     [
       "failing requests",
       {},
       { ...running(60), ready: true },
       [warning("web-1", "RequestsFailed", "It fails")],
-      /^Requests fail/,
+      /^Requests failing/,
     ],
     ["compiling", {}, waiting("Compiling"), [], /^$/],
   ])("%s", (_, container, status, events, expected) => {
@@ -121,7 +133,7 @@ describe("containers", () => {
     expect(told(diagnosePods([...pods, ...pods], origin(spec), context(events)))).toMatch(expected);
   });
 
-  test("an init container has its own field, and may finish", () => {
+  test("reports a failed init container and ignores a completed one", () => {
     const spec = podSpec({}, { initContainers: [{ name: "done" }, { name: "prepare" }] });
     const initContainerStatuses = [
       { name: "done", state: { terminated: { exitCode: 0 } } },
@@ -165,12 +177,12 @@ describe("scheduling", () => {
     [
       "1 Insufficient cpu. no new claims",
       podSpec({ resources: { requests: { cpu: "500" } } }),
-      /500 CPU, and the largest node has 2 CPU.*requests.cpu$/,
+      /500 CPU, but the largest node has 2 CPU.*requests.cpu$/,
     ],
     [
       "1 Insufficient cpu.",
       podSpec({ resources: { limits: { cpu: "1" } } }),
-      /more than any node has left.*limits.cpu$/,
+      /more than any node has available.*limits.cpu$/,
     ],
     [
       "1 node(s) didn't match Pod's node affinity/selector.",
@@ -187,7 +199,7 @@ describe("scheduling", () => {
     [
       'persistentvolumeclaim "x" not found.',
       claimed("x"),
-      /^Missing claim.*volumes\[0\].persistentVolumeClaim.claimName$/,
+      /^Missing PersistentVolumeClaim.*volumes\[0\].persistentVolumeClaim.claimName$/,
     ],
     ["pod has unbound immediate PersistentVolumeClaims.", claimed("fast"), /class ssd.*spec.storageClassName$/],
     [
@@ -196,13 +208,13 @@ describe("scheduling", () => {
       /ReadWriteMany.*spec.accessModes$/,
     ],
     ["1 node(s) did not have enough free storage.", claimed("shared"), /spec.resources.requests.storage$/],
-    ["1 Too many pods.", claimed("shared"), /^No node fits \| The nodes run as many/],
+    ["1 Too many pods.", claimed("shared"), /^Pod unschedulable \| The nodes have reached their pod limit/],
   ])("%s", (why, spec, expected) => {
     const conditions = [{ type: "PodScheduled", status: "False", message: `0/1 nodes are available: ${why}` }];
     expect(told(diagnosePods([pod(spec, { conditions })], origin(spec), surroundings))).toMatch(expected);
   });
 
-  test("a pod on a node that is gone is the node's fault", () => {
+  test("attributes an unready pod to its unreachable node", () => {
     const gone = object<Node>("a", { status: { conditions: [{ type: "Ready", status: "Unknown" }] } });
     const spec = podSpec({}, { nodeName: "a" });
     expect(told(diagnosePods([pod(spec, {})], origin(spec), context([], { nodes: new Map([["a", gone]]) })))).toMatch(
@@ -221,7 +233,7 @@ describe("workloads", () => {
     [QUOTA, /^Quota exceeded .*64Mi.*small allows 10Mi.*containers\[0\].resources.requests.memory$/],
     ["exceeded quota: small, requested: pods=1, used: pods=2, limited: pods=2", /spec.hard.pods$/],
     ["failed quota: small: must specify limits.memory for: app", /containers\[0\].resources.limits.memory$/],
-    ["minimum memory usage per Container is 1Gi, but request is 64Mi", /^Outside the limit range.*requests.memory$/],
+    ["minimum memory usage per Container is 1Gi, but request is 64Mi", /^LimitRange violation.*requests.memory$/],
     ['error looking up service account shop/x: serviceaccount "x" not found', /serviceAccountName$/],
     [
       'violates PodSecurity "restricted:latest": runAsNonRoot != true (container "app" must set it)',
@@ -229,24 +241,24 @@ describe("workloads", () => {
     ],
     [
       'admission webhook "g.example" denied the request: no label owner',
-      /^Webhook refuses .*g.example.*no label owner.*spec.template.metadata.labels$/,
+      /^Webhook denied the request .*g.example.*no label owner.*spec.template.metadata.labels$/,
     ],
-    [`admission webhook "g.example" denied the request: ${QUOTA}`, /^Webhook refuses/],
+    [`admission webhook "g.example" denied the request: ${QUOTA}`, /^Webhook denied the request/],
     [
       "ValidatingAdmissionPolicy 'p' with binding 'b' denied request: unknown image",
-      /^Policy refuses .* p refuses.*containers\[0\].image$/,
+      /^Policy denied the request .* p denied.*containers\[0\].image$/,
     ],
     [
       'failed calling webhook "g.example": failed to call webhook: Post "https://g": service "g" not found',
-      /asked: service "g" not found/,
+      /webhook g.example: service "g" not found/,
     ],
-    ["something new", /^Pods are refused \| Something new\./],
+    ["something new", /^Pod creation failed \| Something new\./],
   ])("%s", (why, expected) => {
     const workload = withCondition("ReplicaFailure", "True", { message: `pods "web-1" is forbidden: ${why}` });
     expect(told(diagnoseWorkload(workload, [], 1, origin(spec), context()))).toMatch(expected);
   });
 
-  test("a StatefulSet's refusal is an event, which counts while a pod is missing", () => {
+  test("reports a StatefulSet's FailedCreate event only while pods are missing", () => {
     const diagnose = (desired: number) =>
       told(
         diagnoseWorkload(
@@ -261,22 +273,22 @@ describe("workloads", () => {
     expect(diagnose(0)).toBe("");
   });
 
-  test("a failed pod counts for a Job until that is complete, and never for a Deployment", () => {
+  test("reports failed pods for incomplete Jobs but not for Deployments", () => {
     const once = podSpec({}, { restartPolicy: "Never" });
     const pods = [
       pod(once, { phase: "Failed", containerStatuses: [{ name: "app", state: { terminated: { exitCode: 2 } } }] }),
     ];
     const diagnose = (kind: string, type: string) =>
       told(diagnoseWorkload(withCondition(type, "True", {}), pods, 0, origin(once, kind), context()));
-    expect(diagnose("Job", "Failed")).toMatch(/^Program failed .* code 2/);
+    expect(diagnose("Job", "Failed")).toMatch(/^Container failed .* code 2/);
     expect(diagnose("Job", "Complete")).toBe("");
     expect(diagnose("Deployment", "Available")).toBe("");
   });
 
   test.each([
     ["Job", withCondition("Failed", "True", { reason: "DeadlineExceeded" }), /spec.activeDeadlineSeconds$/],
-    ["Deployment", withCondition("Progressing", "False", {}), /^Rollout is stuck/],
-  ])("a %s without a better reason", (kind, workload, expected) => {
+    ["Deployment", withCondition("Progressing", "False", {}), /^Rollout stalled/],
+  ])("falls back to the %s condition", (kind, workload, expected) => {
     expect(told(diagnoseWorkload(workload, [], 0, origin(spec, kind), context()))).toMatch(expected);
   });
 });

@@ -1,4 +1,4 @@
-/** What is wrong with a pod, and with the workload that makes it. */
+/** Diagnoses pods and workloads. */
 import { diagnoseRefusal } from "./admission";
 import { diagnoseContainer } from "./containers";
 import { type Context, containerPath, type Finding, inSpec, type Origin, sentence } from "./finding";
@@ -7,22 +7,22 @@ import { conditionOf, type Pod, timeOf, type Workload } from "./objects";
 import { diagnoseScheduling } from "./scheduling";
 import { diagnoseClaimsOf, diagnoseMounts } from "./volumes";
 
-/** Of so many unwell pods of one workload the faults are looked for; further ones have the same. */
+/** Maximum number of unhealthy pods diagnosed per workload. The rest usually have the same problems. */
 const PODS_DIAGNOSED_MAX = 20;
-/** Failed requests are reported for so long after the last event about them. */
+/** How long failed requests are reported after the last `RequestsFailed` event. */
 const FAILED_REQUESTS_MS = 120_000;
 
-/** Whether a pod is one of its Services' endpoints. */
+/** Whether a pod is ready and not terminating. */
 export function isPodReady(pod: Pod): boolean {
   return !pod.metadata.deletionTimestamp && conditionOf(pod.status?.conditions, "Ready", "True") !== undefined;
 }
 
-/** Whether a pod has ended for good. */
+/** Whether a pod is in a terminal phase. */
 export function isPodFinished(pod: Pod): boolean {
   return pod.status?.phase === "Succeeded" || pod.status?.phase === "Failed";
 }
 
-/** The faults of some pods, each once. */
+/** Returns deduplicated findings for a set of pods. */
 export function diagnosePods(pods: readonly Pod[], origin: Origin, context: Context): Finding[] {
   const findings = new Map<string, Finding>();
   let unwell = 0;
@@ -43,7 +43,7 @@ export function diagnosePods(pods: readonly Pod[], origin: Origin, context: Cont
   return [...findings.values()];
 }
 
-/** The faults of a workload and of its pods. `desired` is the number of pods that it should have now. */
+/** Diagnoses a workload and its pods. `desired` is the desired pod count. */
 export function diagnoseWorkload(
   workload: Workload,
   pods: readonly Pod[],
@@ -55,10 +55,10 @@ export function diagnoseWorkload(
   if (conditionOf(conditions, "Complete", "True")) return [];
   const isJob = origin.object.kind.endsWith("Job");
   const live = pods.filter((it) => !isPodFinished(it));
-  // Other controllers replace a pod that has failed, and its fault is history.
+  // Failed pods matter only for Jobs. Other controllers replace them.
   const findings = diagnosePods(isJob ? pods : live, origin, context);
 
-  // Only Deployments have a condition for it.
+  // Only Deployments report pod creation failures in a condition. Use events for other kinds.
   const hasGap =
     origin.object.kind !== "Deployment" && live.length < desired && !conditionOf(conditions, "Failed", "True");
   const newestPod = () => Math.max(0, ...pods.map((it) => Date.parse(it.metadata.creationTimestamp ?? "") || 0));
@@ -76,13 +76,18 @@ export function diagnoseWorkload(
   if (failed) {
     const limit = failed.reason === "DeadlineExceeded" ? "activeDeadlineSeconds" : "backoffLimit";
     const field = origin.path.replace(/template\.spec$/, limit);
-    return found("Job failed", sentence(failed.message ?? "It has failed"), "Allow it more, and run it again.", field);
+    return found(
+      "Job failed",
+      sentence(failed.message ?? "The Job failed"),
+      "Increase the limit and run the Job again.",
+      field,
+    );
   }
   if (conditionOf(conditions, "Progressing", "False")) {
     return found(
-      "Rollout is stuck",
+      "Rollout stalled",
       "The new pods did not become ready in time.",
-      "Roll back, or give them longer.",
+      "Roll back or increase progressDeadlineSeconds.",
       "spec.progressDeadlineSeconds",
     );
   }
@@ -94,14 +99,20 @@ function diagnosePod(pod: Pod, origin: Origin, context: Context): Finding[] {
   if (pod.metadata.deletionTimestamp || phase === "Succeeded") return [];
   if (phase === "Failed" && reason) {
     const isEvicted = reason === "Evicted";
-    const advice = isEvicted ? "Request what the pod really uses." : "Correct the pod, and create it anew.";
+    const advice = isEvicted
+      ? "Set resource requests that match the pod's actual usage."
+      : "Fix the pod spec and recreate the pod.";
     const text = { title: isEvicted ? "Pod evicted" : "Pod failed", cause: sentence(message ?? reason), advice };
     return [inSpec(origin, isEvicted ? "containers[0].resources" : "", text)];
   }
   const unscheduled = conditionOf(conditions, "PodScheduled", "False");
   if (unscheduled?.reason === "SchedulingGated") {
-    const cause = `The pod waits for ${pod.spec.schedulingGates?.map((it) => it.name).join(", ")}.`;
-    const text = { title: "Scheduling is gated", cause, advice: "Remove the gate once its owner is done." };
+    const cause = `The pod is blocked by scheduling gates: ${pod.spec.schedulingGates?.map((it) => it.name).join(", ")}.`;
+    const text = {
+      title: "Scheduling is gated",
+      cause,
+      advice: "Remove the gates when the pod is ready to be scheduled.",
+    };
     return [{ ...inSpec(origin, "schedulingGates", text), severity: "warning" }];
   }
   if (unscheduled) {
@@ -122,7 +133,9 @@ function diagnosePod(pod: Pod, origin: Origin, context: Context): Finding[] {
   return finding ? [finding] : [];
 }
 
-/** A component that traps or runs out of memory fails one request and stays ready, so only an event tells. */
+/**
+ * A component that traps or runs out of memory fails the request but stays ready, so only events reveal the problem.
+ */
 function failedRequests(pod: Pod, origin: Origin, context: Context): Finding | undefined {
   const event = context
     .events(pod)
@@ -130,9 +143,9 @@ function failedRequests(pod: Pod, origin: Origin, context: Context): Finding | u
   if (!event) return undefined;
   const container = /\{(.+)\}/.exec(event.involvedObject.fieldPath ?? "")?.[1] ?? "";
   const finding = inSpec(origin, `${containerPath(origin.spec, container)}.image`, {
-    title: "Requests fail",
-    cause: `Requests to the container ${container} keep ending in a trap, a timeout or a lack of memory.`,
-    advice: "Its log says which.",
+    title: "Requests failing",
+    cause: `Requests to container ${container} are failing with traps, timeouts or out-of-memory errors.`,
+    advice: "Check the logs for details.",
   });
   return { ...finding, severity: "warning", log: { pod: pod.metadata.name, container, previous: false } };
 }

@@ -1,4 +1,4 @@
-/** Any manifest, typed or pasted, as `kubectl apply --server-side` would send it. */
+/** Creates objects from a manifest, like `kubectl apply --server-side`. */
 import { useState } from "react";
 import { useLocation, useSearchParams } from "wouter";
 import { findById, useDiscovery } from "../api/discovery";
@@ -11,7 +11,7 @@ import { useDraft } from "./drafts";
 import { Editor } from "./Editor";
 import { Review } from "./Review";
 
-/** The route `/create`; `?resource=` chooses what the text begins with. */
+/** The route `/create`. `?resource=` selects the initial template. */
 export default function CreatePage() {
   const [, navigate] = useLocation();
   const id = useSearchParams()[0].get("resource") ?? "";
@@ -25,9 +25,11 @@ export default function CreatePage() {
   return (
     <Page fill title="Create from YAML">
       <Editor text={text} onChange={edit} onSubmit={review} />
-      <ErrorNotice error={action.error} action="apply this" />
+      <ErrorNotice error={action.error} action="apply these changes" />
       <div className="row editor-actions">
-        <span className="muted">Objects that name no namespace go into {namespace}. Separate several by ---.</span>
+        <span className="muted">
+          Objects without a namespace are created in {namespace}. Separate multiple objects with ---.
+        </span>
         <Button isDisabled={text === template} onPress={discard}>
           Discard
         </Button>
@@ -41,7 +43,7 @@ export default function CreatePage() {
           onClose={() => setChanges(undefined)}
           onApplied={(results) => {
             discard();
-            toast(results.length === 1 ? "The object is applied." : `${results.length} objects are applied.`);
+            toast(results.length === 1 ? "Applied 1 object." : `Applied ${results.length} objects.`);
             if (results[0]) navigate(objectRoute(results[0].resource, results[0].object.metadata));
           }}
         />

@@ -1,17 +1,17 @@
-/** What would change, line by line. */
+/** A line-based diff view. */
 import "./diff.css";
 import { structuredPatch } from "diff";
 import { useMemo } from "react";
 import { toYaml } from "./yaml";
 
-/** Comparing may hold the page for so long; then all lines count as changed. */
+/** Time limit for computing a diff. On timeout, all lines are shown as changed. */
 const COMPARE_MS_MAX = 1000;
 
-/** The difference of two values as YAML. An undefined one does not exist. */
+/** Shows a YAML diff of two values. An undefined value is treated as an empty document. */
 export default function Diff({ before, after }: { before: unknown; after: unknown }) {
   const [old, now] = [toYaml(before, { sorted: true }), toYaml(after, { sorted: true })];
   const lines = useMemo(() => changedLines(old, now), [old, now]);
-  if (lines.length === 0) return <p className="muted">Nothing would change.</p>;
+  if (lines.length === 0) return <p className="muted">No changes.</p>;
   return (
     <section className="diff mono" aria-label="Changes" tabIndex={0}>
       {lines.map((line, index) => {
@@ -22,7 +22,7 @@ export default function Diff({ before, after }: { before: unknown; after: unknow
   );
 }
 
-/** Lines behind `+`, `-` or a space, and `@` between hunks. */
+/** Returns lines prefixed with `+`, `-` or a space, with `@` between hunks. */
 function changedLines(old: string, now: string): string[] {
   const hunks = structuredPatch("", "", old, now, "", "", { context: 4, timeout: COMPARE_MS_MAX })?.hunks;
   if (hunks) return hunks.flatMap(({ lines }) => ["@", ...lines]).slice(1);

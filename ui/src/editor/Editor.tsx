@@ -1,4 +1,4 @@
-/** CodeMirror for manifests. Tab leaves it, as any other field, unless a completion is offered. */
+/** The CodeMirror manifest editor. Tab accepts an open completion and otherwise moves focus out of the editor. */
 import "./editor.css";
 import { acceptCompletion } from "@codemirror/autocomplete";
 import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
@@ -19,10 +19,10 @@ import { rangeOfField } from "./field";
 interface EditorProps {
   text: string;
   readOnly?: boolean;
-  /** The field at which the editor opens, such as `spec.replicas`. */
+  /** The field to select initially, such as `spec.replicas`. */
   field?: string;
   onChange: (text: string) => void;
-  /** Ctrl-S or Ctrl-Enter. */
+  /** Called on Ctrl+S or Ctrl+Enter. */
   onSubmit: () => void;
 }
 
@@ -33,7 +33,7 @@ const HIGHLIGHTS = HighlightStyle.define([
   { tag: [tags.labelName, tags.typeName], color: "var(--violet)" },
 ]);
 
-/** The editor, with its first problem in a line below it. */
+/** The editor and a status line that shows the first validation error. */
 export function Editor({ text, readOnly = false, field, onChange, onSubmit }: EditorProps) {
   const host = useRef<HTMLDivElement>(null);
   const view = useRef<EditorView>(null);
@@ -64,9 +64,9 @@ export function Editor({ text, readOnly = false, field, onChange, onSubmit }: Ed
       <div ref={host} />
       <div className="editor-status" role="status">
         {problem ? (
-          <Status tone="bad">{problem}</Status>
+          <Status tone="error">{problem}</Status>
         ) : (
-          !readOnly && "Ctrl-Space completes, F8 goes to the next problem, Ctrl-S reviews."
+          !readOnly && "Ctrl+Space: autocomplete · F8: next problem · Ctrl+S: review changes"
         )}
       </div>
     </div>
@@ -106,7 +106,7 @@ function reveal(view: EditorView, field: string): void {
   view.focus();
 }
 
-/** Replaces only the lines that differ, so that the cursor and the scroll position stay. */
+/** Replaces only the changed lines to preserve the cursor and scroll position. */
 function replaceText(view: EditorView, text: string): void {
   const old = view.state.doc.toString();
   if (old === text) return;

@@ -1,4 +1,4 @@
-/** The look at a dry run before anything is applied. */
+/** The dialog for reviewing a dry run before applying it. */
 import { useAction } from "../api/hooks";
 import { Badge, Button, Dialog, ErrorNotice } from "../components";
 import type { Change } from "./changes";
@@ -20,7 +20,7 @@ export function Review({ changes, onApplied, onClose }: ReviewProps) {
   };
   return (
     <Dialog title="Review changes" wide onClose={onClose}>
-      <p className="muted">The server has tried this without keeping it. Defaults and admission are included.</p>
+      <p className="muted">This is the result of a server-side dry run, including defaults and admission changes.</p>
       {changes.map(({ title, before, after, caveat }) => (
         <div key={title} className="review-change">
           <div className="row">
@@ -31,7 +31,7 @@ export function Review({ changes, onApplied, onClose }: ReviewProps) {
           <Diff before={before} after={after} />
         </div>
       ))}
-      <ErrorNotice error={action.error} action="apply this" />
+      <ErrorNotice error={action.error} action="apply these changes" />
       <div className="dialog-actions">
         <Button onPress={onClose}>Back</Button>
         <Button variant="primary" isPending={action.pending} onPress={() => action.run(apply)}>

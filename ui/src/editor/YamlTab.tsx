@@ -1,4 +1,4 @@
-/** An object as YAML. It follows the object until the user types; only what the user changed is sent. */
+/** The YAML view of an object. It updates live until the user edits it, and only the user's changes are sent. */
 import { useMemo, useState } from "react";
 import { useSearchParams } from "wouter";
 import { useCan } from "../api/access";
@@ -12,7 +12,7 @@ import { Editor } from "./Editor";
 import { Review } from "./Review";
 import { arranged, toYaml } from "./yaml";
 
-/** The tab. */
+/** The YAML tab. */
 export default function YamlTab({ resource, object }: ObjectProps) {
   const { name, namespace, uid } = object.metadata;
   const live = useMemo(
@@ -32,16 +32,16 @@ export default function YamlTab({ resource, object }: ObjectProps) {
   const applied = () => {
     setChanges(undefined);
     discard();
-    toast(`${name} is changed.`);
+    toast(`Updated ${name}.`);
   };
   return (
     <>
       <Editor text={text} readOnly={readOnly} field={field} onChange={edit} onSubmit={review} />
-      {draft && <ErrorNotice error={action.error} action="change this" />}
+      {draft && <ErrorNotice error={action.error} action="edit this object" />}
       <div className="row editor-actions">
         <span className="muted">
-          {readOnly && "You may read this object, but not change it."}
-          {!readOnly && (draft ? "Edited, not applied." : "Live until you type.")}
+          {readOnly && "You have read-only access to this object."}
+          {!readOnly && (draft ? "You have unapplied changes." : "Updates live until you start editing.")}
         </span>
         {!readOnly && (
           <>

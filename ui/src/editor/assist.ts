@@ -1,4 +1,4 @@
-/** Completion, validation and the documentation of fields, from the server's OpenAPI documents. */
+/** Autocompletion, validation and field documentation based on the server's OpenAPI schemas. */
 import {
   autocompletion,
   type Completion,
@@ -15,7 +15,7 @@ import { parseDocuments } from "./yaml";
 
 type SchemaFinder = (apiVersion: unknown, kind: unknown) => Promise<Schema | undefined>;
 
-/** The extensions for one editor. Each editor reads the schemas anew, so it knows definitions that were just made. */
+/** Creates the extensions for one editor. Schemas are loaded per editor to pick up newly created CRDs. */
 export function assistance(): Extension {
   const find = schemaFinder();
   return [
@@ -45,7 +45,7 @@ function schemaFinder(): SchemaFinder {
         schema["x-kubernetes-group-version-kind"]?.some((entry) => entry.kind === kind),
       );
     } catch {
-      // The editor works without a schema, and the dry run still validates. The next question tries again.
+      // Schemas are optional because the dry run still validates. Clear the cache so that the next lookup retries.
       index = undefined;
       documents.clear();
       return undefined;
@@ -79,7 +79,7 @@ async function complete(context: CompletionContext, find: SchemaFinder): Promise
   return { from: context.pos - position.word.length, options, validFor: /^[\w./-]*$/ };
 }
 
-/** What follows a key, up to where its value is typed. */
+/** Returns the text to insert between a completed key and its value. */
 function opening({ type }: Schema, indent: number): string {
   const nextLine = `:\n${" ".repeat(indent + 2)}`;
   if (type === "array") return `${nextLine}- `;

@@ -1,31 +1,31 @@
-/** Changes that the server has tried in a dry run, and that can then be applied as they were shown. */
+/** Plans changes with a server-side dry run, then applies them as reviewed. */
 import { ApiError, create, json, patch, toApiError } from "../api/client";
 import { findByKind, refreshDiscovery } from "../api/discovery";
 import { apiPath, type Resource } from "../api/resources";
 import type { KubeObject } from "../api/types";
 import { editable, type Fields, mergePatch, parseObjects } from "./yaml";
 
-/** What would happen to one object. */
+/** A planned change to one object. */
 export interface Change {
   title: string;
-  /** Undefined if it does not exist yet. */
+  /** Undefined if the object does not exist yet. */
   before?: Fields;
   after: Fields;
-  /** Why the server could not try it. */
+  /** The reason the dry run was skipped. */
   caveat?: string;
   apply: () => Promise<{ resource: Resource; object: KubeObject }>;
 }
 
 const STRICT = { fieldValidation: "Strict" };
 const DRY_RUN = { ...STRICT, dryRun: "All" };
-/** How often a write is tried while only the object's status changes under it. */
+/** Maximum number of attempts when a write conflicts with concurrent status updates. */
 const ATTEMPTS_MAX = 5;
 
-/** What the user has changed between the texts `base` and `edited`, on top of the object as it is now. */
+/** Plans a patch that applies the difference between `base` and `edited` to the live object. */
 export async function planEdit(resource: Resource, path: string, base: string, edited: string): Promise<Change[]> {
   const [original = {}] = parseObjects(base);
   const [object, ...others] = parseObjects(edited);
-  if (!object || others.length > 0) throw new Error("The text has to be exactly one object.");
+  if (!object || others.length > 0) throw new Error("The manifest must contain exactly one object.");
   const changes = mergePatch(editable(original), editable(object));
   const before = editable(await json<Fields>(path));
   const after = editable(await patch<Fields>(path, "merge", changes, DRY_RUN));
@@ -33,7 +33,10 @@ export async function planEdit(resource: Resource, path: string, base: string, e
     for (let attempt = 1; ; attempt += 1) {
       const live = await json<Fields & KubeObject>(path);
       if (Object.keys(mergePatch(before, editable(live))).length > 0) {
-        throw new ApiError(409, "Somebody has changed the object since this review. Go back and review again.");
+        throw new ApiError(
+          409,
+          "The object has been modified since this review. Go back and review your changes again.",
+        );
       }
       const metadata = { ...(changes.metadata as Fields), resourceVersion: live.metadata.resourceVersion };
       try {
@@ -46,12 +49,12 @@ export async function planEdit(resource: Resource, path: string, base: string, e
   return [{ title: `${resource.kind} ${(original as Fields & KubeObject).metadata.name}`, before, after, apply }];
 }
 
-/** The objects of a manifest by server-side apply. Those that name no namespace go into `namespace`. */
+/** Plans a server-side apply of a manifest. Objects without a namespace default to `namespace`. */
 export async function planApply(text: string, namespace: string): Promise<Change[]> {
   const objects = parseObjects(text).flatMap((object) =>
     object.kind === "List" ? (object.items as Fields[]) : [object],
   );
-  if (objects.length === 0) throw new Error("The text has no object.");
+  if (objects.length === 0) throw new Error("The manifest contains no objects.");
   const resources = await refreshDiscovery();
   const newNamespaces = new Set<string>();
   const changes: Change[] = [];
@@ -61,7 +64,7 @@ export async function planApply(text: string, namespace: string): Promise<Change
     const version = /(?:^|\/)(\w+)$/.exec(apiVersion)?.[1];
     if (!found || !version)
       throw new Error(
-        `This cluster has no kind "${kind ?? ""}" in "${apiVersion}". If a definition brings it, apply that first.`,
+        `Unknown kind "${kind ?? ""}" in API version "${apiVersion}". For a custom resource, apply its CRD first.`,
       );
     const target = metadata?.namespace ?? namespace;
     const change = await planObject(
@@ -83,7 +86,7 @@ async function planObject(
   inNewNamespace: boolean,
 ): Promise<Change> {
   const { name, generateName } = (object as Partial<KubeObject>).metadata ?? {};
-  if (!name && !generateName) throw new Error(`A ${resource.kind} has no metadata.name.`);
+  if (!name && !generateName) throw new Error(`Invalid ${resource.kind}: metadata.name is required.`);
   const path = apiPath(resource, namespace, name && String(name));
   const send = (query: typeof STRICT) =>
     name
@@ -92,7 +95,7 @@ async function planObject(
   const title = `${resource.kind} ${name ?? `${generateName}…`}${resource.namespaced ? ` in ${namespace}` : ""}`;
   const apply = async () => ({ resource, object: await send(STRICT) });
   if (inNewNamespace)
-    return { title, after: object, caveat: "The server can check this only once its namespace exists.", apply };
+    return { title, after: object, caveat: "Dry run skipped because the namespace does not exist yet.", apply };
   const after = editable(await send(DRY_RUN));
   return { title, before: name ? await existing(path) : undefined, after, apply };
 }

@@ -1,8 +1,8 @@
-/** Text that was edited and not applied. It outlives a look at another view, but not the tab or the session. */
+/** Unapplied edits. Drafts survive navigation but are discarded on sign-out or when the browser tab closes. */
 import { token } from "../session/token";
 import { Store, useStore } from "../store";
 
-/** An edited text, and the text that the editing began with. */
+/** The original and edited text. */
 export interface Draft {
   base: string;
   text: string;
@@ -14,7 +14,7 @@ window.addEventListener("beforeunload", (event) => {
   if (Object.values(drafts.get()).some(Boolean)) event.preventDefault();
 });
 
-/** The draft under `key`, if there is one. Editing begins with `current`. */
+/** Manages the draft stored under `key`. A new draft starts from `current`. */
 export function useDraft(key: string, current: string) {
   const draft = useStore(drafts)[key];
   const set = (next: Draft | undefined) => drafts.set({ ...drafts.get(), [key]: next });

@@ -18,11 +18,11 @@ test.each([
   ],
   ["spec:\n  containers:\n  - name: a\n  res|", "spec", "key", "res"],
   ["spec:\n  a: 1\n---\nki|", "", "key", "ki"],
-])("the cursor in %j", (text, path, typing, word) => {
+])("resolves the cursor position in %j", (text, path, typing, word) => {
   expect({ ...at(text), path: at(text)?.path.join(".") }).toMatchObject({ path, typing, word });
 });
 
-test("the keys beside the cursor are those of its own element", () => {
+test("collects sibling keys only from the current list item", () => {
   expect(at("c:\n- other: 1\n- name: a\n  env:\n  - deep: 1\n  |\n  image: b\n- next: 1")?.siblings).toEqual([
     "env",
     "name",
@@ -30,9 +30,9 @@ test("the keys beside the cursor are those of its own element", () => {
   ]);
 });
 
-test("nothing is completed in a comment", () => expect(at("a: 1 # b|")).toBeUndefined());
+test("does not autocomplete in comments", () => expect(at("a: 1 # b|")).toBeUndefined());
 
-test("validation names each mistake at its place", () => {
+test("reports each validation error at its location", () => {
   const root: Schema = {
     type: "object",
     properties: {
@@ -54,23 +54,23 @@ test("validation names each mistake at its place", () => {
     "replicas: two\npolicy: Never\nport: 80\nlabels: {v: 1}\nfree: {any: 1}\nconstructor: 1\nitems:\n- next: {name: a, typo: 1}";
   const problems = validate(parseDocuments(text)[0]?.contents ?? null, root);
   expect(problems.map(({ from, to, message }) => `${text.slice(from, to)}: ${message}`)).toEqual([
-    "two: This has to be a whole number.",
-    "Never: This has to be one of Always.",
-    "1: This has to be a string. Put it in quotes.",
-    "constructor: There is no field constructor here.",
-    "next: The field name is missing.",
-    "typo: There is no field typo here.",
+    "two: Expected an integer.",
+    "Never: Expected one of: Always.",
+    "1: Expected a string. Quote the value.",
+    "constructor: Unknown field constructor.",
+    "next: Missing required field name.",
+    "typo: Unknown field typo.",
   ]);
 });
 
-test("YAML is read as kubectl reads it", () => {
+test("parses YAML like kubectl", () => {
   expect(parseObjects("---\nmode: 0644\nflag: yes\nday: 2030-01-01\nat: 12:30\n---\n# nothing\n")).toEqual([
     { mode: 420, flag: true, day: "2030-01-01", at: "12:30" },
   ]);
   expect(() => parseObjects("a: 1\na: 2")).toThrow("Line 2");
 });
 
-test("strings that look like something else stay strings", () => {
+test("round-trips strings that resemble other types", () => {
   const object = {
     y: "yes",
     a: "0644",
@@ -84,7 +84,7 @@ test("strings that look like something else stay strings", () => {
   expect(parseObjects(toYaml(object))).toEqual([object]);
 });
 
-test("a merge patch has only what changed", () => {
+test("merge patches contain only changed fields", () => {
   const before = { same: { a: [1] }, spec: { keep: 1, gone: 2, list: [1] }, annotations: { seen: "x" } };
   const after = { same: { a: [1] }, spec: { keep: 1, list: [1, 2], constructor: 0 } };
   expect(mergePatch(before, after)).toEqual({

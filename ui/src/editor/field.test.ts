@@ -1,4 +1,4 @@
-/** Where a link to a field leads. */
+/** Tests for locating a field in a manifest. */
 import { expect, test } from "vitest";
 import { rangeOfField } from "./field";
 

@@ -1,15 +1,15 @@
-/** Finds a field such as `spec.containers[0].image` in the text of a manifest, for links that lead to it. */
+/** Locates a field path such as `spec.containers[0].image` in a manifest, for deep links into the editor. */
 import { isMap, isNode, isScalar, isSeq, parseDocument } from "yaml";
 
 /**
- * What to select: a plain value, so that typing replaces it, or else the field's key. For a field that is absent it is
- * the nearest one above.
+ * Returns the range to select: the value of a scalar field, so that typing replaces it, or otherwise the key. Falls
+ * back to the nearest ancestor if the field is missing.
  */
 export function rangeOfField(text: string, field: string): [from: number, to: number] {
   let node: unknown = parseDocument(text).contents;
   let found: readonly number[] = [0, 0];
   for (let rest = field.replace(/\[(\d+)\]/g, ".$1"); rest; ) {
-    // Keys may have dots in them, as those of resources do.
+    // Keys can contain dots, as in extended resource names.
     const step = childrenOf(node).find(({ name }) => `${rest}.`.startsWith(`${name}.`));
     if (!step) break;
     node = step.value;

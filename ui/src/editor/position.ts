@@ -1,30 +1,30 @@
-/** Where in an object the cursor is. This goes by indentation, since a text that is being typed does not parse. */
+/** Finds the field path at the cursor. Relies on indentation because partially typed YAML often does not parse. */
 import { ITEM } from "./schema";
 
-/** What is being typed. */
+/** The editing context at the cursor. */
 export interface Position {
-  /** Of the mapping whose key is typed, or of the field whose value is. */
+  /** The path of the enclosing mapping when typing a key, or of the field when typing a value. */
   path: string[];
   typing: "key" | "value";
   /** The part of the word that is before the cursor. */
   word: string;
   /** The column at which the line's key begins. */
   indent: number;
-  /** The keys that the mapping has on other lines. */
+  /** The other keys in the same mapping. */
   siblings: string[];
   /** The text of the document that the cursor is in. */
   document: string;
 }
 
 interface Line {
-  /** The columns of the dashes that begin it. */
+  /** The columns of the line's leading list dashes. */
   dashes: number[];
   indent: number;
   key?: string;
   isBlank: boolean;
 }
 
-/** The position at `offset`; undefined where neither a key nor a plain value is being typed. */
+/** Returns the context at `offset`, or undefined if the cursor is not in a key or plain scalar. */
 export function positionAt(text: string, offset: number): Position | undefined {
   const above = (
     text
@@ -62,7 +62,7 @@ export function positionAt(text: string, offset: number): Position | undefined {
 function pathTo(line: Line, earlier: Line[]): string[] {
   const path = line.dashes.map(() => ITEM);
   let column = line.dashes[0] ?? line.indent;
-  // A list may stand in the same column as its key.
+  // A list can have the same indentation as its key.
   let inList = line.dashes.length > 0;
   for (const { dashes, indent, key } of earlier) {
     if (key && (indent < column || (inList && indent === column))) {

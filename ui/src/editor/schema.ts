@@ -1,7 +1,7 @@
-/** The schemas of the server's OpenAPI documents: walking them, and checking a document against one. */
+/** OpenAPI schema traversal and document validation. */
 import { isMap, isScalar, isSeq, type ParsedNode } from "yaml";
 
-/** The part of a schema that the editor uses. References are resolved, so schemas may form circles. */
+/** The schema fields used by the editor. References are resolved in place, so schemas can be cyclic. */
 export interface Schema {
   type?: string;
   description?: string;
@@ -20,26 +20,26 @@ export interface Schema {
   "x-kubernetes-group-version-kind"?: { kind: string }[];
 }
 
-/** A mistake, between two offsets of the text. */
+/** A validation error and its text range. */
 export interface Problem {
   from: number;
   to: number;
   message: string;
 }
 
-/** In a path, any element of a list. */
+/** The path segment that stands for any list item. */
 export const ITEM = "[]";
 
 const TYPE_WORDS: Record<string, string> = {
   object: "an object",
   array: "a list",
   string: "a string",
-  integer: "a whole number",
+  integer: "an integer",
   number: "a number",
   boolean: "true or false",
 };
 
-/** Replaces the references among `schemas` by what they name, in place. */
+/** Resolves `$ref` references in `schemas` in place. */
 export function resolveReferences(schemas: Record<string, Schema>): void {
   const links: [Schema, Schema | undefined][] = [];
   const visit = (schema: Schema | boolean | undefined) => {
@@ -50,7 +50,7 @@ export function resolveReferences(schemas: Record<string, Schema>): void {
       visit(child);
   };
   Object.values(schemas).forEach(visit);
-  // A field's own description says more than that of its type.
+  // Prefer the field's description over the less specific description of its type.
   for (const [schema, target] of links) Object.assign(schema, { ...target, ...schema });
 }
 
@@ -59,7 +59,7 @@ export function schemaAt(root: Schema | undefined, path: string[]): Schema | und
   return path.reduce((schema, step) => (step === ITEM ? schema?.items : schema && fieldOf(schema, step)), root);
 }
 
-/** Unknown and missing fields, wrong types and values. What only the server knows is left to the dry run. */
+/** Checks for unknown or missing fields and invalid types or enum values. The dry run validates everything else. */
 export function validate(node: ParsedNode | null, schema: Schema | undefined, owner = node): Problem[] {
   if (!node || !schema || (isScalar(node) && node.value === null)) return [];
   const actual = typeOf(node);
@@ -71,11 +71,11 @@ export function validate(node: ParsedNode | null, schema: Schema | undefined, ow
     actual !== schema.type &&
     !(actual === "integer" && schema.type === "number")
   ) {
-    const hint = schema.type === "string" && isScalar(node) ? " Put it in quotes." : "";
-    return [problem(isScalar(node) ? node : (owner ?? node), `This has to be ${TYPE_WORDS[schema.type]}.${hint}`)];
+    const hint = schema.type === "string" && isScalar(node) ? " Quote the value." : "";
+    return [problem(isScalar(node) ? node : (owner ?? node), `Expected ${TYPE_WORDS[schema.type]}.${hint}`)];
   }
   if (isScalar(node) && schema.enum && !schema.enum.includes(node.value)) {
-    return [problem(node, `This has to be one of ${schema.enum.join(", ")}.`)];
+    return [problem(node, `Expected one of: ${schema.enum.join(", ")}.`)];
   }
   if (isSeq(node)) return node.items.flatMap((item) => validate(item as ParsedNode, schema.items));
   if (!isMap(node)) return [];
@@ -85,18 +85,18 @@ export function validate(node: ParsedNode | null, schema: Schema | undefined, ow
     !schema["x-kubernetes-preserve-unknown-fields"] &&
     !schema["x-kubernetes-embedded-resource"];
   const names = node.items.map(({ key }) => (isScalar(key) ? key.source : ""));
-  // A merge key brings in fields that are written elsewhere.
+  // A YAML merge key may supply the required fields.
   const missing = names.includes("<<")
     ? []
     : (schema.required ?? []).filter((name) => !names.includes(name) && !schema.properties?.[name]?.default);
   const first = (owner === node ? node.items[0]?.key : owner) ?? node;
   return [
-    ...missing.map((name) => problem(first, `The field ${name} is missing.`)),
+    ...missing.map((name) => problem(first, `Missing required field ${name}.`)),
     ...node.items.flatMap(({ key, value }, index) => {
       const name = names[index] ?? "";
       const field = fieldOf(schema, name);
       return !field && isClosed && name !== "<<"
-        ? [problem(key, `There is no field ${name} here.`)]
+        ? [problem(key, `Unknown field ${name}.`)]
         : validate(value, field, key);
     }),
   ];

@@ -1,11 +1,11 @@
-/** YAML as kubectl reads it, and objects as the editor shows and compares them. */
+/** kubectl-compatible YAML parsing, and helpers for displaying and comparing objects. */
 import { type Document, isScalar, parseAllDocuments, stringify, type Tags } from "yaml";
 import type { KubeObject } from "../api/types";
 
 /** A decoded mapping. */
 export type Fields = Record<string, unknown>;
 
-/** YAML 1.1, where `0644` is octal and `yes` is true; but times stay the strings that JSON has. */
+/** YAML 1.1, where `0644` is octal and `yes` is true, except that timestamps remain strings as in JSON. */
 const DIALECT = {
   version: "1.1",
   customTags: (tags: Tags) =>
@@ -14,7 +14,7 @@ const DIALECT = {
 
 const SERVER_METADATA = ["managedFields", "resourceVersion", "generation", "uid", "creationTimestamp"];
 
-/** The documents of a text, with their errors and positions. Empty ones are left out. */
+/** Parses YAML documents with their errors and source positions. Skips empty documents. */
 export function parseDocuments(text: string): Document.Parsed[] {
   const documents: Document.Parsed[] = parseAllDocuments(text, { ...DIALECT, prettyErrors: false });
   return documents.filter(
@@ -22,18 +22,18 @@ export function parseDocuments(text: string): Document.Parsed[] {
   );
 }
 
-/** The objects of a text. Throws at the first mistake, naming its line. */
+/** Parses YAML documents into objects. Throws on the first error; syntax errors include the line number. */
 export function parseObjects(text: string): Fields[] {
   return parseDocuments(text).map((document) => {
     const [error] = document.errors;
     if (error) throw new Error(`Line ${text.slice(0, error.pos[0]).split("\n").length}: ${error.message}`);
     const object = document.toJS();
-    if (!isFields(object)) throw new Error("Each document has to be an object with apiVersion and kind.");
+    if (!isFields(object)) throw new Error("Each document must be an object with apiVersion and kind.");
     return object;
   });
 }
 
-/** A value as YAML, without folded lines. */
+/** Serializes a value as YAML without line folding. */
 export function toYaml(value: unknown, options: { sorted?: boolean } = {}): string {
   if (value === undefined) return "";
   return stringify(value, {
@@ -46,7 +46,7 @@ export function toYaml(value: unknown, options: { sorted?: boolean } = {}): stri
   });
 }
 
-/** An object in the order in which people write it, without kubectl's copy of it. An edit leaves that copy alone. */
+/** Puts fields in conventional order and hides the last-applied-configuration annotation, which edits preserve. */
 export function arranged({ apiVersion, kind, metadata, status, ...rest }: KubeObject & Fields): Fields {
   const { name, namespace, labels, annotations = {}, ...others } = metadata;
   const { "kubectl.kubernetes.io/last-applied-configuration": _, ...notes } = annotations;
@@ -54,7 +54,7 @@ export function arranged({ apiVersion, kind, metadata, status, ...rest }: KubeOb
   return { apiVersion, kind, metadata: { ...first, ...others }, ...rest, status };
 }
 
-/** What a user can change of an object: all but its status and the metadata that the server keeps. */
+/** Strips the status and server-managed metadata from an object. */
 export function editable(object: Fields): Fields {
   const { status: _, ...rest } = object;
   if (!isFields(object.metadata)) return rest;
@@ -67,7 +67,7 @@ export function mergePatch(before: Fields, after: Fields): Fields {
   const own = (fields: Fields, key: string) => (Object.hasOwn(fields, key) ? fields[key] : undefined);
   const changes = [...new Set([...Object.keys(before), ...Object.keys(after)])].flatMap((key) => {
     const [old, now] = [own(before, key), own(after, key)];
-    // Removing the last annotation that one sees must not remove those that one does not.
+    // Removing the last visible annotation must not remove hidden annotations.
     if (isFields(old) && (isFields(now) || (key === "annotations" && !now))) {
       const nested = mergePatch(old, (now ?? {}) as Fields);
       return Object.keys(nested).length > 0 ? [[key, nested]] : [];

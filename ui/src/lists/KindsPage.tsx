@@ -1,4 +1,4 @@
-/** Every resource that the server has, by group. */
+/** Lists all API resources by group. */
 import "./lists.css";
 import { SearchX } from "lucide-react";
 import { useEffect, useState } from "react";
@@ -17,13 +17,13 @@ export function KindsPage() {
     `${plural}.${group} ${shortNames.join(" ")}`.includes(filter.trim().toLowerCase()),
   );
   return (
-    <Page title="All kinds">
+    <Page title="API resources">
       <ErrorNotice error={error} />
       <div className="row">
-        <SearchField label="Filter kinds" value={filter} onChange={setFilter} />
+        <SearchField label="Filter resources" value={filter} onChange={setFilter} />
       </div>
       {loading && <Loading />}
-      {filter && shown.length === 0 && <Empty icon={SearchX} title="Nothing matches the filter." />}
+      {filter && shown.length === 0 && <Empty icon={SearchX} title="No results match the filter" />}
       <div className="kinds">
         {[...new Set(shown.map(({ group }) => group))].map((group) => (
           <Card key={group} title={group || "Core"}>

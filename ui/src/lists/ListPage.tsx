@@ -1,4 +1,4 @@
-/** The objects of one resource. */
+/** The list page for a resource type. */
 import { Plus, SearchX } from "lucide-react";
 import { useEffect, useMemo, useState } from "react";
 import { Link, useSearchParams } from "wouter";
@@ -23,7 +23,7 @@ import { iconOf } from "../shell/navigation";
 import { filterRows, pluralTitle, shownColumns } from "./columns";
 import { WithResource } from "./WithResource";
 
-/** Its virtual scrolling would be a seventh of the first view's code. It is fetched beside the rows. */
+/** Loaded in parallel with the rows, because virtual scrolling would make up a seventh of the initial bundle. */
 const ResourceTable = deferred(() => import("./ResourceTable"));
 
 /** The route `/r/:id`. */
@@ -102,10 +102,10 @@ function NoRows({ resource, isFiltered, where }: { resource: DiscoveredResource;
   return (
     <div className="card">
       {isFiltered ? (
-        <Empty icon={SearchX} title="Nothing matches the filter." />
+        <Empty icon={SearchX} title="No results match the filter" />
       ) : (
         <Empty icon={iconOf(listRoute(resource))} title={`No ${pluralTitle(resource)} in ${where}`}>
-          They appear here as soon as they are made.
+          New objects appear here automatically.
         </Empty>
       )}
     </div>

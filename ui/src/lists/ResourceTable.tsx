@@ -1,4 +1,4 @@
-/** The server's Table of any resource. Only the rows in sight are in the document, so their number does not matter. */
+/** A virtualized table for any resource, using the server's Table format. */
 import "./lists.css";
 import { useVirtualizer } from "@tanstack/react-virtual";
 import { ArrowDown, ArrowUp } from "lucide-react";
@@ -10,11 +10,11 @@ import { Age, Status } from "../components";
 import { Store, useStore } from "../store";
 import { moment, type Order, pluralTitle, type ShownColumn, sorter, stateTone } from "./columns";
 
-/** As in `lists.css`. */
+/** Must match the row height in `lists.css`. */
 const ROW_PX = 37;
-/** Widths are estimated from the text of so many rows. */
+/** The number of rows sampled to estimate column widths. */
 const SAMPLED_ROWS = 300;
-/** Longer texts are cut to this width before the table scrolls sideways. */
+/** Wide columns shrink to this width before the table scrolls horizontally. */
 const SQUEEZED_PX = 280;
 
 const narrowQuery = matchMedia("(width < 760px)");
@@ -76,7 +76,7 @@ export default function ResourceTable({ resource, columns: served, rows }: Resou
   );
 }
 
-/** The value of one column for one row. */
+/** Renders one table cell. */
 export function Cell({ column, row }: { column: ShownColumn; row: Row }) {
   const text = column.text(row);
   if (!text) return <span className="muted">–</span>;
@@ -114,7 +114,7 @@ function Heading(props: { column: ShownColumn; descending?: boolean; onOrder: (o
 
 const TableRow = memo(
   ({ resource, columns, row, index }: Omit<ResourceTableProps, "rows"> & { row: Row; index: number }) => {
-    // Beside a status, "0/1" of a pod that has finished is no warning.
+    // Do not color Ready if there is a Status column: "0/1" is normal for a completed pod.
     const hasStatus = columns.some(({ name }) => name === "Status");
     return (
       <tr aria-rowindex={index + 2} style={{ top: index * ROW_PX }}>
@@ -135,14 +135,14 @@ const TableRow = memo(
   },
 );
 
-/** A phone has room for two columns: the link, and the status or an event's object. */
+/** Only two columns fit on a phone, so put the link and the status (or an event's object) first. */
 function forPhone(columns: ShownColumn[]): ShownColumn[] {
   const links = columns.filter(({ role }) => role === "name");
   const seconds = columns.filter(({ name }) => name === "Status" || name === "Object");
   return [...new Set([...links, ...seconds, ...columns])];
 }
 
-/** The width of each column, in pixels. It only grows, so that columns stay put while rows come and go. */
+/** Returns column widths in pixels. Widths only grow, which keeps the layout stable as rows change. */
 function useWidths(columns: ShownColumn[], rows: readonly Row[]): number[] {
   const widest = useRef(new WeakMap<ShownColumn, number>()).current;
   return useMemo(() => {
@@ -169,6 +169,6 @@ function moveFocus(event: KeyboardEvent, scroller: HTMLElement | null, count: nu
   scroller.scrollTop = Math.min(Math.max(scroller.scrollTop, lowest), index * ROW_PX);
   const focus = () => scroller.querySelector<HTMLElement>(`[aria-rowindex="${index + 2}"] a`)?.focus();
   focus();
-  // A row that was far away is rendered by the scroll event, which comes before the next frame.
+  // An offscreen row is rendered by the scroll event, which fires before the next frame.
   requestAnimationFrame(focus);
 }

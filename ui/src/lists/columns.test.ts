@@ -11,20 +11,20 @@ const row = (cells: unknown[], metadata = {}): Row => ({
 });
 const NARROW = { wide: false, namespace: false };
 
-test("wide columns and the namespace are shown when asked for", () => {
+test("shows wide and namespace columns when enabled", () => {
   const columns = [column("Name"), column("Status"), column("IP", 1)];
   const names = (options: typeof NARROW) => shownColumns(columns, options).map(({ name }) => name);
   expect(names(NARROW)).toEqual(["Name", "Status"]);
   expect(names({ wide: true, namespace: true })).toEqual(["Name", "Namespace", "Status", "IP"]);
 });
 
-test("an age from the server becomes a moment, so that it keeps running", () => {
+test("converts server-formatted ages to timestamps", () => {
   const [seen] = shownColumns([column("Last Seen"), column("Reason")], NARROW);
   expect(seen?.text(row(["5m3s (x4 over 9m)"]))).toBe("2030-01-01T11:54:57.000Z");
   expect(seen?.text(row(["<unknown>"]))).toBe("");
 });
 
-test("numbers in names are ordered by value, and the youngest comes first by age", () => {
+test("sorts names in natural order and ages newest first", () => {
   const [name, age] = shownColumns([column("Name"), column("Age")], NARROW) as [ShownColumn, ShownColumn];
   const rows = [10, 9, 100].map((n, day) => row([`web-${n}`], { creationTimestamp: `2029-01-0${day + 1}T00:00:00Z` }));
   const order = (by: ShownColumn, descending: boolean) => sorter(by, descending)(rows).map(({ cells }) => cells[0]);
@@ -33,7 +33,7 @@ test("numbers in names are ordered by value, and the youngest comes first by age
   expect(order(age, false)).toEqual(["web-100", "web-9", "web-10"]);
 });
 
-test("a filter takes words and labels together", () => {
+test("filters by text and labels together", () => {
   const rows = [
     row(["a", "Running"], { labels: { app: "web" } }),
     row(["b", "Running"]),
@@ -44,15 +44,15 @@ test("a filter takes words and labels together", () => {
 
 test.each([
   ["Running", "ok"],
-  ["NotReady", "bad"],
+  ["NotReady", "error"],
   ["Ready,SchedulingDisabled", "warn"],
-  ["Init:CrashLoopBackOff", "bad"],
+  ["Init:CrashLoopBackOff", "error"],
   ["Completed", "neutral"],
   ["1/2", "warn"],
   ["2/2", "ok"],
   ["0/0", "neutral"],
-])("%s is %s", (state, tone) => expect(stateTone(state)).toBe(tone));
+])("status %s has tone %s", (state, tone) => expect(stateTone(state)).toBe(tone));
 
-test("a plural has the capitals of its kind", () => {
+test("capitalizes plural names like their kind", () => {
   expect(pluralTitle(builtIn("", "networkpolicies", "NetworkPolicy"))).toBe("NetworkPolicies");
 });

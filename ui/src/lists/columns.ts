@@ -1,18 +1,18 @@
-/** The server's Table as the console shows it: the columns, their widths, and the order and filter of rows. */
+/** Column selection, sorting and filtering for server-side Tables. */
 import type { Resource } from "../api/resources";
 import type { Column, Row } from "../api/types";
 import type { Tone } from "../components";
 
-/** A column with the way to its values. */
+/** A column and its value accessor. */
 export interface ShownColumn {
   name: string;
   description?: string;
   role: "name" | "time" | "state" | "text";
-  /** The cell's text; of a `time` column the moment in RFC 3339. Empty where the server has `<none>`. */
+  /** Returns the cell text, or an RFC 3339 timestamp for a `time` column. `<none>` becomes an empty string. */
   text: (row: Row) => string;
 }
 
-/** By which column rows are ordered. */
+/** The sort column and direction. */
 export interface Order {
   column: string;
   descending: boolean;
@@ -22,7 +22,7 @@ const TIME_COLUMNS = ["Age", "Last Seen", "First Seen", "Last Schedule"];
 const STATE_COLUMNS = ["Status", "Phase", "State", "Ready"];
 const UNIT_SECONDS: Record<string, number> = { s: 1, m: 60, h: 3600, d: 86400, y: 365 * 86400 };
 
-/** The columns to show: those of `kubectl get`, or with `wide` all. */
+/** Returns the default `kubectl get` columns, or all columns if `wide` is set. */
 export function shownColumns(
   columns: readonly Column[],
   options: { wide: boolean; namespace: boolean },
@@ -37,7 +37,7 @@ export function shownColumns(
     if (type === "date" || TIME_COLUMNS.includes(name)) {
       return [{ name, description, role: "time", text: (row) => moment(cell(row), row.receivedMs) }];
     }
-    // Events have their name among the wide columns; their reason leads to them.
+    // Events show their name only in wide output, so use the reason as the link.
     if (name === (isEvents ? "Reason" : "Name")) return [{ name, role: "name", text: cell }];
     const isState = STATE_COLUMNS.includes(name) || (isEvents && name === "Type");
     return [{ name, description, role: isState ? "state" : "text", text: cell }];
@@ -51,7 +51,7 @@ export function shownColumns(
   return shown;
 }
 
-/** The rows that have every word of `filter`. A word `key=value` asks for that label. */
+/** Returns the rows that match every word in `filter`. A `key=value` word also matches labels. */
 export function filterRows(rows: readonly Row[], filter: string): readonly Row[] {
   const words = filter.split(/[\s,]+/).filter(Boolean);
   if (words.length === 0) return rows;
@@ -64,15 +64,15 @@ export function filterRows(rows: readonly Row[], filter: string): readonly Row[]
   return rows.filter((row) => tests.every((test) => test(row)));
 }
 
-/** Returns a function that orders rows by `column`. It keeps each row's key, since few rows change between calls. */
+/** Returns a function that sorts rows by `column`. Sort keys are cached because few rows change between calls. */
 export function sorter(column: ShownColumn, descending: boolean): (rows: readonly Row[]) => Row[] {
   const keys = new WeakMap<Row, string>();
-  // The smallest age is the latest time.
+  // Ascending age means descending timestamp.
   const sign = descending === (column.role === "time") ? 1 : -1;
   const keyOf = (row: Row) => {
     let key = keys.get(row);
     if (key === undefined) {
-      // A number is preceded by its length, so that 9 comes before 10.
+      // Prefix each number with its length so that 9 sorts before 10.
       const text = `${column.text(row)} ${row.metadata.name} ${row.metadata.namespace}`;
       key = text.replace(/\d+/g, (digits) => String.fromCharCode(48 + digits.length) + digits);
       keys.set(row, key);
@@ -86,25 +86,25 @@ export function sorter(column: ShownColumn, descending: boolean): (rows: readonl
       .map(({ row }) => row);
 }
 
-/** The colour of a state as the server words it. */
+/** Maps a status string from the server to a tone. */
 export function stateTone(state: string): Tone {
   const [, ready, desired] = /^(\d+)\/(\d+)$/.exec(state) ?? [];
   if (desired) return desired === "0" ? "neutral" : Number(ready) >= Number(desired) ? "ok" : "warn";
-  if (/Err|BackOff|Fail|OOM|Invalid|NotReady|Lost|Evicted|Exceeded|ExitCode|Signal/.test(state)) return "bad";
+  if (/Err|BackOff|Fail|OOM|Invalid|NotReady|Lost|Evicted|Exceeded|ExitCode|Signal/.test(state)) return "error";
   if (/Pending|Creating|Init|Terminating|Unknown|Disabled|Gated|Warning|^False$/.test(state)) return "warn";
   return /^(Running|Ready|Active|Bound|Available|True)$/.test(state) ? "ok" : "neutral";
 }
 
-/** The one state that says most about a row, if its kind has any. */
+/** Returns a row's most relevant status, if its kind has one. */
 export function stateOf(columns: readonly Column[], row: Row): string | undefined {
   const index = STATE_COLUMNS.map((name) => columns.findIndex((column) => column.name === name)).find((at) => at >= 0);
   if (index === undefined) return undefined;
   const state = cellText(row.cells[index]);
-  // A ReplicaSet's "Ready" is a bare number, which is no state.
+  // A ReplicaSet's "Ready" column is a count, not a status.
   return /^\d*$/.test(state) ? undefined : state;
 }
 
-/** A resource's name in a heading: `NetworkPolicies` for the kind `NetworkPolicy`. */
+/** Returns a resource's display name, such as `NetworkPolicies` for kind `NetworkPolicy`. */
 export function pluralTitle({ kind, plural }: Resource): string {
   return [...plural].map((letter, index) => (kind[index]?.toLowerCase() === letter ? kind[index] : letter)).join("");
 }
@@ -114,7 +114,7 @@ function cellText(cell: unknown): string {
   return typeof cell === "object" ? JSON.stringify(cell) : String(cell);
 }
 
-/** The moment that an age such as `5m3s` stood for when it was received. */
+/** Converts an age such as `5m3s`, relative to `receivedMs`, to a timestamp. */
 export function moment(age: string, receivedMs: number): string {
   if (!/^(\d+[smhdy])+/.test(age)) return Number.isNaN(Date.parse(age)) ? "" : age;
   let seconds = 0;

@@ -1,16 +1,16 @@
-/** The lines of a log, of which only those in sight are in the document. */
+/** A virtualized list of log lines. */
 import { useVirtualizer } from "@tanstack/react-virtual";
 import { type ReactNode, useCallback, useLayoutEffect, useRef } from "react";
 import type { LogLine, Source } from "./lines";
 
 interface LogLinesProps {
   lines: readonly LogLine[];
-  /** Marked in each line; in lower case. */
+  /** The lowercase search term to highlight. */
   search: string;
   times: boolean;
-  /** Names a line's origin, where there are several. */
+  /** Labels each line when there are multiple sources. */
   label?: (source: Source) => string;
-  /** The last line is kept in sight. Scrolling up ends that, and scrolling to the end resumes it. */
+  /** Keeps the last line visible. Scrolling up stops following, and scrolling to the bottom resumes it. */
   follow: boolean;
   onFollow: (follow: boolean) => void;
 }
@@ -24,7 +24,7 @@ const CLOCK = new Intl.DateTimeFormat("en-GB", {
   fractionalSecondDigits: 3,
 });
 
-/** The scrolling part of the view. */
+/** The scrollable log area. */
 export function LogLines({ lines, search, times, label, follow, onFollow }: LogLinesProps) {
   const scroller = useRef<HTMLDivElement>(null);
   const lastTop = useRef(0);

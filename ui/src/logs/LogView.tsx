@@ -1,4 +1,4 @@
-/** The logs of some pods as one: followed, searched, of the current or the previous containers. */
+/** Merged logs for a set of pods, with follow, search and previous-container options. */
 import "./logs.css";
 import type { Pod } from "kubernetes-types/core/v1";
 import { Download, ScrollText } from "lucide-react";
@@ -12,18 +12,18 @@ import { LogLines } from "./LogLines";
 import { type LogLine, type Source, sourcesOf } from "./lines";
 import { Tail } from "./tail";
 
-/** Containers that are followed at once; each takes a connection. */
+/** Maximum number of containers streamed at once. Each uses one connection. */
 const SOURCES_MAX = 24;
 
-/** The view. `name` is that of the file which a download makes. */
+/** The log viewer. `name` is the base name of the downloaded file. */
 export function LogView({ pods, name }: { pods: readonly Stored<Pod>[]; name: string }) {
-  // A link may name what to begin with.
+  // Query parameters set the initial options.
   const [linked] = useSearchParams();
   const [container, setContainer] = useState(linked.get("container") ?? "");
   const [previous, setPrevious] = useState(linked.has("previous"));
   const [times, setTimes] = useState(false);
   const [typed, setTyped] = useState("");
-  // While not following, the lines stand still.
+  // The snapshot displayed while following is paused.
   const [frozen, setFrozen] = useState<readonly LogLine[]>();
   const containers = [...new Set(pods.flatMap((pod) => podContainers(pod).map(({ spec }) => spec.name)))];
   const sources = sourcesOf(pods, previous).filter((source) => !container || source.container === container);
@@ -42,7 +42,7 @@ export function LogView({ pods, name }: { pods: readonly Stored<Pod>[]; name: st
   return (
     <>
       <div className="row">
-        <SearchField label="Search the log" value={typed} onChange={setTyped} />
+        <SearchField label="Search logs" value={typed} onChange={setTyped} />
         {containers.length > 1 && (
           <Select
             label="Container"
@@ -59,11 +59,11 @@ export function LogView({ pods, name }: { pods: readonly Stored<Pod>[]; name: st
             Previous
           </Toggle>
           <Toggle isSelected={times} onChange={setTimes}>
-            Times
+            Timestamps
           </Toggle>
           <Button
             icon={Download}
-            aria-label="Download these lines"
+            aria-label="Download logs"
             isDisabled={shown.length === 0}
             onPress={() => download(name, shown)}
           />
@@ -72,7 +72,7 @@ export function LogView({ pods, name }: { pods: readonly Stored<Pod>[]; name: st
       <ErrorNotice error={error} action="read these logs" />
       {sources.length > SOURCES_MAX && (
         <Notice tone="info">
-          These are the logs of {SOURCES_MAX} of {sources.length} containers.
+          Showing logs for {SOURCES_MAX} of {sources.length} containers.
         </Notice>
       )}
       <div className="card log-card">
@@ -86,7 +86,7 @@ export function LogView({ pods, name }: { pods: readonly Stored<Pod>[]; name: st
   );
 }
 
-/** The lines of `sources`. They are collected anew when `selection` changes. */
+/** Streams log lines from `sources`. Clears the buffer when `selection` changes. */
 function useTail(sources: Source[], selection: string, onReset: () => void) {
   const [current, setCurrent] = useState(() => ({ selection, tail: new Tail() }));
   if (current.selection !== selection) {
@@ -100,9 +100,9 @@ function useTail(sources: Source[], selection: string, onReset: () => void) {
 }
 
 function emptyTitle(hasLines: boolean, hasSources: boolean, previous: boolean): string {
-  if (hasLines) return "No line matches the search.";
-  if (hasSources) return "Nothing has been written yet.";
-  return previous ? "No container has been restarted." : "No container has started.";
+  if (hasLines) return "No lines match the search";
+  if (hasSources) return "No log output yet";
+  return previous ? "No containers have restarted" : "No containers have started";
 }
 
 function download(name: string, lines: readonly LogLine[]): void {

@@ -1,4 +1,4 @@
-/** The logs of all pods of the namespace, or of those that a label selector chooses. */
+/** Logs for all pods in the namespace, optionally filtered by a label selector. */
 import type { Pod } from "kubernetes-types/core/v1";
 import { useSearchParams } from "wouter";
 import { useList } from "../api/hooks";
@@ -25,7 +25,7 @@ export default function LogsPage() {
         className="input"
         name="selector"
         aria-label="Label selector"
-        placeholder="Pods by label, as app=web"
+        placeholder="Selector, e.g. app=web"
         defaultValue={labelSelector}
       />
       <Button type="submit">Select</Button>

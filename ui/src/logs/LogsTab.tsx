@@ -8,7 +8,7 @@ import { ErrorNotice } from "../components";
 import type { ObjectProps } from "../objects/tabs";
 import { LogView } from "./LogView";
 
-/** The tab. */
+/** The Logs tab. */
 export function LogsTab({ resource, object }: ObjectProps) {
   const selection = podsOf(resource, object);
   const { items, error } = useList<Pod>(selection && PODS, selection);

@@ -12,7 +12,7 @@ test("lines are merged by time, and the oldest are dropped", () => {
   expect(merge([line(0, "1"), line(1, "3")], [line(2, "2"), line(3, "3")], 3).map(({ id }) => id)).toEqual([2, 1, 3]);
 });
 
-test("a run keeps its key while it waits for the next, so that its lines are not read twice", () => {
+test("keeps the source key while a container waits to restart", () => {
   const keys = (status: Partial<ContainerStatus>, previous = false) => {
     const containerStatuses = [{ name: "c", ...status } as ContainerStatus];
     const pod = {

@@ -1,11 +1,11 @@
-/** Log lines as values: which containers have any, their plain text, and their order across containers. */
+/** Log sources, line parsing and merging. */
 import type { Pod } from "kubernetes-types/core/v1";
 import type { Stored } from "../api/types";
 import { podContainers } from "../objects/pod";
 
 /** One run of one container. */
 export interface Source {
-  /** Differs for each run. */
+  /** Changes when the container restarts. */
   key: string;
   namespace: string;
   pod: string;
@@ -17,24 +17,24 @@ export interface Source {
 /** A line of a log. */
 export interface LogLine {
   id: number;
-  /** RFC 3339 with nine decimals, so that times compare as text. */
+  /** RFC 3339 with nine fractional digits, so that timestamps sort as strings. */
   time: string;
   text: string;
   source: Source;
 }
 
-// biome-ignore lint/suspicious/noControlCharactersInRegex: these are what is removed
+// biome-ignore lint/suspicious/noControlCharactersInRegex: matches terminal escape sequences
 const ESCAPES = /\x1b(?:\[[0-?]*[ -/]*[@-~]|[\]P^_][^\x07\x1b]*(?:\x07|\x1b\\)?|[ -/]*[0-~])/g;
-// biome-ignore lint/suspicious/noControlCharactersInRegex: as above, and the marks that reverse the direction of text
+// biome-ignore lint/suspicious/noControlCharactersInRegex: matches control characters and bidirectional overrides
 const CONTROLS = /[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]/g;
 
-/** The current run of each container that has started, or with `previous` the run before it. */
+/** Returns the current run of each started container, or the previous run if `previous` is set. */
 export function sourcesOf(pods: readonly Stored<Pod>[], previous: boolean): Source[] {
   return pods.flatMap((pod) =>
     podContainers(pod).flatMap(({ spec, status }) => {
       const { state, lastState, containerID } = status ?? {};
       const last = lastState?.terminated && (lastState.terminated.containerID ?? lastState.terminated.finishedAt);
-      // Between two runs the log is that of the last one.
+      // While a container waits to restart, the API returns logs from its last run.
       const run = previous || !(state?.running || state?.terminated) ? last : containerID;
       if (!run) return [];
       const { name, namespace = "", uid } = pod.metadata;
@@ -44,14 +44,14 @@ export function sourcesOf(pods: readonly Stored<Pod>[], previous: boolean): Sour
   );
 }
 
-/** Splits off the time that `timestamps=true` puts before a line, and removes what only a terminal understands. */
+/** Extracts the `timestamps=true` prefix and strips escape sequences and control characters. */
 export function parseLine(raw: string): { time?: string; text: string } {
   const [prefix = "", seconds, decimals = ""] = /^(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d+))?Z ?/.exec(raw) ?? [];
   const text = raw.slice(prefix.length).replace(ESCAPES, "").replace(CONTROLS, "");
   return { time: seconds && `${seconds}.${decimals.padEnd(9, "0")}Z`, text };
 }
 
-/** `lines` and `added` in the order of their times; only the last `count`. */
+/** Merges `lines` and `added` by timestamp and keeps the last `count` lines. */
 export function merge(lines: readonly LogLine[], added: LogLine[], count: number): LogLine[] {
   return lines
     .concat(added)

@@ -1,35 +1,38 @@
-/** Follows the logs of a changing set of containers into one bounded list of lines. */
+/** Streams logs from a changing set of containers into one bounded buffer. */
 import { type ApiError, toApiError } from "../api/client";
 import { apiPath, PODS } from "../api/resources";
 import { streamLines } from "../api/socket";
 import { Store } from "../store";
 import { type LogLine, merge, parseLine, type Source } from "./lines";
 
-/** Lines, and characters in them, that are kept; older ones are dropped. */
+/** Buffer limits in lines and characters. The oldest lines are dropped first. */
 export const LINES_MAX = 20_000;
 const CHARS_MAX = 16 << 20;
-/** Lines of the past that are asked of each container. */
+/** The number of existing lines requested from each container. */
 const TAIL_LINES = 2000;
 const PUBLISH_MS = 100;
 const RETRY_MS = 2000;
 
-/** The lines so far, and the last failure of a stream that has not recovered. */
+/** The buffered lines, and an error if any stream is currently failing. */
 export interface TailState {
   lines: readonly LogLine[];
   error?: ApiError;
 }
 
-/** The streams of one view. Lines of a container that is gone stay. */
+/** Manages the log streams for one view. Lines from deleted containers are retained. */
 export class Tail {
   readonly store = new Store<TailState>({ lines: [] });
   private readonly streams = new Map<string, { source: Source; abort: AbortController; error?: ApiError }>();
-  /** The time of each container's last line. A log is asked for by name, so two runs can answer with the same lines. */
+  /**
+   * The latest timestamp per container, for deduplication. Logs are requested by name, so streams for two runs can
+   * overlap.
+   */
   private readonly lastTimes = new Map<string, string>();
   private added: LogLine[] = [];
   private nextId = 0;
   private timer?: ReturnType<typeof setTimeout>;
 
-  /** Starts and ends streams until they are those of `sources`. */
+  /** Opens and closes streams to match `sources`. */
   follow(sources: Source[]): void {
     for (const [key, { abort }] of this.streams) {
       if (sources.some((source) => source.key === key)) continue;
@@ -55,7 +58,7 @@ export class Tail {
     const name = containerName(source);
     let last = this.lastTimes.get(name) ?? "";
     do {
-      // `sinceTime` counts whole seconds, so a resumed stream repeats some lines.
+      // `sinceTime` has one-second resolution, so a resumed stream repeats some lines.
       const seen = last;
       const from = seen ? { sinceTime: `${seen.slice(0, 19)}Z` } : { tailLines: TAIL_LINES };
       const onLine = (raw: string) => {

@@ -6,7 +6,7 @@ import { stateTone } from "../lists/columns";
 import { podContainers } from "./pod";
 import type { ObjectProps } from "./tabs";
 
-/** A card for pods; nothing for other objects. */
+/** The Containers card. Renders only for pods. */
 export function Containers({ resource, object }: ObjectProps) {
   if (resourceId(resource) !== "pods") return null;
   return (
@@ -44,7 +44,7 @@ function ContainerFacts({ spec, status }: { spec: Container | EphemeralContainer
     <Facts
       facts={[
         ["State", status?.state && <State key="" state={status.state} />],
-        ["Before", status?.lastState?.terminated && <State key="" state={status.lastState} />],
+        ["Last state", status?.lastState?.terminated && <State key="" state={status.lastState} />],
         ["Restarts", status?.restartCount || undefined],
         ["Image", <code key="">{spec.image}</code>],
         ["Command", command && <code key="">{command}</code>],

@@ -6,10 +6,10 @@ import { resourceId } from "../api/resources";
 import { Button, Card, Facts } from "../components";
 import type { ObjectProps } from "./tabs";
 
-/** Longer texts are cut until the user asks for the rest. */
+/** Longer values are truncated until the user expands them. */
 const PREVIEW_CHARS = 400;
 
-/** A card for these two kinds; nothing for others. A Secret's values are hidden until asked for. */
+/** The Data card for ConfigMaps and Secrets. Secret values are hidden by default. */
 export function Data({ resource, object }: ObjectProps) {
   const [revealed, setRevealed] = useState(false);
   const isSecret = resourceId(resource) === "secrets";
@@ -37,7 +37,7 @@ export function Data({ resource, object }: ObjectProps) {
   );
 }
 
-/** Text as it is, cut if it is long. */
+/** Preformatted text, truncated with a "Show all" button if it is long. */
 export function LongText({ text }: { text: string }) {
   const [whole, setWhole] = useState(false);
   if (whole || text.length <= PREVIEW_CHARS) return <pre>{text}</pre>;
@@ -56,6 +56,6 @@ function decode(base64: string): string {
   try {
     return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
   } catch {
-    return `(${bytes.length} bytes that are not text)`;
+    return `(${bytes.length} bytes of binary data)`;
   }
 }

@@ -1,4 +1,4 @@
-/** What has happened to an object. */
+/** The Events tab of an object page. */
 import type { Event } from "kubernetes-types/core/v1";
 import { Activity } from "lucide-react";
 import { useList } from "../api/hooks";
@@ -6,25 +6,25 @@ import { EVENTS } from "../api/resources";
 import { Age, Card, Empty, ErrorNotice, Loading, SimpleTable, Status } from "../components";
 import type { ObjectProps } from "./tabs";
 
-/** Older events than these are in the list of all events. */
+/** Maximum number of events shown. Older events are available on the Events page. */
 const EVENTS_MAX = 200;
 
-/** The object's events, the latest first. */
+/** Lists the object's events, newest first. */
 export function EventsTab({ resource, object: { metadata } }: ObjectProps) {
-  // Kubelets name their node in events without its UID.
+  // Kubelet events reference the node by name, not by UID.
   const fieldSelector =
     resource.kind === "Node"
       ? `involvedObject.kind=Node,involvedObject.name=${metadata.name}`
       : `involvedObject.uid=${metadata.uid}`;
   const { items, loading, error } = useList<Event>(EVENTS, { namespace: metadata.namespace, fieldSelector });
   if (loading) return <Loading />;
-  if (error && items.length === 0) return <ErrorNotice error={error} action="list events here" />;
+  if (error && items.length === 0) return <ErrorNotice error={error} action="list events" />;
   const events = items.toReversed().sort((a, b) => Date.parse(lastSeen(b)) - Date.parse(lastSeen(a)));
   return (
     <Card flush>
       {events.length === 0 ? (
         <Empty icon={Activity} title="No events">
-          Nothing has happened lately. Events are kept for an hour.
+          Events are retained for one hour.
         </Empty>
       ) : (
         <SimpleTable label="Events" head={["Reason", "Message", "Count", "From", "Last seen"]}>

@@ -1,9 +1,9 @@
-/** From a reference to the page of its object. */
+/** Links an object reference to its page. */
 import { Link } from "wouter";
 import { findByKind, useDiscovery } from "../api/discovery";
 import { objectRoute } from "../api/resources";
 
-/** As in an owner reference or an event. */
+/** A reference from `ownerReferences` or an event. */
 export interface Reference {
   apiVersion?: string;
   kind?: string;
@@ -11,7 +11,7 @@ export interface Reference {
   name?: string;
 }
 
-/** The object's kind and name; a link if the server has that kind. */
+/** Shows the object's kind and name, as a link if the server recognizes the kind. */
 export function ObjectLink({ to }: { to: Reference }) {
   const resource = findByKind(useDiscovery().resources, to);
   const { kind, name = "", namespace } = to;

@@ -1,4 +1,4 @@
-/** The page of any object: its name and state, what can be done to it, and its tabs. */
+/** The object page: name, status, actions and tabs. */
 import "./objects.css";
 import { Ghost } from "lucide-react";
 import { Link } from "wouter";
@@ -30,7 +30,7 @@ function Loaded({ resource, address }: { resource: DiscoveredResource; address: 
   const { name } = address;
   const namespace = resource.namespaced ? address.namespace : undefined;
   const live = useObject(resource, namespace, name);
-  // Who may get an object, but not list it, sees it as it is now.
+  // Fall back to a single GET for users who can get the object but not list it.
   const path = live.error?.code === 403 ? apiPath(resource, namespace, name) : undefined;
   const once = useAsync(path, (signal) => json<KubeObject>(path ?? "", { signal }));
   const { object, loading, error } = path ? { ...once, object: once.value } : live;
@@ -43,11 +43,11 @@ function Loaded({ resource, address }: { resource: DiscoveredResource; address: 
   if (!object) {
     return (
       <Page title={name} parent={parent}>
-        <ErrorNotice error={error} action={`see this ${resource.kind}`} />
+        <ErrorNotice error={error} action={`view this ${resource.kind}`} />
         {loading && <Loading />}
         {!loading && !error && (
-          <Empty icon={Ghost} title={`There is no such ${resource.kind}.`}>
-            It was deleted, or is not made yet. If one of this name appears, it is shown here.
+          <Empty icon={Ghost} title={`${resource.kind} not found`}>
+            The object was deleted or has not been created yet. This page updates if it is created.
           </Empty>
         )}
       </Page>
@@ -65,7 +65,7 @@ function Loaded({ resource, address }: { resource: DiscoveredResource; address: 
       actions={<Actions {...props} />}
       fill={current?.fill}
     >
-      <nav className="tabs" aria-label="Views of this object">
+      <nav className="tabs" aria-label="Object tabs">
         {tabs.map((tab) => (
           <Link
             key={tab.id}
@@ -90,7 +90,7 @@ function State({ resource, object: { metadata } }: ObjectProps) {
   return state && <Badge tone={stateTone(state)}>{/^\d+\/\d+$/.test(state) ? `${state} ready` : state}</Badge>;
 }
 
-/** The router leaves reserved characters encoded, such as the colons in names of roles. */
+/** The router leaves reserved characters encoded, such as the colons in role names. */
 function decodeName(name: string): string {
   try {
     return decodeURIComponent(name);

@@ -1,4 +1,4 @@
-/** The ports of a pod or a Service. Their web pages open in a new tab, on an origin that is not the console's. */
+/** Pod and Service ports. Each port opens in a new tab on an origin separate from the console. */
 import type { Pod, Service } from "kubernetes-types/core/v1";
 import { ExternalLink } from "lucide-react";
 import { useState } from "react";
@@ -8,7 +8,7 @@ import { resourceId } from "../api/resources";
 import { Button, Card, ErrorNotice } from "../components";
 import type { ObjectProps } from "./tabs";
 
-/** A card for these two kinds; nothing for others. */
+/** The Ports card. Renders only for running pods and Services. */
 export function Ports({ resource, object }: ObjectProps) {
   const [other, setOther] = useState("");
   const action = useAction();
@@ -48,8 +48,8 @@ export function Ports({ resource, object }: ObjectProps) {
             >
               <input
                 className="input port"
-                aria-label="Another port"
-                placeholder={ports.length > 0 ? "Another port" : "Port"}
+                aria-label="Other port"
+                placeholder={ports.length > 0 ? "Other port" : "Port"}
                 type="number"
                 min={1}
                 max={65535}

@@ -1,4 +1,4 @@
-/** The first tab of an object: the server's columns, its metadata, and the cards that fit its kind. */
+/** The Summary tab: table columns, metadata and kind-specific cards. */
 import type { Event } from "kubernetes-types/core/v1";
 import type { Condition } from "kubernetes-types/meta/v1";
 import { type ReactNode, useMemo } from "react";
@@ -18,7 +18,7 @@ import { ObjectLink } from "./ObjectLink";
 import { Ports } from "./Ports";
 import type { ObjectProps } from "./tabs";
 
-/** Conditions that are bad when they are true. */
+/** Condition types that indicate a problem when true. */
 const ADVERSE = /Pressure|Unavailable|Fail|Degraded|Stalled|Conflicted|DisruptionTarget|Limited/;
 
 /** The summary of any object. */
@@ -30,7 +30,7 @@ export function SummaryTab(props: ObjectProps) {
     <>
       {deletionTimestamp && finalizers.length > 0 && (
         <Notice tone="warn" title="This object is being deleted.">
-          It waits for {finalizers.join(", ")}.
+          Waiting for finalizers: {finalizers.join(", ")}.
         </Notice>
       )}
       <div className="summary">
@@ -79,7 +79,7 @@ function Details({ resource, object }: ObjectProps) {
 
 function Metadata({ resource, object }: ObjectProps) {
   const { labels = {}, annotations = {}, ownerReferences, namespace, uid } = object.metadata;
-  // What kubectl last applied repeats the whole object, a Secret's values included.
+  // Hide last-applied-configuration, which contains the whole object, including Secret values.
   const notes = Object.entries(annotations).filter(([key]) => !key.endsWith("/last-applied-configuration"));
   const owners = ownerReferences?.map((owner) => (
     <div key={owner.uid}>
@@ -127,14 +127,14 @@ function Pods({ selection }: { selection: Selection }) {
     <Card title="Pods" flush={table.items.length > 0}>
       {table.items.length > 0 && <ResourceTable resource={PODS} columns={columns} rows={table.items} />}
       {table.items.length === 0 && <ErrorNotice error={table.error} action="list these pods" />}
-      {table.items.length === 0 && !table.error && <p className="muted">{table.loading ? "…" : "There are none."}</p>}
+      {table.items.length === 0 && !table.error && <p className="muted">{table.loading ? "…" : "No pods found."}</p>}
     </Card>
   );
 }
 
 function Conditions({ conditions }: { conditions: unknown }) {
   if (!Array.isArray(conditions)) return null;
-  // A custom resource may have anything here.
+  // Conditions in custom resources can have any shape.
   const wellFormed: Condition[] = conditions.filter((condition) => typeof condition?.type === "string");
   if (wellFormed.length === 0) return null;
   return (

@@ -1,15 +1,15 @@
-/** The three lists of a pod's containers as one. */
+/** Combines a pod's regular, init and ephemeral containers. */
 import type { Container, ContainerStatus, EphemeralContainer, Pod } from "kubernetes-types/core/v1";
 
 /** A container with its status. */
 export interface PodContainer {
   spec: Container | EphemeralContainer;
   status?: ContainerStatus;
-  /** Absent for an ordinary container. */
+  /** Unset for regular containers. */
   role?: "init" | "ephemeral";
 }
 
-/** The ordinary containers, then init containers, then ephemeral ones. */
+/** Returns regular, init and ephemeral containers, in that order. */
 export function podContainers({ spec, status }: Pod): PodContainer[] {
   const join = (specs: PodContainer["spec"][] = [], statuses: ContainerStatus[] = [], role?: PodContainer["role"]) =>
     specs.map((spec) => ({ spec, status: statuses.find(({ name }) => name === spec.name), role }));

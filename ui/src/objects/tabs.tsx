@@ -10,27 +10,27 @@ import { RelatedTab } from "../related/RelatedTab";
 import { EventsTab } from "./EventsTab";
 import { SummaryTab } from "./SummaryTab";
 
-/** What every tab, card and action is given. */
+/** Props passed to every tab, card and action. */
 export interface ObjectProps {
   resource: DiscoveredResource;
   object: KubeObject;
 }
 
-/** One tab. */
+/** A tab definition. */
 export interface Tab {
-  /** The last part of its route; empty for the first tab. */
+  /** The last route segment. Empty for the default tab. */
   id: string;
   label: string;
   component: ComponentType<ObjectProps>;
-  /** For which objects it is offered; by default for all. */
+  /** Whether to show the tab for an object. Defaults to always. */
   applies?: (props: ObjectProps) => boolean;
-  /** It is as high as the window, and scrolls by itself. */
+  /** Fills the viewport height. The tab handles its own scrolling. */
   fill?: boolean;
 }
 
 const is = (id: string) => (props: ObjectProps) => resourceId(props.resource) === id;
 
-/** In the order in which they are shown. */
+/** All tabs, in display order. */
 export const TABS: Tab[] = [
   { id: "", label: "Summary", component: SummaryTab },
   {

@@ -1,4 +1,4 @@
-/** An object's owners and dependents as a graph. It is made of nested lists, which screen readers can walk. */
+/** A graph of an object's owners and dependents, rendered as nested lists for screen readers. */
 import "./related.css";
 import { Network } from "lucide-react";
 import { useMemo, useState } from "react";
@@ -14,12 +14,12 @@ import { iconOf } from "../shell/navigation";
 import { type Branch, familyOf, flatten, type Member } from "./ownership";
 import { scan } from "./scan";
 
-/** Kinds that controllers make at any time, and that are followed even if none is related yet. */
+/** Kinds that controllers can create at any time. They are watched even if the graph has none yet. */
 const VOLATILE = ["Pod", "ReplicaSet", "Job", "EndpointSlice", "ControllerRevision"];
-/** How many dependents of one owner are drawn at first, and how many more at each request. */
+/** Page size for an owner's dependents. */
 const CHILDREN_STEP = 12;
 
-/** The graph. The kinds that are in it are followed. */
+/** Renders the graph and watches the kinds it contains. */
 export function RelatedTab({ resource, object: { metadata } }: ObjectProps) {
   const { namespace, uid } = metadata;
   const { value, error } = useAsync(uid, () => scan(namespace));
@@ -49,12 +49,12 @@ export function RelatedTab({ resource, object: { metadata } }: ObjectProps) {
         </section>
       ) : (
         <div className="card">
-          <Empty icon={Network} title="It stands alone">
-            No object owns it, and it owns none.
+          <Empty icon={Network} title="No related objects">
+            This object has no owners or dependents.
           </Empty>
         </div>
       )}
-      {value.incomplete && <p className="muted">Kinds that you may not list are left out.</p>}
+      {value.incomplete && <p className="muted">Resource types that you cannot list are not shown.</p>}
     </>
   );
 }
@@ -81,7 +81,7 @@ function Branches({ branches, current }: { branches: Branch[]; current: string }
 function Vertex({ member, owned, isCurrent }: { member: Member; owned?: Member; isCurrent: boolean }) {
   const { kind, metadata, state } = member;
   const { resources } = useDiscovery();
-  // An owner that was not listed, such as a pod's node, is known by the reference to it.
+  // Resolve an owner that was not listed, such as a pod's node, from the owner reference.
   const reference = owned?.metadata.ownerReferences?.find(({ uid }) => uid === metadata.uid);
   const resource = member.resource ?? findByKind(resources, reference ?? {});
   const Icon = iconOf(resource ? listRoute(resource) : "");

@@ -14,7 +14,7 @@ const draw = (branches: Branch[]): string =>
     .map(({ member, children }) => member.metadata.name + (children.length > 0 ? `(${draw(children)})` : ""))
     .join(" ");
 
-test("a family has all owners and dependents, and no siblings", () => {
+test("the tree includes owners and dependents but not siblings", () => {
   const self = member("set", "app");
   expect(
     draw(
@@ -23,13 +23,13 @@ test("a family has all owners and dependents, and no siblings", () => {
   ).toBe("unlisted(app(set(a b)))");
 });
 
-test("a circle of owners ends", () => {
+test("handles ownership cycles", () => {
   const members = [member("a", "b"), member("b", "a")];
   expect(draw(familyOf(member("a", "b"), members))).toBe("a(b)");
   expect(collectedWith("a", members)).toEqual([members[1]]);
 });
 
-test("what has another owner is not collected", () => {
+test("cascading deletion skips objects with another owner", () => {
   const members = [member("both", "x", "y"), member("x", "app"), member("y", "app"), member("shared", "x", "other")];
   expect(collectedWith("app", members).map(({ metadata }) => metadata.name)).toEqual(["x", "y", "both"]);
 });

@@ -1,9 +1,9 @@
-/** Owners and dependents, as the garbage collector sees them. */
+/** The ownership graph, following the garbage collector's rules. */
 import type { OwnerReference } from "kubernetes-types/meta/v1";
 import type { Resource } from "../api/resources";
 import type { Metadata } from "../api/types";
 
-/** An object of the graph. An owner that was not listed has no resource. */
+/** An object in the graph. `resource` is unset for owners that were not listed. */
 export interface Member {
   kind: string;
   resource?: Resource;
@@ -11,17 +11,17 @@ export interface Member {
   state?: string;
 }
 
-/** A member with what is drawn to its right. */
+/** An object and its dependents. */
 export interface Branch {
   member: Member;
   children: Branch[];
 }
 
-/** The object's owners up to the topmost, and all its dependents. Siblings of the object are left out. */
+/** Builds a tree of the object's transitive owners and dependents, excluding its siblings. */
 export function familyOf(self: Member, members: Member[]): Branch[] {
   const byUid = new Map(members.map((member) => [member.metadata.uid, member]));
   const dependents = indexDependents(members);
-  // Each object is drawn once, which also ends circles of references.
+  // Visit each object once, which also breaks reference cycles.
   const seen = new Set([self.metadata.uid]);
   const isNew = (uid: string) => !seen.has(uid) && seen.add(uid);
   const down = (member: Member): Branch => {
@@ -38,12 +38,12 @@ export function familyOf(self: Member, members: Member[]): Branch[] {
   return up(down(byUid.get(self.metadata.uid) ?? self));
 }
 
-/** What is collected when the object `uid` is deleted: whatever then has no owner left. */
+/** Returns the objects that are garbage collected when the object with this UID is deleted. */
 export function collectedWith(uid: string, members: Member[]): Member[] {
   const dependents = indexDependents(members);
   const gone = new Set([uid]);
   const collected: Member[] = [];
-  // A Set's iterator also visits what is added meanwhile.
+  // Set iterators also visit elements added during iteration.
   for (const owner of gone) {
     for (const member of dependents.get(owner) ?? []) {
       const { uid, ownerReferences = [] } = member.metadata;
@@ -55,7 +55,7 @@ export function collectedWith(uid: string, members: Member[]): Member[] {
   return collected;
 }
 
-/** Every member of `branches`. */
+/** Returns all objects in the trees. */
 export function flatten(branches: Branch[]): Member[] {
   return branches.flatMap(({ member, children }) => [member, ...flatten(children)]);
 }

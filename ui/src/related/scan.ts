@@ -1,4 +1,4 @@
-/** Dependents are found only by their own references, so every kind has to be read once. */
+/** Lists every resource type to find dependents, because owners do not reference their dependents. */
 import { listable } from "../api/access";
 import { type DiscoveredResource, refreshDiscovery } from "../api/discovery";
 import { watchSpec } from "../api/hooks";
@@ -7,16 +7,16 @@ import type { KubeObject } from "../api/types";
 import { listOnce } from "../api/watch";
 import type { Member } from "./ownership";
 
-/** What the user can see of a namespace or of the cluster. */
+/** The objects visible to the user in a namespace or the cluster. */
 export interface Scan {
   members: Member[];
-  /** The kinds that were read. */
+  /** The resource types that were listed. */
   resources: DiscoveredResource[];
-  /** Some kinds were not allowed, or failed. */
+  /** Whether any resource type was forbidden or failed to list. */
   incomplete: boolean;
 }
 
-/** Reads the metadata of everything in `namespace`, or without one of everything; `only` narrows the kinds. */
+/** Lists the metadata of all objects in `namespace`, or cluster-wide if it is unset. `only` filters resource types. */
 export async function scan(
   namespace: string | undefined,
   only: (resource: Resource) => boolean = () => true,

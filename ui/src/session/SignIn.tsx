@@ -1,4 +1,4 @@
-/** The page for who is not signed in. */
+/** The sign-in page. */
 import "./sign-in.css";
 import { useState } from "react";
 import { json } from "../api/client";
@@ -8,7 +8,7 @@ import logo from "../shell/logo.svg";
 import { useStore } from "../store";
 import { attempt, signInWithToken, startOidc } from "./session";
 
-/** Offers the ways to sign in that the server has. */
+/** Shows the sign-in methods that the server supports. */
 export default function SignIn() {
   useTitle("Sign in");
   const { error } = useStore(attempt);
@@ -26,7 +26,7 @@ export default function SignIn() {
             Continue with OpenID Connect
           </Button>
         )}
-        <p className="muted">This command opens the console as the user of your kubeconfig:</p>
+        <p className="muted">Run this command to sign in with your kubeconfig credentials:</p>
         <pre>coracle ui</pre>
         <div className="sign-in-or">or</div>
         <form
@@ -43,7 +43,7 @@ export default function SignIn() {
             isRequired
             value={pasted}
             onChange={setPasted}
-            description="It stays in this tab, until you close it."
+            description="The token is stored in this browser tab until you close it."
           />
           <Button type="submit" variant={config?.oidc ? "plain" : "primary"}>
             Sign in

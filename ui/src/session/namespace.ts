@@ -1,10 +1,10 @@
-/** The namespace that the user has chosen for all views. */
+/** The selected namespace, shared by all views. */
 import { persisted, useStore } from "../store";
 
 /** Empty for all namespaces. */
 export const namespace = persisted("sessionStorage", "coracle.namespace");
 
-/** The chosen namespace; empty for all. */
+/** Returns the selected namespace, or an empty string for all namespaces. */
 export function useNamespace(): string {
   return useStore(namespace);
 }

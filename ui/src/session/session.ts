@@ -1,4 +1,7 @@
-/** Signing in and out: by the code of `coracle ui`, by a token, or by OpenID Connect with PKCE (RFC 7636). */
+/**
+ * Sign-in and sign-out. Supports one-time codes from `coracle ui`, bearer tokens and OpenID Connect with PKCE (RFC
+ * 7636).
+ */
 import { can } from "../api/access";
 import { ApiError, base64url, json, request, toApiError } from "../api/client";
 import { apiPath, NAMESPACES, PODS } from "../api/resources";
@@ -8,24 +11,27 @@ import { namespace } from "./namespace";
 import { askOtherTabs, endInOtherTabs } from "./tabs";
 import { token } from "./token";
 
-/** Whether a sign-in is under way, and why the last one failed. */
+/** Whether a sign-in is in progress, and the last sign-in error. */
 export const attempt = new Store<{ pending: boolean; error?: ApiError }>({ pending: false });
 
 const CALLBACK = "/ui/oidc/callback";
 const FLOW_KEY = "coracle.oidc";
-/** How many namespaces are tried for a user who may not see all. */
+/** Maximum number of namespaces to check for a user without cluster-wide access. */
 const CANDIDATES_MAX = 30;
 
-/** Finishes the sign-in that the address carries, whose secret leaves the history at once; else asks other tabs. */
+/**
+ * Signs in with the code in the URL and removes it from browser history. Without a code, requests another tab's
+ * session.
+ */
 export function signInFromAddress(): void {
   const code = new URLSearchParams(location.hash.slice(1)).get("code");
   if (code) {
     history.replaceState(null, "", location.pathname + location.search);
-    void signIn(() => exchange("/ui/api/session", { code }), "This address was used already, or is too old.");
+    void signIn(() => exchange("/ui/api/session", { code }), "This sign-in link has expired or was already used.");
   } else if (location.pathname === CALLBACK) {
     const answer = new URLSearchParams(location.search);
     history.replaceState(null, "", "/ui/");
-    void signIn(() => finishOidc(answer), "The server does not accept what the identity provider issued.");
+    void signIn(() => finishOidc(answer), "The server rejected the token from the identity provider.");
   } else {
     askOtherTabs();
   }
@@ -37,10 +43,10 @@ export function signInWithToken(pasted: string): Promise<void> {
     const bearer = pasted.trim().replace(/^Bearer /, "");
     if (!/^[!-~]+$/.test(bearer)) throw new ApiError(401, "");
     return bearer;
-  }, "The server does not accept this token.");
+  }, "The token is invalid or has expired.");
 }
 
-/** Leaves for the identity provider. */
+/** Redirects to the identity provider. */
 export async function startOidc(): Promise<void> {
   const random = () => base64url(crypto.getRandomValues(new Uint8Array(32)));
   const flow = { state: random(), codeVerifier: random(), back: location.pathname + location.search };
@@ -52,16 +58,16 @@ export async function startOidc(): Promise<void> {
   location.assign(url);
 }
 
-/** Forgets the token, and has the server end it if the console made it. */
+/** Clears the token, and revokes it on the server if it is a console session token. */
 export function signOut(): void {
-  // The token is forgotten even if the server cannot be told.
+  // Sign out locally even if the request fails.
   request("/ui/api/session", { method: "DELETE" }).catch(() => {});
   endInOtherTabs();
   namespace.set("");
   token.set("");
 }
 
-/** The name of the user who is signed in. */
+/** Fetches the current user's name. */
 export async function userName(): Promise<string> {
   const body = { apiVersion: "authentication.k8s.io/v1", kind: "SelfSubjectReview" };
   const path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
@@ -96,13 +102,15 @@ async function finishOidc(answer: URLSearchParams): Promise<string> {
   if (!flow || flow.state !== answer.get("state")) throw new Error("This sign-in was not started in this tab.");
   const code = answer.get("code");
   if (!code)
-    throw new Error(`The identity provider refused: ${answer.get("error_description") ?? answer.get("error")}`);
+    throw new Error(
+      `The identity provider returned an error: ${answer.get("error_description") ?? answer.get("error")}`,
+    );
   history.replaceState(null, "", flow.back);
   const redirectUri = location.origin + CALLBACK;
   return exchange("/ui/api/oidc/token", { redirectUri, code, codeVerifier: flow.codeVerifier });
 }
 
-/** The API cannot say where a user has rights, so the likely namespaces are tried. Empty if none fits. */
+/** Probes likely namespaces, because the API cannot list those a user can access. Returns "" if none is accessible. */
 async function guessNamespace(user: string): Promise<string> {
   const candidates = [/^system:serviceaccount:([^:]+):/.exec(user)?.[1] ?? user, "default"];
   if (await can("list", NAMESPACES)) {

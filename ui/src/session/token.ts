@@ -1,5 +1,5 @@
-/** The bearer token of this tab. It is in `sessionStorage`, so no request carries it unless the page adds it. */
+/** This tab's bearer token. It is kept in `sessionStorage`, so the browser never sends it automatically. */
 import { persisted } from "../store";
 
-/** Empty while nobody is signed in. */
+/** Empty when signed out. */
 export const token = persisted("sessionStorage", "coracle.token");

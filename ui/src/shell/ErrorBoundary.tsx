@@ -1,8 +1,8 @@
-/** Keeps a view that fails from taking the navigation with it. */
+/** Catches rendering errors in a view so that navigation keeps working. */
 import { Component, type ReactNode } from "react";
 import { Button, Notice, Page } from "../components";
 
-/** Shows its children, or why they failed. It tries again at another `location`. */
+/** Renders its children or an error page. Resets when `location` changes. */
 export class ErrorBoundary extends Component<{ location: string; children: ReactNode }, { error?: Error }> {
   override state: { error?: Error } = {};
 
@@ -17,8 +17,11 @@ export class ErrorBoundary extends Component<{ location: string; children: React
   override render() {
     if (!this.state.error) return this.props.children;
     return (
-      <Page title="This view failed" actions={<Button onPress={() => window.location.reload()}>Reload</Button>}>
-        <Notice tone="bad" title="If the server was updated meanwhile, reloading helps.">
+      <Page
+        title="Failed to display this page"
+        actions={<Button onPress={() => window.location.reload()}>Reload</Button>}
+      >
+        <Notice tone="error" title="If the server was recently upgraded, reload the page.">
           {this.state.error.message}
         </Notice>
       </Page>

@@ -1,9 +1,9 @@
-/** What the shell lays above the page. The first view does without this code. */
+/** Shell overlays, loaded separately from the initial bundle. */
 import * as Aria from "react-aria-components";
 import { NamespacePicker, Palette } from "./Palette";
 import { type Overlay, Sidebar } from "./Sidebar";
 
-/** The overlay that is open. */
+/** Renders the active overlay. */
 export default function Overlays({ overlay, onOverlay }: { overlay: Overlay; onOverlay: (overlay: Overlay) => void }) {
   const close = () => onOverlay(undefined);
   if (overlay === "palette") return <Palette onClose={close} />;

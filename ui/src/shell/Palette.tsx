@@ -1,4 +1,4 @@
-/** The command palette, and the choice of a namespace, which works the same way. */
+/** The command palette and the namespace picker. */
 import { FilePlus, FolderOpen, LogOut, Search, Upload } from "lucide-react";
 import { useEffect, useState } from "react";
 import * as Aria from "react-aria-components";
@@ -25,12 +25,12 @@ import { type Command, rank, viewCommands } from "./commands";
 import { iconOf, NAVIGATION } from "./navigation";
 import { THEME_COMMANDS } from "./theme";
 
-/** More entries than these are found by typing on. */
+/** Maximum number of results shown. */
 const SHOWN_MAX = 30;
-/** The kinds whose objects are found by name. */
+/** Resource types that can be searched by object name. */
 const SEARCHED = [DEPLOYMENTS, STATEFUL_SETS, SERVICES, NODES, PODS];
 
-/** Everything that can be done from here, found by typing. */
+/** Searches commands, pages and objects. */
 export function Palette({ onClose }: { onClose: () => void }) {
   const [, navigate] = useLocation();
   const [query, setQuery] = useState("");
@@ -62,7 +62,7 @@ export function Palette({ onClose }: { onClose: () => void }) {
   return <Picker label="Search or run a command" commands={shown} query={query} onQuery={setQuery} onClose={onClose} />;
 }
 
-/** The namespaces. Who may not list them types a name. */
+/** Selects a namespace. Users who cannot list namespaces can type a name. */
 export function NamespacePicker({ onClose }: { onClose: () => void }) {
   const [query, setQuery] = useState("");
   const shown = rank(useNamespaceCommands(), query, SHOWN_MAX);
@@ -70,10 +70,12 @@ export function NamespacePicker({ onClose }: { onClose: () => void }) {
   if (/^[a-z0-9]([-a-z0-9]*[a-z0-9])?$/.test(typed) && !shown.some(({ label }) => label === typed)) {
     shown.push({ label: `Use “${typed}”`, icon: FolderOpen, run: () => namespace.set(typed) });
   }
-  return <Picker label="Name of a namespace" commands={shown} query={query} onQuery={setQuery} onClose={onClose} />;
+  return <Picker label="Search namespaces" commands={shown} query={query} onQuery={setQuery} onClose={onClose} />;
 }
 
-/** They run once the palette has closed and the focus is back, so that a dialog which they open returns it there too. */
+/**
+ * Defers view commands until the palette closes and restores focus, so that their dialogs restore focus correctly too.
+ */
 function useViewCommands(): Command[] {
   const [opener] = useState(document.activeElement);
   const run = (command: Command) => {
@@ -117,10 +119,12 @@ interface PickerProps {
   onClose: () => void;
 }
 
-// A browser heeds `autofocus` once in the life of a page.
+// Browsers honor `autofocus` only once per page load.
 const focus = (input: HTMLInputElement | null) => input?.focus();
 
-/** A combobox in a dialog. The first entry is active even if it arrives after the last key, so Enter always works. */
+/**
+ * A combobox in a dialog. The first result is active even if it loads after the last keystroke, so Enter always works.
+ */
 function Picker({ label, commands, query, onQuery, onClose }: PickerProps) {
   const [moved, setMoved] = useState(0);
   const active = Math.min(moved, commands.length - 1);
@@ -177,13 +181,13 @@ function Options({ commands, active, onPoint, onChoose }: OptionsProps) {
   if (commands.length === 0)
     return (
       <p id="commands" className="empty muted" role="status">
-        Nothing matches.
+        No results
       </p>
     );
   return (
     <div id="commands" className="options" role="listbox" aria-label="Matches">
       {commands.map((command, index) => (
-        // biome-ignore lint/a11y/useKeyWithClickEvents: the input keeps the focus and handles the keys
+        // biome-ignore lint/a11y/useKeyWithClickEvents: the input keeps focus and handles keyboard events
         <div
           key={`${command.label} ${command.detail}`}
           id={`command-${index}`}

@@ -1,4 +1,4 @@
-/** What surrounds every view: the sidebar, the keys that work everywhere, and what holds for the whole cluster. */
+/** The application shell: sidebar, global keyboard shortcuts and banners. */
 import "./shell.css";
 import { Menu as MenuIcon, Search } from "lucide-react";
 import { type ReactNode, useEffect, useRef, useState } from "react";
@@ -15,10 +15,10 @@ import { ErrorBoundary } from "./ErrorBoundary";
 import { Brand, type Overlay, Sidebar } from "./Sidebar";
 
 const Overlays = deferred(() => import("./Overlays"), null);
-/** Their code is fetched once the first view is up, so that no key is lost when the palette opens. */
+/** Delay before preloading overlays, so that no keystrokes are lost when the palette first opens. */
 const PRELOAD_MS = 800;
 
-/** The frame around `children`. */
+/** Wraps `children` in the application layout. */
 export function Shell({ children }: { children: ReactNode }) {
   const [overlay, setOverlay] = useState<Overlay>();
   const [location] = useLocation();
@@ -29,11 +29,11 @@ export function Shell({ children }: { children: ReactNode }) {
     return () => clearTimeout(timer);
   }, []);
   useShortcuts(setOverlay);
-  // biome-ignore lint/correctness/useExhaustiveDependencies: each new view starts at its top
+  // biome-ignore lint/correctness/useExhaustiveDependencies: scroll to the top on every navigation
   useEffect(() => {
-    // The link that had the focus may be gone with the last view.
+    // The focused link may have been unmounted with the previous view.
     const isFocusLost = document.activeElement === document.body;
-    // Scrolling and focusing need a layout, which the frame needs anyway.
+    // Scrolling and focusing force a layout, so defer them to the next frame.
     const frame = requestAnimationFrame(() => {
       main.current?.scrollTo(0, 0);
       if (isFocusLost && !document.activeElement?.closest("main, [role=dialog]")) main.current?.focus();
@@ -73,14 +73,16 @@ function Banners({ onChooseNamespace }: { onChooseNamespace: () => void }) {
     <div className="banners">
       {useStore(disconnected) > 0 && (
         <Notice tone="warn">
-          The connection to the cluster is lost, so what you see may be old. If <code>coracle ui</code> forwarded it,
-          that must still run. Trying again…
+          Lost connection to the cluster. Data may be out of date. If you connected through <code>coracle ui</code> port
+          forwarding, check that the command is still running. Reconnecting…
         </Notice>
       )}
       {isDenied && (
         <Notice tone="info">
           <div className="row">
-            {namespace ? `You may not see what runs in ${namespace}.` : "Your rights do not cover all namespaces."}
+            {namespace
+              ? `You do not have permission to view pods in ${namespace}.`
+              : "You do not have access to all namespaces."}
             <Button onPress={onChooseNamespace}>Choose a namespace</Button>
           </div>
         </Notice>
@@ -95,7 +97,7 @@ function useShortcuts(setOverlay: (overlay: Overlay) => void): void {
       if (event.defaultPrevented || !(event.target instanceof Element)) return;
       if (event.key === "k" && (event.ctrlKey || event.metaKey)) {
         event.preventDefault();
-        // An open dialog keeps the focus.
+        // Do not steal focus from an open dialog.
         if (!document.querySelector(".modal")) setOverlay("palette");
       } else if (
         event.key === "/" &&

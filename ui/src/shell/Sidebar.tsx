@@ -1,4 +1,4 @@
-/** The namespace, the search, the destinations and the user. */
+/** The sidebar: namespace picker, search, navigation and current user. */
 import { ChevronsUpDown, CircleUser, FolderOpen, LogOut, Search } from "lucide-react";
 import { Link, useLocation } from "wouter";
 import { useAsync } from "../api/hooks";
@@ -9,10 +9,10 @@ import logo from "./logo.svg?inline";
 import { NAVIGATION } from "./navigation";
 import { useThemeSwitch } from "./theme";
 
-/** What can lie above the page. */
+/** The active overlay, if any. */
 export type Overlay = "palette" | "namespace" | "drawer" | undefined;
 
-/** The console's name and mark. */
+/** The product name and logo. */
 export function Brand() {
   return (
     <Link href="/" className="brand">
@@ -22,7 +22,7 @@ export function Brand() {
   );
 }
 
-/** The sidebar's content; on a narrow screen it is in a drawer. */
+/** The sidebar content, shown in a drawer on narrow screens. */
 export function Sidebar({ onOverlay }: { onOverlay: (overlay: Overlay) => void }) {
   const [location] = useLocation();
   const namespace = useNamespace() || "All namespaces";

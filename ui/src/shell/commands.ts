@@ -1,23 +1,23 @@
-/** What the palette offers, and how it ranks that by what is typed. */
+/** Command palette entries and search ranking. */
 import type { LucideIcon } from "lucide-react";
 import { useEffect } from "react";
 import { Store } from "../store";
 
-/** An entry of the palette. */
+/** A command palette entry. */
 export interface Command {
   label: string;
   icon: LucideIcon;
   run: () => void;
-  /** Shown beside the label, and searched. */
+  /** Searchable text shown next to the label. */
   detail?: string;
-  /** Exact words that find it first, as kubectl's short names. */
+  /** Alternative names that count as exact matches, such as kubectl short names. */
   aliases?: string[];
 }
 
-/** The commands of the view that is open. */
+/** Commands registered by the current view. */
 export const viewCommands = new Store<Command[]>([]);
 
-/** Offers `commands` in the palette for as long as the calling component is shown. */
+/** Registers `commands` in the palette while the calling component is mounted. */
 export function useViewCommands(commands: Command[]): void {
   useEffect(() => {
     viewCommands.set(commands);
@@ -25,7 +25,9 @@ export function useViewCommands(commands: Command[]): void {
   }, [commands]);
 }
 
-/** The best `count` commands that have every word of `query`: whole matches, then beginnings, then the rest. */
+/**
+ * Returns up to `count` commands that contain every word of `query`: exact matches, then prefix matches, then the rest.
+ */
 export function rank(commands: Command[], query: string, count: number): Command[] {
   const typed = query.trim().toLowerCase();
   const words = typed.split(/\s+/);

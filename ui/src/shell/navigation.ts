@@ -1,4 +1,4 @@
-/** The entries of the sidebar. The palette offers them too. */
+/** Navigation entries for the sidebar and the command palette. */
 import {
   Activity,
   Box,
@@ -20,14 +20,14 @@ import {
   Shapes,
 } from "lucide-react";
 
-/** A place to go. */
+/** A navigation link. */
 export interface Destination {
   label: string;
   route: string;
   icon: LucideIcon;
 }
 
-/** Destinations under their headings. */
+/** Navigation links, grouped by section. */
 export const NAVIGATION: { heading?: string; entries: Destination[] }[] = [
   {
     entries: [
@@ -62,7 +62,7 @@ export const NAVIGATION: { heading?: string; entries: Destination[] }[] = [
     entries: [
       { label: "Nodes", route: "/r/nodes", icon: Server },
       { label: "Namespaces", route: "/r/namespaces", icon: FolderOpen },
-      { label: "All kinds", route: "/r", icon: Shapes },
+      { label: "API resources", route: "/r", icon: Shapes },
     ],
   },
 ];

@@ -1,4 +1,4 @@
-/** Dark or light: the system's choice, unless the user has made one. */
+/** The color theme. Follows the system preference unless the user overrides it. */
 import { Monitor, Moon, Sun } from "lucide-react";
 import { persisted, useStore } from "../store";
 import type { Command } from "./commands";
@@ -12,10 +12,10 @@ const SYSTEM: Command = { label: "System theme", icon: Monitor, run: () => theme
 const DARK: Command = { label: "Dark theme", icon: Moon, run: () => theme.set("dark") };
 const LIGHT: Command = { label: "Light theme", icon: Sun, run: () => theme.set("light") };
 
-/** The choices, for the palette. */
+/** Theme commands for the palette. */
 export const THEME_COMMANDS = [LIGHT, DARK, SYSTEM];
 
-/** The change to the other theme. Back at the system's, the console follows the system again. */
+/** Returns a command that toggles the theme. Switching back to the system's theme clears the override. */
 export function useThemeSwitch(): Command {
   const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
   const shown = useStore(theme) || system;

@@ -1,4 +1,4 @@
-/** Adds an ephemeral container with tools to a pod, as `kubectl debug` does. */
+/** Adds an ephemeral debug container to a pod, like `kubectl debug`. */
 import type { Pod } from "kubernetes-types/core/v1";
 import { useState } from "react";
 import { Confirm } from "../actions/Confirm";
@@ -11,35 +11,41 @@ const TOOLBOX = "coracle.local/samples/toolbox:latest";
 
 interface DebugProps {
   pod: Stored<Pod>;
-  /** The container whose volumes and environment the new one gets. */
+  /** The container to copy volume mounts and environment variables from. */
   container: string;
   onAdded: (name: string) => void;
   onClose: () => void;
 }
 
-/** The dialog. The container sleeps and shells are executed in it, so it serves for further sessions too. */
+/** The debug container runs `sleep` and shells are started with exec, so later sessions can reuse it. */
 export function Debug({ pod, container, onAdded, onClose }: DebugProps) {
   const [image, setImage] = useState(TOOLBOX);
   const target = pod.spec?.containers.find(({ name }) => name === container) ?? pod.spec?.containers[0];
   const run = async () => {
     const name = `debugger-${crypto.getRandomValues(new Uint32Array(1))[0]?.toString(36)}`;
     const { env, envFrom, securityContext } = target ?? {};
-    // Ephemeral containers may not mount a part of a volume.
+    // Ephemeral containers cannot use subPath mounts.
     const volumeMounts = target?.volumeMounts?.filter(({ subPath, subPathExpr }) => !subPath && !subPathExpr);
     const added = { name, image, command: ["sleep", "infinity"], env, envFrom, securityContext, volumeMounts };
     await patch(`${objectPath(PODS, pod)}/ephemeralcontainers`, "strategic", {
       spec: { ephemeralContainers: [added] },
     });
     onAdded(name);
-    return `${name} is added.`;
+    return `Added container ${name}.`;
   };
   return (
     <Confirm verb="Debug" name={pod.metadata.name} run={run} onClose={onClose}>
       <p>
-        A container with a shell joins the pod. It has the pod's network, and the volumes and environment of{" "}
-        {target?.name}. It stays until the pod ends.
+        Add an ephemeral container with a shell to this pod. It shares the pod's network and uses the volumes and
+        environment of {target?.name}. It runs until the pod terminates.
       </p>
-      <TextField label="Image" isRequired value={image} onChange={setImage} description="It needs sh and sleep." />
+      <TextField
+        label="Image"
+        isRequired
+        value={image}
+        onChange={setImage}
+        description="The image must include sh and sleep."
+      />
     </Confirm>
   );
 }

@@ -1,4 +1,4 @@
-/** One session in a terminal. */
+/** An interactive terminal session. */
 import { FitAddon } from "@xterm/addon-fit";
 import type { Terminal } from "@xterm/xterm";
 import { useEffect, useRef, useState } from "react";
@@ -7,10 +7,10 @@ import { persisted, useStore } from "../store";
 import { type Ending, exec, type Target } from "./exec";
 import { openTerminal } from "./xterm";
 
-/** Off by default: it slows output down, and keyboards of phones do not work with it. */
+/** Screen reader mode is off by default because it slows output and breaks mobile keyboards. */
 const screenReader = persisted("localStorage", "coracle.screen-reader");
 
-/** Runs `target`, anew for each new one, and hangs up when it is no longer shown. */
+/** Starts a session whenever `target` changes, and disconnects on unmount. */
 export function Screen({ target }: { target: Target }) {
   const host = useRef<HTMLDivElement>(null);
   const [terminal, setTerminal] = useState<Terminal>();
@@ -46,12 +46,12 @@ export function Screen({ target }: { target: Target }) {
         <span role="status">
           {state === "connecting" && <Status tone="neutral">Connecting…</Status>}
           {state === "open" && (
-            <Status tone="ok">Connected to {target.container}. Shift-Tab leaves the terminal.</Status>
+            <Status tone="ok">Connected to {target.container}. Press Shift+Tab to leave the terminal.</Status>
           )}
-          {typeof state === "object" && <Status tone={state.failed ? "bad" : "neutral"}>{state.message}</Status>}
+          {typeof state === "object" && <Status tone={state.failed ? "error" : "neutral"}>{state.message}</Status>}
         </span>
         <Checkbox isSelected={isRead} onChange={(on) => screenReader.set(on ? "on" : "")}>
-          For screen readers
+          Screen reader mode
         </Checkbox>
       </div>
       <div className="terminal-frame">

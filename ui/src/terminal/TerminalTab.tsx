@@ -1,4 +1,4 @@
-/** A terminal in a pod: in one of its containers, or in one that is added for it. */
+/** Opens a terminal in an existing container or a new debug container. */
 import "./terminal.css";
 import type { Pod } from "kubernetes-types/core/v1";
 import { Bug, Play, SquareTerminal } from "lucide-react";
@@ -13,7 +13,7 @@ import { Debug } from "./Debug";
 import { splitCommand, type Target } from "./exec";
 import { Screen } from "./Screen";
 
-/** The tab. Nothing runs before the user asks, so no link can make it run. */
+/** The Terminal tab. Commands require an explicit user action, so following a link cannot run one. */
 export default function TerminalTab({ object }: ObjectProps) {
   const pod = object as Stored<Pod>;
   const { name, namespace } = pod.metadata;
@@ -34,8 +34,8 @@ export default function TerminalTab({ object }: ObjectProps) {
   if (awaited && stateOf(awaited)?.running) start(awaited, "sh");
   if (mayExec === false)
     return (
-      <Notice tone="neutral" title="You may not run commands in this pod.">
-        That takes the right to create pods/exec in {namespace}.
+      <Notice tone="neutral" title="You do not have permission to run commands in this pod.">
+        This requires the create permission on pods/exec in {namespace}.
       </Notice>
     );
   const isRunning = stateOf(container)?.running !== undefined;
@@ -87,8 +87,8 @@ function Hint({ isRunning }: { isRunning: boolean }) {
   return (
     <div className="card terminal-hint">
       <Empty icon={SquareTerminal} title={isRunning ? "Run a command in this pod" : "This container is not running"}>
-        A command starts another instance of the container's module, and most modules are no shell. Debug adds a
-        container that has one.
+        Running a command starts a new instance of the container's module. Most modules do not include a shell; select
+        Debug to add a container that does.
       </Empty>
     </div>
   );

@@ -1,29 +1,29 @@
-/** A command in a container, joined to a terminal by the protocol `v5.channel.k8s.io`: a channel's byte, then data. */
+/** Connects a terminal to pod exec using `v5.channel.k8s.io`. Each message is a channel byte followed by data. */
 import type { Terminal } from "@xterm/xterm";
 import { closeSocket, openSocket } from "../api/socket";
 
-/** What to run, and where. */
+/** The command to run and its container. */
 export interface Target {
-  /** The pod's path in the API. */
+  /** The pod's API path. */
   pod: string;
   container: string;
   command: string[];
 }
 
-/** How a session has ended. */
+/** The outcome of a session. */
 export interface Ending {
   failed: boolean;
   message: string;
 }
 
 const CHANNEL = { stdin: 0, stdout: 1, stderr: 2, status: 3, resize: 4 };
-/** Output that may wait for the terminal. WebSockets have no back pressure, so more is dropped. */
+/** Maximum buffered terminal output. WebSockets have no backpressure, so excess output is dropped. */
 const BACKLOG_BYTES_MAX = 8 << 20;
-/** Browsers do not tell a page why a WebSocket was refused. */
+/** A generic message, because browsers do not expose WebSocket handshake errors. */
 const REFUSED =
-  "The server refused the session. You may lack the right to it, or the container has ended or only answers HTTP; then Debug opens a shell beside it.";
+  "Failed to start the session. You may lack permission, or the container may have exited or only serve HTTP. Select Debug to open a shell in an ephemeral container.";
 
-/** Starts the command. Returns the function that hangs up. */
+/** Starts the command. Returns a function that disconnects. */
 export function exec(
   target: Target,
   terminal: Terminal,
@@ -65,7 +65,7 @@ export function exec(
   };
 }
 
-/** The words of a command line; quotes keep a word together. */
+/** Splits a command line into arguments, respecting quotes. */
 export function splitCommand(line: string): string[] {
   return [...line.matchAll(/"([^"]*)"|'([^']*)'|(\S+)/g)].map(
     ([, double, single, bare]) => double ?? single ?? bare ?? "",
@@ -75,9 +75,9 @@ export function splitCommand(line: string): string[] {
 function parseStatus(text: string): Ending {
   try {
     const { status, message, details } = JSON.parse(text);
-    if (status === "Success") return { failed: false, message: "The command has ended." };
+    if (status === "Success") return { failed: false, message: "Command completed." };
     const code = details?.causes?.find((cause: { reason: string }) => cause.reason === "ExitCode")?.message;
-    return { failed: true, message: code ? `The command has ended with exit code ${code}.` : String(message) };
+    return { failed: true, message: code ? `Command exited with code ${code}.` : String(message) };
   } catch {
     return { failed: true, message: text };
   }

@@ -1,18 +1,18 @@
 /**
- * xterm.js under the Content-Security-Policy. Its DOM renderer makes `<style>` elements and sets `style` attributes,
- * and has no option for a nonce. So its sheets get the nonce as they are made, and its attributes go through the CSSOM.
+ * Adapts xterm.js to the Content Security Policy. Its DOM renderer creates `<style>` elements and `style` attributes
+ * but has no nonce option. This module adds the nonce to those elements and sets inline styles through the CSSOM.
  */
 import "@xterm/xterm/css/xterm.css";
 import { Terminal } from "@xterm/xterm";
 import { styleNonce } from "../csp";
 
-/** Lines that can be scrolled back to. */
+/** Scrollback buffer size. */
 const SCROLLBACK_LINES = 5000;
 
-/** A terminal is dark in both themes: programs choose their colours for that. */
+/** The terminal is dark in both themes because most commands assume a dark background. */
 const THEME = { background: "#0b0f12", foreground: "#dbe2e8", cursor: "#56c5d8", selectionBackground: "#28505c" };
 
-/** Opens a terminal in `parent`. What a program prints can neither open a link nor reach the clipboard. */
+/** Opens a terminal in `parent`. Terminal output cannot open links or access the clipboard. */
 export function openTerminal(parent: HTMLElement): Terminal {
   const terminal = new Terminal({
     theme: THEME,
@@ -23,14 +23,14 @@ export function openTerminal(parent: HTMLElement): Terminal {
     scrollback: SCROLLBACK_LINES,
     linkHandler: { activate() {} },
   });
-  // All sheets are made while the terminal opens.
+  // xterm.js creates all of its stylesheets during `open`.
   Object.defineProperty(document, "createElement", { value: createElement, configurable: true });
   try {
     terminal.open(parent);
   } finally {
     Reflect.deleteProperty(document, "createElement");
   }
-  // Tab belongs to the shell, so Shift-Tab is the keyboard's way out.
+  // Tab is sent to the shell, so reserve Shift+Tab for moving focus out of the terminal.
   terminal.attachCustomKeyEventHandler((event) => !(event.key === "Tab" && event.shiftKey));
   return terminal;
 }
@@ -41,7 +41,7 @@ function createElement(tag: string): HTMLElement {
   return element;
 }
 
-// Cells with a colour outside the palette are spans with a `style` attribute.
+// xterm.js renders true-color cells as spans with a `style` attribute.
 HTMLSpanElement.prototype.setAttribute = function (name, value) {
   if (name === "style") this.style.cssText = value;
   else Element.prototype.setAttribute.call(this, name, value);

@@ -1,4 +1,4 @@
-/** What a module may touch, and what it cannot, by its imports. */
+/** Shows a module's capabilities, based on its imports. */
 import "./wasm.css";
 import {
   AlignLeft,
@@ -29,18 +29,18 @@ const ICONS: Record<Capability["id"], LucideIcon> = {
   basics: AlignLeft,
 };
 
-/** Each capability opens to the imports that grant it. */
+/** Each capability expands to show the imports that grant it. */
 export function Capabilities({ module }: { module: Module }) {
   const { capabilities, unknown } = capabilitiesOf(module.imports);
   const absent = capabilities.filter(({ imports }) => imports.length === 0);
   return (
     <div className="capabilities">
       {unknown.length > 0 && (
-        <Notice tone="warn" title="It imports what the runtime does not offer, and will not start.">
+        <Notice tone="warn" title="This module cannot start because the runtime does not provide these imports:">
           <code>{unknown.slice(0, 8).join(", ")}</code>
         </Notice>
       )}
-      <ul aria-label="What it may touch">
+      <ul aria-label="Capabilities">
         {capabilities.map(({ id, title, allows, imports }) => {
           const Icon = ICONS[id];
           return (
@@ -64,7 +64,7 @@ export function Capabilities({ module }: { module: Module }) {
       </ul>
       {absent.length > 0 && (
         <p className="muted">
-          <strong>Out of its reach:</strong>{" "}
+          <strong>No access to:</strong>{" "}
           {absent.map(({ title }) => title.replace(/^./, (first) => first.toLowerCase())).join(", ")}.
         </p>
       )}

@@ -1,4 +1,4 @@
-/** Shows what a dropped module may touch, asks for what `coracle run` takes as flags, and deploys it. */
+/** The deploy dialog: shows a module's capabilities and offers the same options as `coracle run`. */
 import { type FormEvent, useState } from "react";
 import { useLocation } from "wouter";
 import { useAction, useAsync, useMetadata } from "../api/hooks";
@@ -14,13 +14,13 @@ import { MANAGED_BY, mistakesOf, nameOf, type Settings } from "./manifest";
 import { canServe, describeModule } from "./module";
 
 const ISSUERS = [
-  { id: "", label: "None: HTTPS is self-signed" },
-  { id: "cluster", label: "The cluster (.localhost, .test)" },
-  { id: "acme", label: "The ACME server" },
+  { id: "", label: "None (self-signed certificate)" },
+  { id: "cluster", label: "Cluster (.localhost, .test)" },
+  { id: "acme", label: "ACME" },
 ];
 const DEFAULTS = { hosts: "", port: "", environment: "", args: "", replicas: "", idleTime: "", issuer: "" };
 
-/** Goes on to the application's page when its objects are applied. */
+/** Deploys a module, then navigates to its application page. */
 export default function DeployDialog({ file, onClose }: { file: File; onClose: () => void }) {
   const namespace = useNamespace() || "default";
   const [, navigate] = useLocation();
@@ -39,7 +39,7 @@ export default function DeployDialog({ file, onClose }: { file: File; onClose: (
       navigate(applicationRoute(application));
     });
   };
-  // Rights in another namespace may be better.
+  // Keep the form after a 403, because the user may have permission in another namespace.
   const isUseless = error !== undefined && error.code !== 403;
   return (
     <Dialog title={`Deploy ${file.name}`} onClose={onClose} wide={!isUseless}>
@@ -47,18 +47,18 @@ export default function DeployDialog({ file, onClose }: { file: File; onClose: (
       {!isUseless && (
         <form className="stack" onSubmit={submit} noValidate>
           {module && !canServe(module) && (
-            <Notice tone="warn" title="This module cannot answer requests.">
-              It handles no HTTP and opens no socket. A program that does its work and ends belongs in a Job:{" "}
-              <code>coracle image push</code> it, then <code>kubectl create job</code>.
+            <Notice tone="warn" title="This module cannot serve requests.">
+              It has no HTTP handler and does not use sockets. To run it as a Job, use <code>coracle image push</code>{" "}
+              followed by <code>kubectl create job</code>.
             </Notice>
           )}
           <div className="deploy">
             <Fields settings={settings} onChange={setSettings} />
-            <section className="deploy-module" aria-label="The module">
+            <section className="deploy-module" aria-label="Module details">
               {loading && <Loading />}
               {module && (
                 <>
-                  <h3>What it may touch</h3>
+                  <h3>Capabilities</h3>
                   <p className="module-summary muted">{`${describeModule(module)} · ${BYTES.format(module.bytes)}`}</p>
                   <Capabilities module={module} />
                 </>
@@ -93,38 +93,38 @@ function Fields({ settings, onChange }: { settings: Settings; onChange: (setting
         <TextField label="Namespace" {...field("namespace")} />
       </div>
       <TextField label="Host" placeholder={`${settings.name}.localhost`} {...field("hosts")} />
-      <TextField label="Environment" multiline placeholder="NAME=VALUE, one a line" {...field("environment")} />
+      <TextField label="Environment" multiline placeholder="NAME=VALUE, one per line" {...field("environment")} />
       <details className="deploy-more">
         <summary>Port, scaling, certificate, arguments</summary>
         <div className="stack">
           <div className="field-pair">
             <TextField label="Port" placeholder="8080" inputMode="numeric" {...field("port")} />
-            <TextField label="Pods" placeholder="1" inputMode="numeric" {...field("replicas")} />
+            <TextField label="Replicas" placeholder="1" inputMode="numeric" {...field("replicas")} />
           </div>
-          <TextField label="Scale to zero after" placeholder="Never; or such as 5m" {...field("idleTime")} />
+          <TextField label="Scale to zero after" placeholder="e.g. 5m (default: never)" {...field("idleTime")} />
           <Select
-            label="Certificate from"
+            label="Certificate issuer"
             showLabel
             options={ISSUERS}
             value={settings.issuer}
             onChange={field("issuer").onChange}
           />
-          <TextField label="Arguments" multiline placeholder="One a line" {...field("args")} />
+          <TextField label="Arguments" multiline placeholder="One per line" {...field("args")} />
         </div>
       </details>
     </div>
   );
 }
 
-/** Applying takes away what the version before had and this one has not, which should be no surprise. */
+/** Warns that redeploying removes any existing settings that are not in the form. */
 function Replacement({ settings }: { settings: Settings }) {
-  // The watch is that of the chosen namespace, so that typing opens no others.
+  // Watch the globally selected namespace, so that typing in the form does not start new watches.
   const { items } = useMetadata(DEPLOYMENTS, { namespace: useNamespace(), labelSelector: MANAGED_BY.join("=") });
   if (!items.some(({ metadata }) => metadata.name === settings.name && metadata.namespace === settings.namespace))
     return null;
   return (
     <Notice tone="info">
-      This replaces the {settings.name} that runs, with its hosts, environment and other settings.
+      This replaces the existing {settings.name} application, including its hosts, environment and other settings.
     </Notice>
   );
 }

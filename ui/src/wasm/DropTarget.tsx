@@ -1,4 +1,4 @@
-/** Takes a file that is dropped anywhere on the console, or chosen by a button, to the dialog that deploys it. */
+/** Opens the deploy dialog for a file dropped on the page or selected in the file picker. */
 import "./wasm.css";
 import { Upload } from "lucide-react";
 import { useEffect, useState } from "react";
@@ -8,17 +8,17 @@ import { Store, useStore } from "../store";
 const DeployDialog = deferred(() => import("./DeployDialog"));
 const chosen = new Store<File | undefined>(undefined);
 
-/** The application that was deployed last, until its page has asked it for an answer. */
+/** The most recently deployed application. Cleared once its page sends the first test request. */
 export const justDeployed = new Store<{ key: string; generation: number } | undefined>(undefined);
 
-/** Opens the browser's dialog for files. */
+/** Opens the file picker. */
 export function chooseModule(): void {
   const input = Object.assign(document.createElement("input"), { type: "file", accept: ".wasm" });
   input.onchange = () => chosen.set(input.files?.[0]);
   input.click();
 }
 
-/** What the keyboard has in place of dropping. */
+/** A keyboard-accessible alternative to drag and drop. */
 export function DeployButton() {
   return (
     <Button variant="primary" icon={Upload} onPress={chooseModule}>
@@ -33,7 +33,7 @@ export function DropTarget() {
   const [isOver, setOver] = useState(false);
   useEffect(() => {
     const abort = new AbortController();
-    // Every element on the way is entered and left.
+    // dragenter and dragleave fire for every nested element, so track the depth.
     let depth = 0;
     const listen = (type: "dragenter" | "dragleave" | "dragover" | "drop", handle: (event: DragEvent) => void) => {
       const listener = (event: DragEvent) => {

@@ -1,4 +1,4 @@
-/** The modules that some pods run: what they may touch, their instances, starts, memory and compilation. */
+/** Module details for a set of pods: capabilities, instances, starts, memory and compile time. */
 import { useEffect, useState } from "react";
 import { type ApiError, json, toApiError } from "../api/client";
 import { BYTES, COUNT, SECONDS, show } from "../charts/units";
@@ -7,12 +7,12 @@ import type { Pod } from "../diagnosis/objects";
 import { Capabilities } from "./Capabilities";
 import { describeModule, isHttpHandler, mergeContainers, type RunningContainer } from "./module";
 
-/** Nodes cannot be watched for these numbers, so they are asked this often while the page is visible. */
+/** Polling interval while the page is visible. Module statistics cannot be watched. */
 const REFRESH_MS = 2000;
-/** Each pod costs a request to its node; of more pods, these stand for all. */
+/** Maximum number of pods to sample. Each pod requires a request to its node. */
 const PODS_ASKED_MAX = 8;
 
-/** One card for each container; nothing while none runs. */
+/** Renders one card per running container. */
 export function Modules({ pods }: { pods: readonly Pod[] }) {
   const running = pods.filter(
     (pod) => !pod.metadata.deletionTimestamp && pod.status?.containerStatuses?.some(({ state }) => state?.running),
@@ -23,7 +23,7 @@ export function Modules({ pods }: { pods: readonly Pod[] }) {
   const scope = asked.length < running.length ? `${asked.length} of ${running.length} pods` : `${asked.length} pods`;
   return (
     <>
-      <ErrorNotice error={error} action="look at the modules of these pods" />
+      <ErrorNotice error={error} action="view module details for these pods" />
       {containers.map((container) => (
         <ModuleCard
           key={container.name + container.module.digest}
@@ -41,11 +41,11 @@ function ModuleCard({ container, scope }: { container: RunningContainer; scope?:
     [
       "Instances",
       COUNT.format(instances),
-      scope ? `now, in ${scope}` : isHttpHandler(module) ? "now; requests make them" : "now",
+      scope ? `active in ${scope}` : isHttpHandler(module) ? "active, created on demand" : "active",
     ],
     ["Cold starts", COUNT.format(coldStarts), "new instances"],
-    ["Warm starts", COUNT.format(warmStarts), isHttpHandler(module) ? "instances used again" : "only HTTP components"],
-    ["Memory", BYTES.format(memoryBytes), `peak ${BYTES.format(memoryPeakBytes)}${scope ? " in one" : ""}`],
+    ["Warm starts", COUNT.format(warmStarts), isHttpHandler(module) ? "reused instances" : "HTTP components only"],
+    ["Memory", BYTES.format(memoryBytes), `peak ${BYTES.format(memoryPeakBytes)}${scope ? " per pod" : ""}`],
     [
       compilation?.cached ? "Loaded in" : "Compiled in",
       show(SECONDS, compilation?.seconds),
@@ -55,7 +55,7 @@ function ModuleCard({ container, scope }: { container: RunningContainer; scope?:
   const summary = `${describeModule(module)} · ${BYTES.format(module.bytes)}`;
   return (
     <Card
-      title={`Module of ${name}`}
+      title={`Module: ${name}`}
       actions={
         <span className="module-summary muted" title={[module.digest, ...module.tools].join("\n")}>
           {summary}
@@ -63,7 +63,7 @@ function ModuleCard({ container, scope }: { container: RunningContainer; scope?:
       }
     >
       <div className="stack">
-        <dl className="figures">
+        <dl className="stats">
           {figures.map(([label, value, note]) => (
             <div key={label}>
               <dt>{label}</dt>
@@ -100,7 +100,7 @@ function useContainers(pods: readonly Pod[]) {
         answers.flatMap((answer) => (answer.status === "fulfilled" ? answer.value.containers : [])),
       );
       const errors = answers.flatMap((answer) => (answer.status === "rejected" ? [toApiError(answer.reason)] : []));
-      // A pod that has just gone is no fault.
+      // Ignore pods that were just deleted.
       const error = errors.find(({ code }) => code !== 404);
       if (asked.length > 0) setState({ containers, error });
       if (error?.code !== 403) timer = setTimeout(ask, REFRESH_MS);

@@ -1,4 +1,4 @@
-/** A workload that scales to zero, as it happens: where it is in its cycle, and its last steps. */
+/** Shows a workload's current scale-to-zero phase and recent scaling events. */
 import "./wasm.css";
 import { Activity, Moon, Sunrise } from "lucide-react";
 import { useList } from "../api/hooks";
@@ -9,11 +9,11 @@ import { type Event, timeOf, type Workload } from "../diagnosis/objects";
 
 const STEPS_SHOWN = 4;
 const STEPS: Record<string, string> = {
-  Activated: "Woke up",
+  Activated: "Activated",
   SuccessfulRescale: "Scaled",
-  ScaledToZero: "Fell asleep",
-  FailedActivation: "Could not wake",
-  InvalidScaleToZero: "Cannot scale as asked",
+  ScaledToZero: "Scaled to zero",
+  FailedActivation: "Activation failed",
+  InvalidScaleToZero: "Invalid scaling configuration",
 };
 
 /** `idleTime` is the value of the workload's annotation. */
@@ -26,9 +26,9 @@ export function ScaleToZero({ workload, state, idleTime }: { workload: Workload;
     .sort((a, b) => timeOf(b) - timeOf(a));
   const current = state.desired === 0 ? 0 : state.ready === 0 ? 1 : 2;
   const phases = [
-    { Icon: Moon, title: "Asleep", text: "No pod runs" },
-    { Icon: Sunrise, title: "Waking", text: "Requests wait for a pod" },
-    { Icon: Activity, title: "Serving", text: `Until ${idleTime} without load` },
+    { Icon: Moon, title: "Idle", text: "No pods running" },
+    { Icon: Sunrise, title: "Activating", text: "Requests wait for a pod" },
+    { Icon: Activity, title: "Serving", text: `Until idle for ${idleTime}` },
   ];
   return (
     <Card title="Scale to zero">
@@ -41,7 +41,7 @@ export function ScaleToZero({ workload, state, idleTime }: { workload: Workload;
           </li>
         ))}
       </ol>
-      <ul className="steps" aria-label="Last steps">
+      <ul className="scaling-events" aria-label="Recent scaling events">
         {steps
           .slice(0, STEPS_SHOWN)
           .map(({ metadata, reason = "", message = "", lastTimestamp, eventTime, count = 1 }) => (

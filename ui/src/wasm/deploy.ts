@@ -1,4 +1,4 @@
-/** The requests that deploy a module, in the order and with the checks of `coracle run`. */
+/** Deploys a module with the same requests and checks as `coracle run`. */
 import { can } from "../api/access";
 import { json, patch } from "../api/client";
 import { nameSelector } from "../api/hooks";
@@ -12,7 +12,7 @@ import type { Module } from "./module";
 /** The first bytes of every module and component. */
 const MAGIC = "\0asm";
 
-/** Has the server read a file, without keeping it. */
+/** Inspects a module with a dry-run upload. */
 export async function inspect(file: File, namespace: string, signal: AbortSignal): Promise<Module> {
   if ((await file.slice(0, MAGIC.length).text()) !== MAGIC)
     throw new Error(`${file.name} is not a WebAssembly module.`);
@@ -21,8 +21,8 @@ export async function inspect(file: File, namespace: string, signal: AbortSignal
 }
 
 /**
- * Pushes a module, applies its objects, and returns the Deployment's generation. Throws before it changes anything if it
- * would take what is another's.
+ * Pushes a module, applies its objects, and returns the Deployment's generation. Throws before making any changes if
+ * the name or a host conflicts with an unrelated object.
  */
 export async function deploy(file: File, settings: Settings): Promise<number> {
   const { name, namespace } = settings;
@@ -30,7 +30,7 @@ export async function deploy(file: File, settings: Settings): Promise<number> {
   for (const { resource } of objectsOf(settings, "")) await checkOwner(resource, settings);
   const { image } = await json<{ image: string }>(modulePath(namespace, name), { method: "PUT", body: file });
   let generation = 0;
-  // First as a dry run, so that a mistake in one leaves none behind.
+  // Dry-run all objects first, so that one invalid object does not cause a partial deployment.
   for (const dryRun of ["All", undefined]) {
     for (const { resource, object } of objectsOf(settings, image)) {
       const { metadata } = await patch<KubeObject>(apiPath(resource, namespace, name), "apply", object, {
@@ -44,25 +44,28 @@ export async function deploy(file: File, settings: Settings): Promise<number> {
   return generation;
 }
 
-/** The older Ingress would go on answering for a host. */
+/** Rejects hosts that are already in use, because the older Ingress would take precedence. */
 async function checkHosts(settings: Settings): Promise<void> {
   const scope = (await can("list", INGRESSES)) ? undefined : settings.namespace;
   const hosts = hostsOf(settings);
   for (const other of await listed<Ingress>(apiPath(INGRESSES, scope))) {
     if (keyOf(other) === `${settings.namespace}/${settings.name}`) continue;
     const taken = backendsOf(other).find(({ host = "", path }) => path === "/" && hosts.includes(host));
-    if (taken) throw new Error(`${taken.host} belongs to the Ingress ${keyOf(other)}: choose another host.`);
+    if (taken)
+      throw new Error(`Host ${taken.host} is already used by Ingress ${keyOf(other)}. Choose a different host.`);
   }
 }
 
 async function checkOwner(resource: Resource, { name, namespace }: Settings): Promise<void> {
   const [existing] = await listed<KubeObject>(apiPath(resource, namespace), nameSelector(name));
   if (existing && existing.metadata.labels?.[MANAGED_BY[0]] !== MANAGED_BY[1]) {
-    throw new Error(`There is a ${resource.kind} ${name} that was not deployed this way: choose another name.`);
+    throw new Error(
+      `${resource.kind} ${name} already exists and is not managed by the console or coracle run. Choose a different name.`,
+    );
   }
 }
 
-/** A failure here is one of applying too, and is reported then. */
+/** Ignores list errors. The apply that follows fails in the same way and reports them. */
 function listed<T>(path: string, fieldSelector?: string): Promise<T[]> {
   return json<{ items: T[] }>(path, { query: { fieldSelector } }).then(
     ({ items }) => items,

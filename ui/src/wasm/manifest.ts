@@ -1,65 +1,65 @@
 /**
- * The objects that `coracle run` makes of a module (crates/coracle/src/commands/run/objects.rs). A test in the browser
- * compares the two, so that either can take over from the other.
+ * Builds the same objects as `coracle run`. A browser test compares the two, so that the CLI and the console can update
+ * each other's applications.
  */
 import { apiVersion, DEPLOYMENTS, INGRESSES, type Resource, SERVICES } from "../api/resources";
 import { IDLE_TIME } from "../applications/application";
 
-/** The label, and its value, by which its objects are told from others of the same name. The value is also their field manager. */
+/** The label that marks objects managed by `coracle run`. Its value is also the field manager name. */
 export const MANAGED_BY = ["app.kubernetes.io/managed-by", "coracle-run"] as const;
 const NAME_LABEL = "app.kubernetes.io/name";
 const NAME_CHARS_MAX = 63;
 
-/** The form, as typed. Empty fields have the defaults of `coracle run`. */
+/** Raw form values. Empty fields use the `coracle run` defaults. */
 export interface Settings {
   name: string;
   namespace: string;
   /** Separated by commas or spaces. */
   hosts: string;
   port: string;
-  /** `NAME=VALUE`, one a line. */
+  /** `NAME=VALUE`, one per line. */
   environment: string;
-  /** One a line. */
+  /** One argument per line. */
   args: string;
   replicas: string;
   idleTime: string;
   issuer: string;
 }
 
-/** The name that a file gives to its application. */
+/** Derives an application name from a file name. */
 export function nameOf(file: string): string {
   return label(file.split(/[.:@]/)[0] ?? "");
 }
 
-/** What is wrong with each field that has a mistake. */
+/** Returns an error message for each invalid field. */
 export function mistakesOf(settings: Settings): Partial<Record<keyof Settings, string>> {
   const { name, namespace, port, environment, replicas, idleTime } = settings;
   const unless = (isGood: unknown, message: string) => (isGood ? undefined : message);
   const badHost = hostsOf(settings).find((host) => !/^(\*\.)?[a-z0-9]([a-z0-9.-]*[a-z0-9])?$/.test(host));
   const badVariable = linesOf(environment).find((line) => line.indexOf("=") < 1);
   return {
-    name: unless(name && name === label(name), "Use lower-case letters, digits and dashes."),
-    namespace: unless(namespace && namespace === label(namespace), "This is no name of a namespace."),
-    hosts: unless(!settings.hosts.trim() || !badHost, `${badHost} is no host name.`),
+    name: unless(name && name === label(name), "Use lowercase letters, digits and hyphens."),
+    namespace: unless(namespace && namespace === label(namespace), "Enter a valid namespace name."),
+    hosts: unless(!settings.hosts.trim() || !badHost, `${badHost} is not a valid hostname.`),
     port: unless(
       !port || (/^\d+$/.test(port) && Number(port) > 0 && Number(port) < 65536),
-      "A port is from 1 to 65535.",
+      "Enter a port between 1 and 65535.",
     ),
-    environment: unless(!badVariable, `Write “${badVariable}” as NAME=VALUE.`),
+    environment: unless(!badVariable, `Invalid variable “${badVariable}”: expected NAME=VALUE.`),
     replicas: idleTime
-      ? unless(!replicas, "Load decides where it scales to zero.")
-      : unless(/^\d{0,9}$/.test(replicas), "This is no number of pods."),
-    idleTime: unless(!idleTime || duration(idleTime), "Write it as 30s, 5m or 1h30m."),
+      ? unless(!replicas, "Leave empty when scale to zero is enabled.")
+      : unless(/^\d{0,9}$/.test(replicas), "Must be a non-negative integer."),
+    idleTime: unless(!idleTime || duration(idleTime), "Enter a duration such as 30s, 5m or 1h30m."),
   };
 }
 
-/** The host names at which it is to answer. */
+/** Returns the application's hostnames. Defaults to `NAME.localhost`. */
 export function hostsOf({ name, hosts }: Settings): string[] {
   const given = hosts.split(/[\s,]+/).filter(Boolean);
   return given.length > 0 ? given : [`${name}.localhost`];
 }
 
-/** The Deployment, the Service and the Ingress, for settings without mistakes. */
+/** Builds the Deployment, Service and Ingress from validated settings. */
 export function objectsOf(settings: Settings, image: string): { resource: Resource; object: object }[] {
   const { name, namespace, replicas, idleTime, issuer } = settings;
   const labels = { [NAME_LABEL]: name };
@@ -112,7 +112,7 @@ function linesOf(text: string): string[] {
   return text.split(/\r?\n/).filter((line) => line.trim());
 }
 
-/** A duration in its usual form, as `1m30s` for `90s`; empty for what is none. */
+/** Normalizes a duration, for example `90s` to `1m30s`. Returns an empty string if it is invalid. */
 function duration(text: string): string {
   const [, hours = 0, minutes = 0, seconds = 0] =
     /^(?:(\d+)h)?(?:(\d+)m)?(?:(\d+)s)?$/.exec(text.replaceAll(" ", "")) ?? [];

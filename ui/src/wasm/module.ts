@@ -1,4 +1,4 @@
-/** What the server says of a module and its instances (docs/console.md), and what its imports let it touch. */
+/** Module and instance types (docs/reference/console-api.md), and the mapping from imports to capabilities. */
 
 /** A module or a component. */
 export interface Module {
@@ -12,7 +12,7 @@ export interface Module {
   tools: string[];
 }
 
-/** A container that runs. */
+/** Runtime statistics for a running container. */
 export interface RunningContainer {
   name: string;
   module: Module;
@@ -24,78 +24,78 @@ export interface RunningContainer {
   compilation?: { cached: boolean; seconds: number };
 }
 
-/** Something beyond its own memory that a module can reach only by an import. */
+/** A host feature that a module can access only through imports. */
 export interface Capability {
   id: (typeof CAPABILITIES)[number]["id"];
   title: string;
   /** What the imports allow. */
   allows: string;
-  /** Those of the module that belong here; none means that it cannot. */
+  /** The module's matching imports. Empty if the module lacks this capability. */
   imports: string[];
 }
 
 const P1 = "wasi_(snapshot_preview1|unstable)\\.";
 
-/** An import belongs to the first whose pattern it begins with. */
+/** Each import belongs to the first capability whose pattern matches its prefix. */
 const CAPABILITIES = [
   {
     id: "files",
     title: "Files",
-    allows: "Read and write its image and its volumes",
+    allows: "Read and write files in the image and volumes",
     pattern: `wasi:filesystem/|coracle[:_]permissions|${P1}(path_|fd_(prestat|readdir))`,
   },
   {
     id: "sockets",
     title: "Network",
-    allows: "Listen, connect and look up names, as NetworkPolicies allow",
+    allows: "Listen, connect and resolve DNS names, subject to NetworkPolicies",
     pattern: "wasi:sockets/|coracle_sockets\\.",
   },
   {
     id: "accept",
     title: "Incoming connections",
-    allows: "Accept connections at the ports that its container declares",
+    allows: "Accept connections on declared container ports",
     pattern: `${P1}sock_`,
   },
   {
     id: "http",
     title: "Outgoing HTTP",
-    allows: "Send requests, as NetworkPolicies allow",
+    allows: "Send requests, subject to NetworkPolicies",
     pattern: "wasi:http/outgoing-handler",
   },
   {
     id: "environment",
     title: "Environment",
-    allows: "Read its variables and arguments, with any Secrets in them",
+    allows: "Read environment variables and arguments, including Secret values",
     pattern: `wasi:cli/environment|wasi:config/|${P1}(environ|args)_`,
   },
   {
     id: "values",
     title: "Key-value store",
-    allows: "Keep values in the pod's memory or on a volume",
+    allows: "Store values in pod memory or on a volume",
     pattern: "wasi:keyvalue/",
   },
   {
     id: "processes",
-    title: "Other programs",
-    allows: "Start programs of its image, which have imports of their own",
+    title: "Subprocesses",
+    allows: "Run other modules in the image, each with its own capabilities",
     pattern: "coracle[:_]process",
   },
   {
     id: "clocks",
     title: "Clocks",
-    allows: "Read the time, and wait",
+    allows: "Read the time and sleep",
     pattern: `wasi:clocks/|${P1}(clock_|poll_oneoff)`,
   },
-  { id: "random", title: "Random numbers", allows: "Draw random bytes", pattern: `wasi:random/|${P1}random_` },
+  { id: "random", title: "Random numbers", allows: "Generate random bytes", pattern: `wasi:random/|${P1}random_` },
   {
     id: "basics",
-    title: "Streams",
-    allows: "Read its input, write its log, and exit",
+    title: "Standard I/O",
+    allows: "Read stdin, write logs and exit",
     pattern: `wasi:(cli|io)/|wasi:http/types|coracle:lifecycle/|${P1}`,
   },
 ] as const;
 
-/** Every capability, and the imports that belong to none, which the runtime therefore does not offer. */
+/** Groups imports by capability. `unknown` lists the imports that the runtime does not provide. */
 export function capabilitiesOf(imports: readonly string[]): { capabilities: Capability[]; unknown: string[] } {
   let rest = [...imports];
   const capabilities = CAPABILITIES.map(({ pattern, ...capability }) => {
@@ -104,7 +104,8 @@ export function capabilitiesOf(imports: readonly string[]): { capabilities: Capa
     rest = rest.filter((name) => !matcher.test(name));
     return { ...capability, imports: own };
   });
-  // Accepting is a part of the network, and is named only where a module has that part alone.
+  // Accepting connections is partial network access. List it only if present, and then do not report the network as
+  // inaccessible.
   const isListed = ({ id, imports }: Capability) =>
     id === "accept"
       ? imports.length > 0
@@ -114,26 +115,26 @@ export function capabilitiesOf(imports: readonly string[]): { capabilities: Capa
   return { capabilities: capabilities.filter(isListed), unknown: rest };
 }
 
-/** Whether the runtime serves HTTP for it, with instances that come and go. */
+/** Whether the module exports an HTTP handler, which the runtime instantiates on demand. */
 export function isHttpHandler(module: Module): boolean {
   return module.exports.some((name) => name.startsWith("wasi:http/incoming-handler"));
 }
 
-/** Whether anything can reach it: by the runtime's HTTP server, or by sockets of its own or of a program that it starts. */
+/** Whether the module can serve requests through an HTTP handler, sockets or a subprocess. */
 export function canServe(module: Module): boolean {
   const ways = ["sockets", "accept", "processes"];
   const { capabilities } = capabilitiesOf(module.imports);
   return isHttpHandler(module) || capabilities.some(({ id, imports }) => ways.includes(id) && imports.length > 0);
 }
 
-/** What kind of module it is, in a line. */
+/** Returns a one-line summary of the module type. */
 export function describeModule(module: Module): string {
   const kind = module.kind === "component" ? "Component" : "Core module";
   const wasi = module.wasi === "none" ? "no WASI" : `WASI ${module.wasi}`;
   return [isHttpHandler(module) ? "HTTP component" : kind, wasi, ...module.languages].join(" · ");
 }
 
-/** The containers of several pods, with those of one name and module added up. Peaks and compilations are the largest. */
+/** Sums statistics for containers with the same name and module. Peak memory and compile time use the maximum. */
 export function mergeContainers(containers: readonly RunningContainer[]): RunningContainer[] {
   const merged = new Map<string, RunningContainer>();
   for (const next of containers) {

@@ -1,4 +1,4 @@
-/** Capabilities by imports, and the form that deploys a module. */
+/** Tests for capability detection and deploy form validation. */
 import { expect, test } from "vitest";
 import { mistakesOf, nameOf, type Settings } from "./manifest";
 import { canServe, capabilitiesOf, type Module, mergeContainers, type RunningContainer } from "./module";
@@ -20,13 +20,13 @@ test.each([
   expect(unknown).toEqual(id ? [] : [name]);
 });
 
-test("the network is not said to be out of reach of a module that accepts connections", () => {
+test("does not report the network as inaccessible for a module that accepts connections", () => {
   const ids = (name: string) => capabilitiesOf([name]).capabilities.map(({ id }) => id);
   expect(ids("wasi_snapshot_preview1.sock_accept")).not.toContain("sockets");
   expect(ids("wasi_snapshot_preview1.fd_write")).toContain("sockets");
 });
 
-test("containers of one module add up, and those of another stay apart", () => {
+test("merges container statistics by module", () => {
   const container = (digest: string, size: number) =>
     ({
       name: "app",
@@ -43,7 +43,7 @@ test("containers of one module add up, and those of another stay apart", () => {
   ]);
 });
 
-test("a file gives its name", () => {
+test("derives the application name from the file name", () => {
   expect(["My_App.wasm", "-shop (1).component.wasm"].map(nameOf)).toEqual(["my-app", "shop--1"]);
 });
 
@@ -67,7 +67,7 @@ test.each([
   { environment: "=x" },
   { replicas: "2" },
   { idleTime: "5" },
-])("the mistake in %j", (change) => {
+])("validates settings %j", (change) => {
   const mistakes = Object.entries(mistakesOf({ ...GOOD, ...change })).filter(([, message]) => message);
   expect(mistakes.map(([field]) => field)).toEqual(Object.keys(change));
 });
@@ -77,6 +77,6 @@ test.each([
   [["wasi_snapshot_preview1.sock_accept"], ["_start"], true],
   [["wasi:sockets/tcp@0.2.0"], ["wasi:cli/run@0.2.0"], true],
   [["wasi:http/outgoing-handler@0.2.0", "wasi:cli/stdout@0.2.0"], ["wasi:cli/run@0.2.0"], false],
-])("with the imports %j and the exports %j, that it can serve is %j", (imports, exports, expected) => {
+])("canServe with imports %j and exports %j returns %j", (imports, exports, expected) => {
   expect(canServe({ imports, exports } as unknown as Module)).toBe(expected);
 });
