@@ -231,16 +231,12 @@ async fn definitions_refuse_what_the_specification_forbids() -> Result<()> {
     let prefix = "filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}}]";
     let many = format!("{{matches: [{}]}},", "{},".repeat(43));
     for (kind, spec, complaint) in [
-        ("Gateway", http(", tls: {mode: Passthrough}"), "take no tls"),
+        ("Gateway", http(", tls: {mode: Passthrough}"), "must not set tls"),
         ("Gateway", http("}, {name: b, port: 80, protocol: HTTP"), "no two listeners"),
-        (
-            "HTTPRoute",
-            "parentRefs: [{name: g}, {name: g, sectionName: a}]".into(),
-            "a sectionName of their own",
-        ),
-        ("HTTPRoute", "rules: [{backendRefs: [{name: s}]}]".into(), "needs a port"),
-        ("HTTPRoute", "rules: [{matches: [{path: {value: /a/../b}}]}]".into(), "no . or .. segment"),
-        ("HTTPRoute", "rules: [{filters: [{type: CORS}]}]".into(), "the field of its type"),
+        ("HTTPRoute", "parentRefs: [{name: g}, {name: g, sectionName: a}]".into(), "a distinct sectionName"),
+        ("HTTPRoute", "rules: [{backendRefs: [{name: s}]}]".into(), "port is required"),
+        ("HTTPRoute", "rules: [{matches: [{path: {value: /a/../b}}]}]".into(), "empty, . or .. segments"),
+        ("HTTPRoute", "rules: [{filters: [{type: CORS}]}]".into(), "the field matching its type"),
         ("HTTPRoute", "rules: [{timeouts: {request: 1s, backendRequest: 2s}}]".into(), "longer than request"),
         (
             "HTTPRoute",
@@ -248,7 +244,7 @@ async fn definitions_refuse_what_the_specification_forbids() -> Result<()> {
             "exactly one match",
         ),
         ("HTTPRoute", format!("rules: [{}]", many.repeat(3)), "128 matches"),
-        ("GRPCRoute", "rules: [{matches: [{method: {service: a/b}}]}]".into(), "name of a gRPC service"),
+        ("GRPCRoute", "rules: [{matches: [{method: {service: a/b}}]}]".into(), "valid gRPC service name"),
         (
             "TLSRoute",
             "hostnames: [10.0.0.1], rules: [{backendRefs: [{name: s, port: 1}]}]".into(),

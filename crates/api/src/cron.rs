@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_read_or_refused() {
+    fn parses_and_validates_schedules() {
         for good in [
             "* * * * *",
             "17 3 * * 2",
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_time_is_found_after_any_silence() {
+    fn finds_last_schedule_time_after_any_gap() {
         let table = [
             ("* * * * *", "2026-01-01T00:00:00Z", Some("2026-06-01T12:00:00Z")),
             ("30 6 * * *", "2026-01-01T00:00:00Z", Some("2026-06-01T06:30:00Z")),
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_change_skip_and_repeat() {
+    fn handles_daylight_saving_transitions() {
         // In 2026 Berlin goes from 02:00 to 03:00 on March 29, and back on October 25.
         let skipped = times("30 2 * * *", "2026-03-28T12:00:00Z", "Europe/Berlin", 1);
         assert_eq!(skipped, ["2026-03-30T00:30:00Z"]);

@@ -286,7 +286,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_read_as_in_kubernetes() {
+    fn path_format_matches_upstream() {
         let spec = FieldPath::new("spec");
         let list = spec.child("containers");
         let item = list.index(2);
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_read_as_in_kubernetes() {
+    fn error_format_matches_upstream() {
         let rows = [
             (FieldError::required("a", ""), "a: Required value"),
             (FieldError::required("a", "why"), "a: Required value: why"),

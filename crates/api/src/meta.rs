@@ -182,7 +182,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn reads_what_is_there_and_nothing_else() {
+    fn getters_handle_present_and_missing_fields() {
         let object = json!({"kind": "Pod", "metadata": {"name": "a", "generation": 3, "finalizers": ["x"], "labels": {"a": "b"},
             "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "1", "controller": true}]}});
         assert_eq!(
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_make_metadata() {
+    fn setters_create_metadata() {
         let mut object = json!({});
         set(&mut object, "name", "a");
         set(&mut object, "name2", Value::Null);

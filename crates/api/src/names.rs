@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn good_names_pass() {
+    fn accepts_valid_names() {
         for text in ["a", "a-b", "1a", "123"] {
             assert!(dns1123_label(text).is_empty(), "{text}");
         }
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_names_say_why() {
+    fn explains_invalid_names() {
         let long = "a".repeat(64);
         for text in ["", "A", "-a", "a-", "a.b", "a_b", &long] {
             assert!(!dns1123_label(text).is_empty(), "{text}");

@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn tidy_decimals_are_kept_as_written() {
+    fn preserves_canonical_decimals() {
         let rows = [
             ("1.500", "1.500"),
             ("1.125M", "1.125M"),
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_quantity_is_refused_at_once() {
+    fn rejects_invalid_quantities_early() {
         for text in [
             "",
             "x",

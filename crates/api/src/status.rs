@@ -302,7 +302,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn not_found_is_as_kubernetes_says_it() {
+    fn not_found_matches_upstream() {
         let status = Status::not_found("coordination.k8s.io", "leases", "zzz");
         assert_eq!(
             serde_json::to_value(&status).unwrap(),
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_lists_every_cause_and_says_each_text_once() {
+    fn invalid_lists_all_causes_and_deduplicates_messages() {
         let errors = vec![
             FieldError::required("spec.a", ""),
             FieldError::required("spec.a", ""),
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_answer_has_no_room_for_is_counted() {
+    fn counts_omitted_causes() {
         let long = "x".repeat(ERRORS_BYTES_MAX / 2);
         let errors = (0..9).map(|i| FieldError::invalid(format!("spec[{i}]"), long.as_str(), "no")).collect();
         let status = Status::invalid("apps", "Deployment", "d", errors);
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn success_has_no_code_and_answers_200() {
+    fn success_omits_code_and_responds_200() {
         let status = Status::success(None);
         assert_eq!(
             serde_json::to_value(&status).unwrap(),
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_and_reasons_fit() {
+    fn codes_match_reasons() {
         let rows = [
             (Status::already_exists("", "pods", "a"), 409, "AlreadyExists"),
             (Status::modified("", "pods", "a"), 409, "Conflict"),

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_rfc_3339_is_refused() {
+    fn rejects_invalid_rfc_3339() {
         for text in ["", "2024-02-29", "2024-02-29 01:02:03Z", "2024-13-29T01:02:03Z", "2024-02-29T01:02:03"]
         {
             assert_eq!(parse(text), None, "{text}");
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read_as_by_go() {
+    fn duration_parsing_matches_go() {
         let rows = [
             ("0", Ok(0)),
             ("5s", Ok(5_000)),

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_named_user_is_authenticated_once() {
+    fn adds_authenticated_group_once() {
         let user = UserInfo::new("a", ["x", UserInfo::AUTHENTICATED]);
         assert_eq!(user.groups, ["x", "system:authenticated"]);
         assert!(user.in_group("x") && !user.in_group("y"));

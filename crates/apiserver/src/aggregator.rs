@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_becomes_rows_with_their_parts() {
+    fn converts_resource_list_to_rows_with_subresources() {
         let list = json!({"kind": "APIResourceList", "groupVersion": "metrics.k8s.io/v1beta1", "resources": [
             {"name": "pods", "singularName": "pod", "namespaced": true, "kind": "PodMetrics", "verbs": ["get", "list"]},
             {"name": "pods/status", "singularName": "", "namespaced": true, "kind": "PodMetrics", "verbs": ["get"]}]});
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn an_api_service_says_where_its_server_is() {
+    fn parses_api_service_backend() {
         let spec = json!({"service": {"namespace": "n", "name": "s"}, "caBundle": "YQ=="});
         let server = server_of(&spec);
         assert_eq!(server.location, ServerLocation::Service("n".into(), "s".into(), "443".into()));

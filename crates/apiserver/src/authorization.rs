@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_worded_as_by_the_real_server() {
+    fn denial_messages_match_upstream() {
         assert_eq!(
             refusal(Method::GET, "/api/v1/namespaces/y/pods"),
             "pods is forbidden: User \"x\" cannot list resource \"pods\" in API group \"\" in the namespace \"y\""
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn health_needs_no_rights_but_reading() {
+    fn reading_health_endpoints_requires_no_permissions() {
         let authorizer = Authorizer::default();
         let may = |method, path| {
             let (user, info) = (UserInfo::anonymous(), RequestInfo::parse(&method, path, None));

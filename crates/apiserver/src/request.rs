@@ -571,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_taken_apart() {
+    fn parses_request_paths() {
         let pod = info(Method::GET, "/api/v1/namespaces/a/pods/p/log");
         assert_eq!((pod.namespace.as_deref(), pod.plural.as_str()), (Some("a"), "pods"));
         assert_eq!((pod.name.as_deref(), pod.subresource.as_deref()), (Some("p"), Some("log")));
@@ -592,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_paths_are_still_understood() {
+    fn parses_unusual_paths() {
         assert_eq!(info(Method::GET, "/api/v1/namespaces/a/configmaps/").verb, Verb::List);
         assert_eq!(info(Method::GET, "/api/v1/namespaces/a/configmaps/%63").name.as_deref(), Some("c"));
         assert_eq!(info(Method::GET, "/api/v1/namespaces/a/configmaps/c%00").name.as_deref(), Some("c\0"));
@@ -602,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_selector_of_one_name_is_what_authorization_sees() {
+    fn name_field_selector_sets_name_for_authorization() {
         let one = info(Method::GET, "/api/v1/secrets?fieldSelector=metadata.name%3Ds");
         assert_eq!((one.name.as_deref(), one.authorization_name()), (None, Some("s")));
         let other = info(Method::GET, "/api/v1/secrets?fieldSelector=type%3DOpaque");
@@ -624,7 +624,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_are_read_in_three_forms() {
+    fn decodes_three_body_formats() {
         let rows = [
             (None, Some(Format::Json)),
             (Some("application/json"), Some(Format::Json)),

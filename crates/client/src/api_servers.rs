@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_fails_is_tried_last_and_ends_the_term() {
+    fn failed_server_is_tried_last_and_its_term_is_canceled() {
         let servers = three();
         let term = servers.failover_token(&at("a:1"));
         servers.record_failure(&at("b:2"));
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_answers_is_used_from_then_on() {
+    fn sticks_with_responsive_server() {
         let servers = three();
         let term = servers.failover_token(&at("a:1"));
         servers.record_success(&at("a:1"));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_one_keeps_its_term() {
+    fn only_server_retains_its_term() {
         let servers = ApiServers::new(&["https://a"]).unwrap();
         let term = servers.failover_token(&at("a:6443"));
         servers.record_failure(&at("a:6443"));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn listed_ones_are_added_and_old_ones_kept_while_there_is_room() {
+    fn adds_discovered_servers_and_retains_old_ones_up_to_limit() {
         let servers = ApiServers::new(&["https://a:1"]).unwrap();
         assert!(servers.add_discovered(["a:1", "b:2", "not an address"]));
         assert!(!servers.add_discovered(["b:2"]));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn only_urls_of_servers_are_taken() {
+    fn accepts_only_valid_server_urls() {
         let url = |url: &str| ApiServers::new(&[url]).map(|servers| servers.urls().remove(0));
         assert_eq!(url("https://[::1]").unwrap(), "https://[::1]:6443");
         assert_eq!(url("https://h:443/").unwrap(), "https://h:443");

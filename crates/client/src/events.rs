@@ -551,7 +551,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bucket_lets_a_burst_pass_and_refills_slowly() {
+    fn token_bucket_allows_burst_and_refills_slowly() {
         let start = Timestamp::UNIX_EPOCH;
         let mut bucket = TokenBucket { tokens: OBJECT_BURST, filled: start };
         let passed = (0..40).filter(|_| bucket.take(start)).count();
@@ -580,7 +580,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn warnings_do_not_wait_for_the_rest() {
+    async fn warnings_bypass_normal_events() {
         let (warnings, first) = mpsc::channel(QUEUED_EVENTS_MAX);
         let (others, second) = mpsc::channel(QUEUED_EVENTS_MAX);
         let recorder = Recorder {
@@ -604,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_is_bounded_and_keeps_the_recent() {
+    fn cache_is_bounded_and_retains_recent_events() {
         let mut memory = LruCache::new(10);
         for key in 0..1000 {
             *memory.get_or_insert(&key, || 0) += 1;
@@ -614,7 +614,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_cut_between_characters() {
+    fn truncates_messages_at_character_boundary() {
         let long = "é".repeat(1000);
         assert_eq!(truncate(&long).len(), 1024);
         assert_eq!(truncate("short"), "short");

@@ -78,7 +78,7 @@ pub fn send(client: &kube::Client, request: http::Request<Vec<u8>>) -> BoxFuture
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_request_without_an_answer_names_the_first_cause() {
+    fn connection_error_reports_root_cause() {
         let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
         let error = kube::Error::Service(Box::new(kube::Error::Service(Box::new(refused))));
         assert_eq!(super::api_message(&error), "no response from the API server: connection refused");

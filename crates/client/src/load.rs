@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn new_load_and_jumps_are_reported_at_once_and_idleness_costs_nothing() {
+    async fn reports_new_load_and_spikes_immediately_and_nothing_when_idle() {
         let (reporter, mut written) = reporter();
         let gauge = reporter.gauge(ObjectKey::new("ns", "web"));
         assert_eq!(next(&mut written).await, None);

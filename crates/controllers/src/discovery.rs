@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_is_used_in_its_most_stable_version() {
+    fn prefers_most_stable_version() {
         let found = discovered(&[
             version("v1beta1", "Current", "Tide"),
             version("v1", "Current", "Tide"),
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_version_is_a_failure_and_what_it_had_is_kept() {
+    fn stale_version_reports_failure_and_retains_resources() {
         let before = HashMap::from_iter(discovered(&[version("v1beta1", "Current", "Tide")]).served);
         let mut found = discovered(&[version("v1beta1", "Stale", "Tide")]);
         assert!(found.served.is_empty(), "{found:?}");

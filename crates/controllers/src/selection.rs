@@ -124,7 +124,7 @@ mod tests {
     use crate::{Config, Handle, Service};
 
     #[test]
-    fn lists_are_those_of_kube_controller_manager() {
+    fn selection_syntax_matches_kube_controller_manager() {
         let parse = |list: &str| list.parse::<Selection>().unwrap();
         assert!(parse("").is_empty() && parse("-job").is_empty());
         assert_eq!(parse("*"), Selection::all());

@@ -100,7 +100,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn defaults_reach_every_depth_and_overwrite_nothing() {
+    fn applies_nested_defaults_without_overwriting() {
         let schema = schema::builtin("io.k8s.api.core.v1.Pod").unwrap();
         let mut pod = json!({"spec": {"restartPolicy": "Never", "containers": [
             {"name": "a", "ports": [{"containerPort": 80}], "livenessProbe": {"httpGet": {"port": 80}, "periodSeconds": 3}}],
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_becomes_what_an_absent_one_does() {
+    fn resets_field_to_its_default() {
         let renewed = |definition: &str| {
             let schema = schema::builtin(&format!("io.k8s.api.{definition}")).unwrap();
             let mut object = json!({"status": {"phase": "Running", "more": 1}, "spec": 1});
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn crd_defaults_make_objects_only_where_they_say_so() {
+    fn crd_defaults_create_objects_only_when_specified() {
         let schema = schema::from_crd(&json!({"type": "object", "properties": {
             "spec": {"type": "object", "properties": {"size": {"type": "integer", "default": 3},
                 "deep": {"type": "object", "default": {}, "properties": {"x": {"type": "string", "default": "y"}}}}},
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_list_is_stored_as_none_where_that_is_written() {
+    fn stores_empty_list_as_null_where_upstream_does() {
         let driver = |keys: Value| json!({"name": "a", "topologyKeys": keys});
         let rows = [
             ("rbac.v1.Role", json!({"rules": []}), json!({"rules": null})),

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_survive_the_client() {
+    fn continue_tokens_round_trip() {
         let page = Continue::after(7, "a/b");
         assert_eq!(Continue::decode(&page.encode()).unwrap(), page);
         let lost = Continue { revision: None, start: "x".to_owned() };
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_is_a_bad_request() {
+    fn invalid_token_is_a_bad_request() {
         let other = URL_SAFE_NO_PAD.encode(r#"{"v":"meta.k8s.io/v2","rv":1,"start":"a"}"#);
         for text in ["not-a-token", "{\"rv\":5}", "", &other, &"a".repeat(10_000)] {
             assert_eq!(Continue::decode(text).unwrap_err().code, 400, "{text}");

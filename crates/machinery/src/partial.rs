@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_metadata_is_left() {
+    fn retains_only_metadata() {
         let full = json!({"kind": "Secret", "metadata": {"name": "a"}, "data": {"k": "v"}});
         let expected = json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": {"name": "a"}});
         assert_eq!(object(&full), expected);

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_mean_what_they_mean_in_go() {
+    fn pattern_semantics_match_go() {
         let rows = [
             ("^[a-z]{2,3}$", "abc", "abcd"),
             ("^{.*}$", "{x}", "x"),

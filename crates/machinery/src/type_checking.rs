@@ -76,7 +76,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn expressions_are_tried_on_each_kind_that_is_named() {
+    fn type_checks_each_matched_kind() {
         let policy = |group: &str, expression: &str| {
             let rules = json!([{"apiGroups": [group], "apiVersions": ["v1"], "resources": ["deployments", "statefulsets", "pods/log"]}]);
             json!({"spec": {"matchConstraints": {"resourceRules": rules}, "variables": [{"name": "v", "expression": "1"}],

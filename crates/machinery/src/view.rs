@@ -119,7 +119,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn paths_lead_to_values_or_nothing() {
+    fn resolves_present_and_missing_paths() {
         let mut value = json!({"a": {"b": [1], "c": "x", "d": true, "e": null}});
         assert_eq!(int(&value, "a.b"), None);
         assert_eq!((list(&value, "a.b").len(), text(&value, "a.c"), flag(&value, "a.d")), (1, "x", true));

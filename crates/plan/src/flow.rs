@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_share_the_places() {
+    fn priority_levels_share_seats() {
         let classifier = classifier();
         let seats = |name: &str| match classifier.levels()[name] {
             Level::Limited { seats, queuing } => (seats, queuing.queues),
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_schema_that_matches_decides() {
+    fn first_matching_flow_schema_wins() {
         let classifier = classifier();
         let groups = ["system:authenticated".to_owned()];
         let pods = |namespace, subresource| Target::Resource {

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn only_local_load_balancers_are_asked_for() {
+    fn checks_only_load_balancers_with_local_traffic_policy() {
         for (kind, policy, port) in
             [("LoadBalancer", "Cluster", 30100), ("NodePort", "Local", 30100), ("LoadBalancer", "Local", 0)]
         {

@@ -246,7 +246,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_node_has_what_is_its_own() {
+    fn node_can_access_its_own_objects() {
         let groups = [GROUP.to_owned()];
         let ask = |verb: &str, group: &str, plural: &str, namespace: Option<&str>, name: Option<&str>| {
             let target = Target::Resource { group, plural, subresource: None, namespace, name };
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_refer_to_secrets_of_nodes() {
+    fn volumes_reference_node_secrets() {
         let claim = json!({"namespace": "a", "name": "c"});
         let rows = [
             (json!({"csi": {"nodeStageSecretRef": {"name": "s", "namespace": "b"}}}), "b", true),
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_refer_in_many_ways() {
+    fn finds_all_pod_references() {
         let pod = json!({"metadata": {"name": "p"}, "spec": {"serviceAccountName": "sa", "imagePullSecrets": [{"name": "pull"}],
             "resourceClaims": [{"name": "d", "resourceClaimName": "device"}],
             "volumes": [{"name": "v", "secret": {"secretName": "s1"}}, {"name": "w", "projected": {"sources": [

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_are_alternatives_and_their_rules_are_not() {
+    fn terms_are_ored_and_requirements_are_anded() {
         let east: (&str, &str, &[&str]) = ("zone", "In", &["east"]);
         let none: (&str, &str, &[&str]) = ("none", "Exists", &[]);
         assert!(!fits(MakePod::new("p").node_affinity(&[east, none])));
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_known_only_when_every_term_has_some() {
+    fn node_names_are_known_only_if_every_term_lists_them() {
         let names = |pod: MakePod| {
             let pod = pod.obj();
             let names = named_nodes(pod.spec.as_ref().unwrap());

@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn percentages_round_as_asked() {
+    fn percentages_round_in_requested_direction() {
         let quarter = IntOrString::String("25%".into());
         for (total, up, down) in [(0, 0, 0), (1, 1, 0), (4, 1, 1), (10, 3, 2)] {
             assert_eq!(

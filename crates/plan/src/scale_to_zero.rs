@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn load_is_decoded_as_it_was_encoded() {
+    fn load_round_trips() {
         let load: BTreeMap<String, u32> = (0..2000).map(|number| (format!("ns/s{number}"), number)).collect();
         let pages = encode_load(&load);
         assert_eq!(pages.len(), 2);

@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_passed_on_and_the_ready_twin_wins() {
+    fn propagates_conditions_and_prefers_ready_duplicate() {
         let mut leaving = at("10.128.0.2");
         leaving.conditions = Some(conditions(false, Some(true), true));
         let mut starting = at("10.128.0.3");
@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_answer_for_names_unless_users_do() {
+    fn nodes_serve_dns_unless_overridden() {
         let mut dns = web();
         dns.metadata = meta("kube-system", "kube-dns");
         let routing = of(&[web(), dns.clone()], &[]);
@@ -570,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_proxy_serves_has_a_name_only() {
+    fn service_of_another_proxy_gets_only_dns() {
         for label in SKIP_PROXY_LABELS {
             let mut service = web();
             service.metadata.labels = Some([(label.to_owned(), "other".to_owned())].into());
@@ -581,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_outside_lead_to_services_that_have_one_inside() {
+    fn external_addresses_require_cluster_ip() {
         let claim =
             |spec: &mut core::ServiceSpec| spec.external_ips = Some(vec!["192.0.2.7".into(), "x".into()]);
         let claiming = edit(web(), claim);
@@ -629,7 +629,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_a_finalizer_holds_keeps_its_route_and_loses_its_key() {
+    fn terminating_node_retains_route_and_loses_key() {
         let uid = "0f3c9a1e-5b7d-4c2a-9e61-8d4f7a2b3c5d";
         let mut living = a_node("a", Some("10.128.0.0/18"));
         living.metadata.uid = Some(uid.to_owned());
@@ -661,7 +661,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_servers_own_slice_leads_to_the_host() {
+    fn only_api_server_slice_routes_to_host() {
         let annotated = |namespace: &str, name: &str| {
             let mut slice = slice(name, Some(("https", 6443)), vec![at("10.127.255.1")]);
             slice.metadata.namespace = Some(namespace.into());
@@ -684,7 +684,7 @@ mod tests {
     }
 
     #[test]
-    fn an_autonomous_node_keeps_to_its_own_endpoints() {
+    fn autonomous_node_uses_local_endpoints() {
         // Node, ready, serving.
         type Row = (&'static str, bool, bool);
         let ready_at = |is_headless: bool, rows: &[Row]| {

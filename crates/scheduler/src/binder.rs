@@ -230,7 +230,7 @@ async fn delete_victim(client: kube::Client, pod: &PodInfo, message: String, now
     let params = DeleteParams { preconditions, ..DeleteParams::default() };
     let deleted = pods.delete(pod.name(), &params).await;
     for error in [patched.err(), deleted.err()].into_iter().flatten() {
-        debug!(pod = pod.name(), %error, "failed to set DisruptionTarget condition");
+        debug!(pod = pod.name(), %error, "failed to preempt pod");
     }
 }
 

@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_have_one_meaning() {
+    fn rejects_ambiguous_addresses() {
         for text in ["10.9.8.7", "::1", "2001:DB8::1", "2001:db8:0:0::1"] {
             assert!(ip(text).is_empty(), "{text}");
         }
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_named_by_their_first_address() {
+    fn cidrs_must_use_network_address() {
         for text in ["10.0.0.0/8", "0.0.0.0/0", "::/0", "2001:DB8::/64", "10.0.0.1/32"] {
             assert!(cidr(text).is_empty(), "{text}");
         }
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_ways_of_writing_are_warned_of() {
+    fn warns_about_noncanonical_forms() {
         let rows = [
             ("10.0.0.1", None),
             ("x", None),
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_holds_smaller_ones() {
+    fn cidr_contains_its_subnets() {
         let holds = |a: &str, b: &str| Cidr::parse(a).unwrap().strictly_contains(Cidr::parse(b).unwrap());
         assert!(holds("192.0.2.0/24", "192.0.2.64/26") && holds("0.0.0.0/0", "10.0.0.0/8"));
         assert!(holds("2001:db8::/32", "2001:db8:1::/48"));

@@ -121,7 +121,7 @@ fn every_field_of_every_kind_has_a_number_and_its_type() {
 }
 
 #[test]
-fn the_table_reads_whole() {
+fn entire_table_parses() {
     let lines = TEXT.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let (fields, messages): (Vec<&str>, Vec<&str>) = lines.partition(|line| line.starts_with(' '));
     assert_eq!(all().len(), messages.len());

@@ -271,7 +271,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn rows_are_unique_and_whole() {
+    fn rows_are_unique_and_complete() {
         let mut seen = HashSet::new();
         for row in builtin() {
             assert!(seen.insert((&row.group, &row.version, &row.plural)), "{row:?}");

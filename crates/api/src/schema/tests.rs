@@ -27,7 +27,7 @@ fn fields_have_their_types() {
 }
 
 #[test]
-fn lists_and_maps_know_how_to_merge() {
+fn lists_and_maps_have_merge_strategies() {
     let pod = schema("core.v1.PodSpec");
     assert_eq!(pod.child("containers").unwrap().list_type, ListType::Map(vec!["name".into()]));
     assert_eq!(pod.field("containers").unwrap().merge_key, "name");
@@ -44,7 +44,7 @@ fn lists_and_maps_know_how_to_merge() {
 }
 
 #[test]
-fn defaults_are_in_their_places() {
+fn fields_have_defaults() {
     let probe = schema("core.v1.Probe");
     assert!(probe.has_defaults);
     assert_eq!(probe.field("periodSeconds").unwrap().node.default.as_deref(), Some(&json!(10)));
@@ -67,7 +67,7 @@ fn fields_are_sorted_and_definitions_resolve() {
 }
 
 #[test]
-fn openapi_material_is_closed() {
+fn openapi_references_resolve() {
     let definitions = openapi::definitions();
     let part = openapi::reachable_definitions(&definitions, &["io.k8s.api.apps.v1.Deployment"]);
     assert!(
@@ -110,7 +110,7 @@ fn crd_schemas_become_the_same_model() {
 }
 
 #[test]
-fn schemas_may_not_nest_without_end() {
+fn limits_schema_depth() {
     let deep = (0..70).fold(json!({"type": "string"}), |of, _| json!({"type": "array", "items": of}));
     let errors = from_crd(&json!({"type": "object", "properties": {"a": deep}})).unwrap_err();
     assert!(errors[0].path.starts_with("openAPIV3Schema.properties[a].items.items"), "{errors:?}");

@@ -45,7 +45,7 @@ fn label_selectors_match_as_in_kubernetes() {
 }
 
 #[test]
-fn bad_label_selectors_say_why() {
+fn explains_invalid_label_selectors() {
     let rows = [
         ("app in web", "unable to parse requirement: found 'web' expected: '('"),
         ("=web", "found '=', expected: !, identifier, or 'end of string'"),

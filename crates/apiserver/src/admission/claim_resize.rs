@@ -55,7 +55,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_old_name_of_the_class_counts_first() {
+    fn beta_storage_class_annotation_takes_precedence() {
         let mut claim = json!({"spec": {"storageClassName": "new"}});
         assert_eq!(class(&claim), "new");
         claim["metadata"] = json!({"annotations": { default_storage_class::CLASS_ANNOTATION: "old" }});

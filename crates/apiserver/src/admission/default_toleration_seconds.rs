@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_not_tolerated_is_added() {
+    fn adds_only_missing_tolerations() {
         let own = json!({"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute"});
         let rows = [
             (json!([]), 2),

@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_get_what_they_do_not_say() {
+    fn defaults_unset_container_resources() {
         let range = range(json!({"type": "Container", "default": {"cpu": "500m", "memory": "1Gi"},
             "defaultRequest": {"cpu": "500m", "memory": "128Mi"}}));
         let mut pod = json!({"metadata": {}, "spec": {"containers": [{"name": "app"},
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_bounds_is_told() {
+    fn reports_limit_violations() {
         let pod = |requests: Value, limits: Value| json!({"spec": {"containers": [{"name": "a", "resources": {"requests": requests, "limits": limits}}]}});
         let rows = [
             (

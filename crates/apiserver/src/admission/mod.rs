@@ -398,7 +398,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_newest_marked_class_is_the_default() {
+    fn newest_default_class_wins() {
         let class = |name: &str, time: &str, annotation: &str| json!({"metadata": {"name": name, "creationTimestamp": time, "annotations": {"default": annotation}}});
         let (old, new) = ("2026-01-01T00:00:00Z", "2026-02-01T00:00:00Z");
         assert_eq!(newest_default(&[class("a", new, "false")], "default"), None);

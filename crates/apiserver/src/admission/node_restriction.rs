@@ -298,7 +298,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn nodes_release_their_own_volumes_and_change_nothing_else() {
+    fn nodes_can_only_release_their_own_volumes() {
         let volume = |node: &str, finalizers: Value, path: &str| {
             let labels = json!({ local_path::NODE: node });
             json!({"metadata": {"labels": labels, "finalizers": finalizers}, "spec": {"local": {"path": path}}})
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_make_mirrors_of_their_own_pods() {
+    fn nodes_can_only_create_their_own_mirror_pods() {
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "a", "uid": "u", "controller": true});
         let mut other = owner.clone();
         other["uid"] = json!("v");
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_choose_few_labels_of_kubernetes() {
+    fn restricts_reserved_node_labels() {
         let own = ["zone", "example.com/zone", "kubernetes.io/os", "x.node.kubernetes.io/a"];
         assert!(own.into_iter().all(may_set_label));
         let others =

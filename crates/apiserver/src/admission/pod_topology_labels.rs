@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_where_a_node_is_becomes_labels() {
+    fn copies_only_topology_labels() {
         let node = |name: &str| (name == "topology.kubernetes.io/zone").then_some("z");
         let mut pod = json!({"metadata": {"labels": {"topology.kubernetes.io/zone": "own", "a": "b"}}});
         copy_topology_labels(node, &mut pod);

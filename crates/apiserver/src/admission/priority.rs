@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn updates_that_leave_out_the_priority_keep_it() {
+    fn update_preserves_omitted_priority() {
         let old = json!({"spec": {"priority": 7, "preemptionPolicy": "Never"}});
         let mut new = json!({"spec": {"priority": null}});
         preserve_priority(&mut new, &old);

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_class_is_merged_and_may_not_be_contradicted() {
+    fn merges_runtime_class_and_rejects_conflicts() {
         let class = json!({"overhead": {"podFixed": {"cpu": "250m"}},
             "scheduling": {"nodeSelector": {"wood": "oak"}, "tolerations": [{"key": "salt"}]}});
         let mut spec =

@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_without_a_mount_of_their_own_get_the_token() {
+    fn mounts_token_unless_container_has_a_custom_mount() {
         let mut spec = json!({"containers": [{"name": "one"},
             {"name": "two", "volumeMounts": [{"name": "own", "mountPath": MOUNT_PATH}]}],
             "initContainers": [{"name": "prep"}], "volumes": [{"name": "own"}]});
@@ -260,14 +260,14 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_with_mounts_of_its_own_gets_no_volume() {
+    fn skips_token_volume_if_all_containers_have_custom_mounts() {
         let mut spec = json!({"containers": [{"volumeMounts": [{"name": "own", "mountPath": MOUNT_PATH}]}]});
         mount_token(&mut spec);
         assert!(spec.get("volumes").is_none());
     }
 
     #[test]
-    fn mirrors_depend_on_nothing() {
+    fn mirror_pods_cannot_reference_other_objects() {
         let what = |spec: Value| {
             REFERENCES.iter().find(|(names, _)| contains_field(&spec, names)).map(|(_, what)| *what)
         };
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn strict_accounts_list_the_secrets_of_their_pods() {
+    fn enforces_mountable_secrets() {
         let account = |strict: &str| json!({"metadata": {"name": "a", "annotations": {ENFORCE: strict}}, "secrets": [{"name": "mine"}]});
         let mount = |name: &str| json!({"volumes": [{"secret": {"secretName": name}}]});
         assert_eq!(unlisted_secret_denial(&account("true"), &mount("mine")), None);

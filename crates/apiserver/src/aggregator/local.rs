@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn each_group_version_is_wanted_once() {
+    fn registers_each_group_version_once() {
         let desired = wanted_of_builtin();
         let names = ["v1.", "v1.apps", "v2.autoscaling", "v1.apiregistration.k8s.io"];
         assert!(names.iter().take(3).all(|name| desired.contains_key(*name)), "{:?}", desired.keys());
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lost_its_label_is_left_alone() {
+    fn ignores_api_services_without_the_managed_label() {
         let with = |label: Option<&str>, spec: Value| {
             let labels = label.map(|label| json!({ LABEL: label })).unwrap_or_else(|| json!({}));
             json!({"metadata": {"name": "v1.apps", "labels": labels}, "spec": spec})
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn those_of_custom_resources_go_with_them() {
+    fn deletes_api_services_of_removed_custom_resources() {
         let gone = json!({"metadata": {"name": "v1.gold.test", "labels": { LABEL: ALWAYS }}, "spec": {}});
         assert_eq!(plan(BTreeMap::new(), &[gone], false), [Step::Delete("v1.gold.test".to_owned())]);
     }

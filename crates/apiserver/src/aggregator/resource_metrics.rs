@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_summary_becomes_metrics() {
+    fn converts_summary_to_metrics() {
         let stats = |cores: u64| json!({"time": "T", "usageNanoCores": cores});
         let summary = json!({
             "node": {"cpu": stats(7), "memory": {"workingSetBytes": 4096}},

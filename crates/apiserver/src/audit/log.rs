@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_file_is_turned_over_and_few_are_kept() {
+    fn rotates_full_log_and_limits_backups() {
         let dir = tempfile::tempdir().unwrap();
         let config = LogConfig {
             path: dir.path().join("audit.log"),

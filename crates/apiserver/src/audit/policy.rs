@@ -217,7 +217,7 @@ rules:
     }
 
     #[test]
-    fn the_first_rule_that_fits_decides() {
+    fn first_matching_rule_wins() {
         let policy = Policy::parse(POLICY).unwrap();
         assert_eq!(level(&policy, "system:kube-proxy", "watch", "services"), Level::None);
         assert_eq!(level(&policy, "ann", "watch", "services"), Level::Metadata);
@@ -234,7 +234,7 @@ rules:
     }
 
     #[test]
-    fn policies_that_make_no_sense_are_refused() {
+    fn rejects_invalid_policies() {
         for text in ["", "kind: Policy", "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: []"] {
             assert!(Policy::parse(text).is_err(), "{text}");
         }

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_tells_them_from_other_tokens() {
+    fn recognizes_bootstrap_token_format() {
         assert_eq!(parse("abcdef.0123456789abcdef"), Some(("abcdef", "0123456789abcdef")));
         for other in ["abcdef.0123456789abcde", "ABCDEF.0123456789abcdef", "a.b.c", "", "abcdef"] {
             assert_eq!(parse(other), None, "{other}");
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_makes_a_bootstrapper() {
+    fn authenticates_token_as_bootstrap_user() {
         let now = at("2025-12-31T23:59:59Z");
         let user = check(&secret(&[]), "abcdef", "0123456789abcdef", now).unwrap();
         assert_eq!(user.name, "system:bootstrap:abcdef");
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_refuses_it() {
+    fn rejects_invalid_tokens() {
         let now = at("2025-12-31T23:59:59Z");
         let refused: &[&[(&str, Option<&str>)]] = &[
             &[("token-secret", Some("0123456789abcdee"))],

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_file_names_users_and_groups() {
+    fn parses_users_and_groups_from_token_file() {
         let tokens = StaticTokens::parse("s3cret,ann,7,\"devs, ops\"\n\nother,bob,8\n").unwrap();
         let ann = tokens.user("s3cret").unwrap();
         assert_eq!((ann.name.as_str(), ann.uid.as_str()), ("ann", "7"));

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_impersonated_user_has_what_the_headers_say() {
+    fn builds_impersonated_user_from_headers() {
         let authorizer = Authorizer::default();
         let act = |list: &[_]| apply(servers(), &headers(list), &authorizer).now_or_never().unwrap().unwrap();
         let user = act(&[
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn each_header_needs_its_own_right() {
+    fn each_header_requires_its_own_permission() {
         let mut index = Index::new();
         let rule = Rule {
             verbs: vec!["impersonate".into()],

@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_issuer_names_users_and_groups() {
+    async fn maps_claims_to_users_and_groups() {
         let (url, ca_pem) = crate::testing::serve(answer).await;
         let text = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [{
             "issuer": {"url": url, "audiences": ["coracle"], "certificateAuthority": ca_pem},
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn configurations_that_make_no_sense_are_refused() {
+    fn rejects_invalid_configurations() {
         let with = |jwt: Value| {
             let text = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [jwt]});
             Configuration::parse(&text.to_string()).and_then(Configuration::issuers).map(drop)

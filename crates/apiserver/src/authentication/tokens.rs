@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_dies_with_what_it_is_bound_to() {
+    fn deleting_bound_object_invalidates_token() {
         let live = json!({"metadata": {"name": "p", "uid": "u"}});
         let gone =
             json!({"metadata": {"name": "p", "uid": "u", "deletionTimestamp": "2024-01-01T00:00:00Z"}});
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_a_secret_dies_with_it_and_with_its_account() {
+    fn deleting_secret_or_account_invalidates_legacy_token() {
         let claims = LegacyClaims::new("ns", "s", "sa", "u");
         let account = json!({"metadata": {"name": "sa", "uid": "u"}});
         let secret = json!({"metadata": {"name": "s"}, "data": {"token": STANDARD.encode("abc")}});

@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_review_tells_what_is_selected() {
+    fn review_includes_selectors() {
         let target = Target::Resource {
             group: "",
             plural: "pods",

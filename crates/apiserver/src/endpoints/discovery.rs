@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn legacy_documents_have_the_shapes_that_clients_know() {
+    async fn legacy_discovery_matches_upstream_format() {
         let (_, _, api) = get("/api", "application/json", None).await;
         assert_eq!(
             (&api["kind"], &api["versions"], api.get("apiVersion")),
@@ -571,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_ordered_as_by_kubernetes() {
+    fn version_order_matches_upstream() {
         let mut versions = vec!["foo", "v1alpha1", "v1beta2", "v2", "v1", "v1beta10", "v10"];
         versions.sort_by_key(|v| std::cmp::Reverse(VersionRank::of(v)));
         assert_eq!(versions, ["v10", "v2", "v1", "v1beta10", "v1beta2", "v1alpha1", "foo"]);

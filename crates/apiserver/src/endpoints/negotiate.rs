@@ -278,7 +278,7 @@ mod tests {
         application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
 
     #[test]
-    fn what_clients_send_is_understood() {
+    fn parses_client_accept_headers() {
         let json = ObjectFormat::default();
         let yaml = ObjectFormat { encoding: Encoding::Yaml, ..json };
         let protobuf = ObjectFormat { encoding: Encoding::Protobuf, ..json };
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn types_that_nobody_has_are_refused_in_other_words() {
+    fn unknown_media_types_get_a_distinct_error() {
         let rows = [
             ("text/csv", LIST, true),
             ("application/json;as=Table;v=v9;g=meta.k8s.io", LIST, false),
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn custom_resources_are_protobuf_in_their_metadata_only() {
+    fn custom_resources_support_protobuf_only_for_metadata() {
         let protobuf = ObjectFormat { encoding: Encoding::Protobuf, ..ObjectFormat::default() };
         let metadata = ObjectFormat { shape: Shape::Metadata { version: MetaVersion::V1 }, ..protobuf };
         let partial = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn content_types_lose_their_parameters() {
+    fn strips_content_type_parameters() {
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("Application/JSON; charset=utf-8"));
         assert_eq!(content_type(&headers).as_deref(), Some("application/json"));

@@ -329,7 +329,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_name_group_versions() {
+    fn parses_group_versions_from_paths() {
         assert_eq!(group_version("/openapi/v3/api/v1"), Some(("", "v1")));
         assert_eq!(group_version("/openapi/v3/apis/apps/v1"), Some(("apps", "v1")));
         assert_eq!(group_version("/openapi/v3/apis//v1"), None);
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn version_2_comes_in_the_form_that_is_asked_for() {
+    fn serves_v2_in_the_requested_format() {
         let encoding = |accept: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(http::header::ACCEPT, HeaderValue::from_static(accept));

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_lists_are_compressed_when_asked() {
+    async fn compresses_large_lists_on_request() {
         let text = "abcdefgh".repeat(GZIP_BYTES_MIN / 4);
         let mut body = ChunkedDocument::default();
         body.push(text.as_bytes());
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn yaml_is_made_of_json() {
+    async fn converts_json_to_yaml() {
         let format = ObjectFormat { encoding: Encoding::Yaml, ..ObjectFormat::default() };
         let answer =
             reply(document(Encoding::Json, Bytes::from_static(b"{\"a\":{\"b\":1}}")), format, Compress::No);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn protobuf_is_made_of_json_unless_it_is_there() {
+    async fn converts_json_to_protobuf_unless_already_encoded() {
         let format = ObjectFormat { encoding: Encoding::Protobuf, ..ObjectFormat::default() };
         let map =
             Bytes::from_static(b"{\"apiVersion\":\"v1\",\"kind\":\"ConfigMap\",\"data\":{\"a\":\"b\"}}");
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_is_also_a_header() {
+    fn sets_retry_after_header() {
         let response = status(&Status::too_many_requests("later", 3), ObjectFormat::default());
         assert_eq!(
             (response.status().as_u16(), &response.headers()[RETRY_AFTER]),

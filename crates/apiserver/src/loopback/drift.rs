@@ -65,7 +65,7 @@ mod tests {
     use bytes::Bytes;
 
     #[tokio::test]
-    async fn the_end_of_one_watch_is_the_end_of_all() {
+    async fn closing_one_watch_closes_all() {
         let silent: Frames = Box::pin(stream::pending());
         let brief: Frames = Box::pin(stream::iter([Bytes::from_static(b"{}")]));
         let mut drifts = drifts(vec![silent, brief]);

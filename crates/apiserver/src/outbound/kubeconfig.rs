@@ -135,7 +135,7 @@ mod tests {
     use crate::outbound::ServerLocation;
 
     #[test]
-    fn the_current_context_says_where() {
+    fn uses_current_context() {
         let yaml = "
 clusters: [{name: other, cluster: {server: 'https://x'}}, {name: c, cluster: {server: 'https://h:1/authn', certificate-authority-data: YQ==}}]
 users: [{name: u, user: {client-certificate-data: Yg==, client-key-data: Yw==}}]

@@ -265,7 +265,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_node_tells_where_its_kubelet_is() {
+    fn reads_kubelet_address_from_node() {
         let node = json!({"metadata": {"name": "n"}, "status": {
             "addresses": [{"type": "Hostname", "address": "n"}, {"type": "InternalIP", "address": "127.0.0.2"}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}}}});

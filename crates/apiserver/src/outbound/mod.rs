@@ -312,7 +312,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_client_config_says_where_a_webhook_is() {
+    fn resolves_webhook_from_client_config() {
         let service =
             json!({"service": {"namespace": "n", "name": "s", "path": "/check"}, "caBundle": "YQ=="});
         let (server, path) = parse_client_config(&service).unwrap();

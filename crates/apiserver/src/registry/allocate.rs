@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_taken_once_and_given_back() {
+    fn allocates_and_releases_unique_numbers() {
         let mut bits = Bitmap::new(70);
         assert!(bits.take(69) && !bits.take(69) && !bits.take(70));
         bits.release(69);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn every_number_can_be_had_upper_band_first() {
+    fn allocates_entire_range_upper_band_first() {
         let mut bits = Bitmap::new(130);
         let order: Vec<usize> = std::iter::from_fn(|| bits.take_any(16, 100)).collect();
         assert_eq!(order.len(), 130);

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binding_names_a_node() {
+    fn binding_requires_a_target_node() {
         let rows = [
             (json!({"kind": "Node", "name": "n"}), None),
             (json!({}), Some("target.name: Required value")),

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_is_held_until_it_runs_out() {
+    fn lease_is_held_until_expiry() {
         let lease = json!({"spec": {"renewTime": "1970-01-01T00:01:40.000000Z", "leaseDurationSeconds": 15}});
         let at = |second| Timestamp::from_second(second).unwrap();
         assert!(is_held(&lease, at(115)) && !is_held(&lease, at(116)));

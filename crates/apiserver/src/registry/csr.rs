@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_approval_is_its_conditions_and_their_times() {
+    fn approval_updates_conditions_and_timestamps() {
         let old = json!({"metadata": {"name": "r"}, "spec": {"a": 1}, "status": {"conditions": [
             {"type": "Seen", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}]}});
         let mut new = json!({"metadata": {"name": "r", "labels": {"k": "v"}}, "spec": {"a": 2},

@@ -588,7 +588,7 @@ mod tests {
     }
 
     #[test]
-    fn status_and_object_are_written_apart() {
+    fn updates_status_and_object_separately() {
         let old = json!({"metadata": {"generation": 1}, "spec": {"a": 1}, "status": {"b": 1}});
         let mut new =
             json!({"metadata": {"generation": 1, "labels": {}}, "spec": {"a": 9}, "status": {"b": 2}});

@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_asked_for_follows_version_match_and_limit() {
+    fn read_consistency_follows_version_match_and_limit() {
         let rows = [
             (options("", "", 0), VersionMatch::MostRecent),
             (options("0", "", 0), VersionMatch::Any),
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn list_options_that_do_not_fit_are_refused() {
+    fn rejects_invalid_list_options() {
         let (forbidden, unknown) =
             ("FieldValueForbidden resourceVersionMatch", "FieldValueNotSupported resourceVersionMatch");
         let rows: [(&str, &[&str]); 5] = [
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn watch_options_that_do_not_fit_are_refused() {
+    fn rejects_invalid_watch_options() {
         let (forbidden, unknown) =
             ("FieldValueForbidden resourceVersionMatch", "FieldValueNotSupported resourceVersionMatch");
         let rows: [(&str, &[&str]); 6] = [
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_from_nowhere_begins_with_what_exists() {
+    fn watch_without_resource_version_sends_initial_state() {
         let rows = [
             ("", Some(true)),
             ("resourceVersion=0", Some(true)),
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn any_state_is_shown_whole() {
+    fn list_at_any_resource_version_is_not_paginated() {
         let rows = [
             ("limit=2", Some(2)),
             ("limit=2&resourceVersion=5", Some(2)),
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn delete_options_are_told_as_they_were_given() {
+    fn preserves_delete_options_as_given() {
         let rows = [
             json!({}),
             json!({"gracePeriodSeconds": 0, "propagationPolicy": "Background"}),

@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_that_are_not_ready_need_no_room_in_a_sound_budget() {
+    fn unready_pods_do_not_consume_a_healthy_budget() {
         let budget = |policy: &str, healthy: i64| {
             json!({"spec": {"unhealthyPodEvictionPolicy": policy},
                 "status": {"currentHealthy": healthy, "desiredHealthy": 2, "disruptionsAllowed": 0}})
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn budgets_say_when_nothing_is_left() {
+    fn reports_exhausted_budget() {
         let count_disruption = CountDisruption { pod: "p", now: Timestamp::UNIX_EPOCH };
         let budget = |left: i64| json!({"metadata": {"name": "b"}, "status": {"disruptionsAllowed": left}});
         let used = count_disruption.apply(&budget(1)).map(|desired| desired.object).unwrap();
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_is_used_up() {
+    fn eviction_consumes_budget() {
         let count_disruption = CountDisruption { pod: "p", now: Timestamp::UNIX_EPOCH };
         let budget = json!({"metadata": {"name": "b"}, "status": {"disruptionsAllowed": 1}});
         let used = count_disruption.apply(&budget).map(|desired| desired.object).unwrap();

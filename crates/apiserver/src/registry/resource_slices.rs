@@ -38,7 +38,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn taints_have_a_time() {
+    fn defaults_taint_timestamps() {
         let mut slice =
             json!({"spec": {"devices": [{"taints": [{"key": "a"}, {"key": "b", "timeAdded": "then"}]}]}});
         default_time_added(&mut slice, Timestamp::UNIX_EPOCH);

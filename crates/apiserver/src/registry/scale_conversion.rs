@@ -45,7 +45,7 @@ mod tests {
     use crate::resources::ResourceIndex;
 
     #[test]
-    fn a_deployment_shows_and_takes_its_replicas() {
+    fn converts_deployment_replicas_to_and_from_scale() {
         let index = ResourceIndex::builtin();
         let row = index.find("apps", "v1", "deployments").unwrap();
         let mut object = json!({"kind": "Deployment", "metadata": {"name": "d", "resourceVersion": "4"},

@@ -161,7 +161,7 @@ mod tests {
     use crate::resources::ResourceIndex;
 
     #[test]
-    fn kinds_offer_fields_of_their_own() {
+    fn supports_kind_specific_field_selectors() {
         let index = ResourceIndex::builtin();
         let rows = [
             ("configmaps", None, "metadata.name=a,metadata.namespace=b", true),

@@ -130,7 +130,7 @@ async fn objects_are_created_read_changed_and_deleted() {
 }
 
 #[tokio::test]
-async fn what_was_written_is_remembered_as_it_is_read() {
+async fn cached_write_matches_stored_object() {
     let (registry, _shutdown) = registry().await;
     let all = "/apis/apps/v1/namespaces/ns/deployments";
     let (one, status) = (format!("{all}/a"), format!("{all}/a/status"));
@@ -168,7 +168,7 @@ fn protobuf_call(method: Method, uri: &str, body: &Value) -> Call {
 }
 
 #[tokio::test]
-async fn protobuf_says_what_json_says() {
+async fn protobuf_and_json_responses_agree() {
     let (registry, _shutdown) = registry().await;
     let mut sent = map("a", "1");
     coracle_api::meta::set_type(&mut sent, "v1", "ConfigMap");
@@ -211,7 +211,7 @@ async fn a_dry_run_stores_nothing() {
 }
 
 #[tokio::test]
-async fn namespaces_must_exist_and_not_be_going() {
+async fn rejects_missing_or_terminating_namespace() {
     let (registry, _shutdown) = registry().await;
     let missing =
         send(&registry, Method::POST, "/api/v1/namespaces/none/configmaps", map("a", "1")).await.unwrap_err();
@@ -231,7 +231,7 @@ async fn namespaces_must_exist_and_not_be_going() {
 }
 
 #[tokio::test]
-async fn finalizers_hold_an_object() {
+async fn finalizers_block_deletion() {
     let (registry, _shutdown) = registry().await;
     let mut held = map("a", "1");
     held["metadata"]["finalizers"] = json!(["example.com/hold"]);
@@ -246,7 +246,7 @@ async fn finalizers_hold_an_object() {
 }
 
 #[tokio::test]
-async fn what_is_no_option_of_a_deletion_deletes_nothing() {
+async fn invalid_delete_options_delete_nothing() {
     let (registry, _shutdown) = registry().await;
     send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
     let uri = format!("{MAPS}/a");
@@ -288,7 +288,7 @@ async fn a_collection_is_deleted_up_to_its_limit() {
 }
 
 #[tokio::test]
-async fn lists_are_paged_at_one_state_and_select() {
+async fn lists_paginate_consistently_and_apply_selectors() {
     let (registry, _shutdown) = registry().await;
     for name in ["c", "a", "b"] {
         send(&registry, Method::POST, MAPS, map(name, name)).await.unwrap();
@@ -356,7 +356,7 @@ async fn initial_events_end_with_a_bookmark() {
 }
 
 #[tokio::test]
-async fn a_past_that_is_gone_is_an_error_event() {
+async fn compacted_revision_yields_error_event() {
     let (registry, _shutdown) = registry().await;
     get(&registry, MAPS).await.unwrap();
     let mut frames = watch(&registry, &format!("{MAPS}?watch=true&resourceVersion=1")).await;
@@ -404,7 +404,7 @@ async fn a_custom_resource_is_served_as_soon_as_it_is_created() {
 }
 
 #[tokio::test]
-async fn components_are_looked_at_when_somebody_asks() {
+async fn checks_component_status_on_request() {
     let (registry, _shutdown) = registry().await;
     let uri = "/api/v1/componentstatuses";
     let all = get(&registry, uri).await.unwrap();

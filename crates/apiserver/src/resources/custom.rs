@@ -111,7 +111,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn finalizers_that_are_nobodys_are_told_when_they_are_new() {
+    fn warns_about_new_unqualified_finalizers() {
         let with = |finalizers: &[&str]| json!({"metadata": {"finalizers": finalizers}});
         let rows = [(&["foo"][..], 1), (&["orphan", "a.example/b"][..], 0), (&["a b"][..], 2)];
         for (finalizers, count) in rows {
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_scale_shows_must_be_counts_and_a_selector() {
+    fn validates_scale_replicas_and_selector() {
         let path = |text: &str| text.split('.').map(str::to_owned).collect();
         let paths = ScalePaths {
             spec_replicas: path("spec.n"),

@@ -157,7 +157,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_what_is_selectable_is_kept() {
+    fn retains_only_selectable_fields() {
         let object = json!({
             "kind": "Pod",
             "metadata": {"name": "a", "labels": {"x": "y"}, "annotations": {"long": "…"}},

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_writes_are_known_once() {
+    fn recent_writes_are_consumed_once() {
         let recent = RecentAttributes::default();
         let json = |n: usize| Bytes::from(format!("{{\"n\":{n}}}"));
         let attributes = |n: usize| SelectionAttributes::new(None, vec![("n".into(), n.to_string())]);

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_converted_once_and_not_kept_for_ever() {
+    fn caches_and_evicts_conversions() {
         let alias = convert::builtin("events.k8s.io", "v1", "events").unwrap();
         let version = VersionConverter::new(Box::new(alias.conversion), SelectableFields::default());
         let first = event("a", 7, 8);

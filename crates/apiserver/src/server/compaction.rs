@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn one_of_several_compacts_and_leaves_the_last_round() {
+    async fn one_server_compacts_and_retains_the_last_interval() {
         let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
         let (mut one, mut two) = (Compactor::default(), Compactor::default());
         put(&*kv).await;
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn somebody_else_may_have_compacted() {
+    async fn tolerates_external_compaction() {
         let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
         let mut compactor = Compactor::default();
         compactor.round(&*kv).await.unwrap();

@@ -202,7 +202,7 @@ mod tests {
     use http_body_util::BodyExt;
 
     #[tokio::test]
-    async fn checks_are_asked_for_one_by_one_or_left_out() {
+    async fn checks_can_be_queried_individually_or_excluded() {
         let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
         let (readiness, encryption) = (Readiness::new(), Encryption::default());
         let sources = Sources { readiness: &readiness, encryption: &encryption, kv: &*kv };

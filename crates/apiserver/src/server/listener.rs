@@ -388,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_has_so_many_connections_and_no_more() {
+    fn limits_connections_per_client() {
         let clients = Clients::default();
         let enter = |address: &str| clients.try_acquire(address.parse().unwrap(), 2);
         let (first, _second) = (enter("192.0.2.1").unwrap(), enter("192.0.2.1").unwrap());

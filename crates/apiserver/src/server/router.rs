@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_are_for_pages_of_the_same_site() {
+    fn streams_require_same_origin() {
         let refused = |origin: &str, upgrade: bool| {
             let mut request = Request::get("/").header(HOST, "api.example:6443").header(ORIGIN, origin);
             if upgrade {
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_of_clients_are_kept_when_they_are_short() {
+    fn preserves_short_client_audit_ids() {
         let id = |text: &str| {
             let (parts, ()) = Request::builder().header(AUDIT_ID, text).body(()).unwrap().into_parts();
             audit_id(&parts)

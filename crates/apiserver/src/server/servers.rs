@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_read_and_others_skipped() {
+    fn parses_server_records_and_skips_others() {
         let read = |key: &'static str, value: &'static str| parse(&Bytes::from(key), &Bytes::from(value));
         let found = read("/coracle/masters/10.127.255.2", "127.0.0.1:6444").unwrap();
         assert_eq!(found, ("10.127.255.2".parse().unwrap(), "127.0.0.1:6444".parse().unwrap()));

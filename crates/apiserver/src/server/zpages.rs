@@ -152,7 +152,7 @@ mod tests {
     use http::header::{ACCEPT, HeaderValue};
 
     #[test]
-    fn objects_must_be_named_in_full() {
+    fn structured_responses_require_full_media_type() {
         let rows = [
             ("", Some(PageFormat::Text)),
             ("*/*", Some(PageFormat::Text)),
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_says_since_when() {
+    fn statusz_reports_start_time() {
         let paths = ["/api/v1", "/healthz", "/healthz/ping", "/metrics", "/version"].map(str::to_owned);
         let now = Timestamp::from_second(3_725).unwrap();
         let page = Page::status(Timestamp::UNIX_EPOCH, now, &paths);

@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_only_as_it_was() {
+    fn decrypts_only_unmodified_ciphertext() {
         for name in ["aesgcm", "aescbc", "secretbox"] {
             let keys = keyring(&provider(name, 1)).unwrap();
             let id = writer(&keys).id();
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_keys_open_what_they_sealed() {
+    fn old_keys_still_decrypt() {
         let old = keyring(&provider("aescbc", 1)).unwrap();
         let sealed = writer(&old).seal(b"secret", b"head", b"/place").unwrap();
         // The same secret is another key for another provider.
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn configurations_that_cannot_be_followed_are_refused() {
+    fn rejects_invalid_configurations() {
         assert!(keyring("{identity: {}}").unwrap().write_key().unwrap().is_none());
         for wrong in [
             "",

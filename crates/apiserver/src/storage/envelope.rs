@@ -288,7 +288,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_value_survives_the_store_and_gets_its_version() {
+    fn value_round_trips_and_gains_resource_version() {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "b"},
             "metadata": {"name": "c", "resourceVersion": "9"}});
         let stored = Stored::from_value(&object, 7);
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_written_as_by_serde_json() {
+    fn encoding_matches_serde_json() {
         let texts = [
             "",
             "a/b \u{7f}é\u{1F6F6}",
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_escaped_is_found_wherever_it_is() {
+    fn detects_escapes_at_any_offset() {
         for (length, byte) in (1..20).flat_map(|length| (0..=127_u8).map(move |byte| (length, byte))) {
             for at in 0..length {
                 let text: String =
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_managers_own_is_text_inside_and_json_outside() {
+    fn managed_fields_are_text_internally_and_json_externally() {
         let owned = r#"{"f:data":{"f:\"":{}}}"#;
         let object = |fields: Value| {
             let entries = json!([{"fieldsV1": fields, "manager": "m\""}, {"manager": "n"}]);
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_ours_is_refused() {
+    fn rejects_foreign_values() {
         let good = Stored::from_value(&json!({"metadata": {"name": "c"}}), 1).encode(None, b"").unwrap();
         assert_eq!(Stored::decode(&good.slice(..5), None, b""), Err(EnvelopeError::Truncated));
         let mut newer = good.to_vec();

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_made_and_taken_apart() {
+    fn builds_and_parses_keys() {
         let pod = ObjectKey::new(&prefix("", "pods"), "a", "p");
         assert_eq!(pod.bytes(), "/coracle/registry/core/pods/a/p");
         assert_eq!((pod.suffix(), pod.name()), ("a/p", "p"));

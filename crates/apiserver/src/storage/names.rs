@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generated_names_are_labels() {
+    fn generated_names_are_dns_labels() {
         let name = generated_name(&"a".repeat(80));
         assert_eq!(name.len(), 63);
         assert!(generated_name("x-").starts_with("x-"));

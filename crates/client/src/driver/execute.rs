@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_applied_names_its_manager() {
+    fn apply_sets_field_manager() {
         let mut node = Node::default();
         node.metadata.name = Some("n".into());
         let request = request(&Write::apply_status(&node, "m", json!({"phase": "x"}))).unwrap();

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_shortest_delay_counts() {
+    async fn shortest_delay_wins() {
         let queue = Queue::new();
         let start = Instant::now();
         queue.add_after("a", Duration::from_secs(10));
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pauses_are_as_short_as_a_controller_wants_them() {
+    async fn controller_can_shorten_backoff() {
         let (queue, backoff_max) = (Queue::new(), Duration::from_secs(1));
         let start = Instant::now();
         for _ in 0..30 {

@@ -82,7 +82,7 @@ async fn copies(api: &FakeApi, of: &str, count: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_written_is_seen_before_the_next_decision() {
+async fn observes_own_writes_before_next_reconcile() {
     let api = FakeApi::default();
     api.put("configmaps", map("a"));
     let (stop, _) = run(&api);
@@ -97,7 +97,7 @@ async fn what_was_written_is_seen_before_the_next_decision() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_over_one_object_leaves_the_others_served() {
+async fn reconcile_panic_does_not_affect_other_objects() {
     let api = FakeApi::default();
     api.put("configmaps", map("poison"));
     let (stop, metrics) = run(&api);
@@ -113,7 +113,7 @@ async fn a_panic_over_one_object_leaves_the_others_served() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_write_is_tried_again() {
+async fn retries_rejected_write() {
     let api = FakeApi::default();
     api.set_unavailable("controller", true);
     api.put("configmaps", map("a"));
@@ -126,7 +126,7 @@ async fn a_refused_write_is_tried_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wait_becomes_an_event_although_nothing_changes() {
+async fn prolonged_wait_emits_event_without_changes() {
     let api = FakeApi::default();
     api.put("configmaps", map("stuck"));
     let (stop, _) = run(&api);

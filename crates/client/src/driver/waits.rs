@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_wait_that_lasts_is_reported() {
+    async fn reports_only_prolonged_waits() {
         let waits = Waits::default();
         // Seconds since the row before, the object's uid and the pod waited for; then Events and the next delay.
         for (row, (elapsed_s, wait, events, next_s)) in [

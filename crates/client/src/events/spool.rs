@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_notes_outlast_a_restart_in_order() {
+    fn newest_events_survive_restart_in_order() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("events");
         fs::write(&path, "{\"cut").unwrap();

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_is_kept_without_its_managed_fields() {
+    fn strips_managed_fields() {
         let kept =
             r#"{"kind":"A","metadata":{"name":"a","uid":"u"},"data":{"b\"":"[]","managedFields":"c"}}"#;
         let managed = r#""managedFields":[{"manager":"m"}]"#;

@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_replaces_what_it_does_not_name() {
+    fn relist_removes_missing_objects() {
         let store = store();
         for event in
             [Event::Init, Event::InitApply(object("a", 1)), Event::InitApply(object("b", 2)), Event::InitDone]
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn pending_changes_of_one_object_are_one_change() {
+    fn coalesces_pending_changes_per_object() {
         let store = store();
         take(&store, Event::Apply(object("a", 1)));
         let mut subscription = follow(&store);

@@ -18,7 +18,7 @@ async fn has(maps: &Informer<ConfigMap>, count: usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lists_that_break_off_are_begun_less_and_less_often() {
+async fn backs_off_after_interrupted_lists() {
     let api = FakeApi::default();
     api.put("configmaps", map("a", json!({})));
     api.set_lists_expire(true);
@@ -33,7 +33,7 @@ async fn lists_that_break_off_are_begun_less_and_less_often() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unreadable_object_hides_no_other() {
+async fn undecodable_object_does_not_hide_others() {
     let api = FakeApi::default();
     api.put("configmaps", map("a", json!("no map at all")));
     api.put("configmaps", map("b", json!({})));
@@ -64,7 +64,7 @@ async fn a_condition_without_a_time_does_not_hide_its_object() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_is_to_see_some_objects_hears_of_no_other() {
+async fn filtered_subscriber_sees_only_matching_objects() {
     let api = FakeApi::default();
     api.put("configmaps", map("a", json!({})));
     api.put("configmaps", map("b", json!({ "is": "shown" })));
@@ -89,7 +89,7 @@ async fn who_is_to_see_some_objects_hears_of_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_partition_tells_what_enters_and_leaves_it() {
+async fn partition_reports_additions_and_removals() {
     let api = FakeApi::default();
     api.put("configmaps", map("a", json!({"side": "left"})));
     api.put("configmaps", map("b", json!({"side": "right"})));

@@ -48,7 +48,7 @@ fn spawn_candidate(api: &FakeApi, identity: &'static str, log: &EventLog) -> Can
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_leads_at_a_time_and_a_clean_end_hands_over() {
+async fn elects_one_leader_and_hands_over_on_shutdown() {
     let (api, log) = (FakeApi::default(), EventLog::default());
     let first = spawn_candidate(&api, "a", &log);
     log.has(&["a leads"]).await;
@@ -63,7 +63,7 @@ async fn one_leads_at_a_time_and_a_clean_end_hands_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_cannot_renew_ends_before_another_begins_and_stands_again() {
+async fn leader_steps_down_before_takeover_and_rejoins_election() {
     let (api, log) = (FakeApi::default(), EventLog::default());
     let _first = spawn_candidate(&api, "a", &log);
     log.has(&["a leads"]).await;
@@ -76,7 +76,7 @@ async fn who_cannot_renew_ends_before_another_begins_and_stands_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_api_that_is_away_for_a_while_ends_a_term_not_the_candidate() {
+async fn candidate_rejoins_election_after_api_outage() {
     let (api, log) = (FakeApi::default(), EventLog::default());
     let _only = spawn_candidate(&api, "a", &log);
     log.has(&["a leads"]).await;
@@ -88,7 +88,7 @@ async fn an_api_that_is_away_for_a_while_ends_a_term_not_the_candidate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_that_fails_ends_the_candidate_with_its_error() {
+async fn failed_work_stops_candidate_with_its_error() {
     let api = FakeApi::default();
     let mut elector = Elector::new(api.client("a"), "default", "lease", "a", Durations::default());
     let failing = |_| async { Err(Error::Durations) };

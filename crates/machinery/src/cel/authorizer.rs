@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_ask_what_is_allowed() {
+    fn expressions_query_authorizer() {
         let request = CheckAttributes { resource: "pods".into(), ..CheckAttributes::default() };
         let variables = [
             ("authorizer", authorizer(Arc::new(Views), CheckAttributes::default())),

@@ -347,7 +347,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn types_are_found_and_wrong_rules_refused() {
+    fn infers_types_and_rejects_invalid_rules() {
         let schema = json!({"type": "object", "properties": {
             "a": {"type": "integer"}, "s": {"type": "string"}, "if": {"type": "boolean"},
             "l": {"type": "array", "items": {"type": "object", "properties": {"n": {"type": "integer"}}}},

@@ -375,7 +375,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_named_again_and_again_counts_once() {
+    fn repeated_references_count_once() {
         let value = Value::Null;
         let all = (0..64).fold(Bound::known(vec![&value]), |all, _| all.clone().union(all));
         assert!(matches!(all, Bound::Known(values) if values.len() == 1));

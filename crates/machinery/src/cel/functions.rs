@@ -383,7 +383,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_read() {
+    fn signature_table_parses() {
         assert_eq!(overloads("size", false).len(), 4);
         assert_eq!(overloads("size", true).len(), 4);
         assert_eq!(overloads("sets.contains", false).len(), 1);

@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_come_to_values() {
+    fn evaluates_expressions() {
         let object = json!({"a": 3, "names": ["x", "yy"], "labels": {"k": "v"}});
         let rows = [
             ("self.a > 2 && self.names.all(n, size(n) < 3)", true),
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_absent_may_be_asked_for() {
+    fn supports_optional_field_access() {
         let object = json!({"meta": {"labels": {"x": "1"}}, "data": {"a": "b"}, "none": null});
         let rows = [
             ("self.?spec.orValue('n') == 'n' && self.data.?zed.orValue('none') == 'none'", true),
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn macros_know_places_and_keys() {
+    fn macros_bind_indexes_and_keys() {
         let object = json!({"m": {"a": 1, "b": 2}, "l": [3, 4], "o": [{"n": 2}, {"n": 1}]});
         let rows = [
             "self.m.all(k, v, k != '' && v < 3) && !self.m.exists(k, v, k == 'a' && v == 2)",
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn standard_functions_do_what_they_say() {
+    fn evaluates_standard_functions() {
         let object = json!({"q": "80%", "n": 3});
         let rows = [
             "type(self.q) == string && type(self.n) == int && type([]) != map && type(type(1)) == type",
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_named_where_that_is_offered() {
+    fn supports_cel_bind_where_enabled() {
         let source = "cel.bind(n, self.names, n.size() == 2 && cel.bind(m, n[0], m == 'x'))";
         let object = json!({"names": ["x", "y"]});
         let program = Program::compile_with_bind(source, &[("self", Type::Dyn)]).unwrap();
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_run_for_too_long_does_not_begin() {
+    fn rejects_expensive_expression_before_evaluation() {
         let object = json!({"l": (0..200).collect::<Vec<_>>()});
         let thrice = "self.l.all(a, self.l.all(b, self.l.all(c, a + b + c >= 0)))";
         assert!(run(thrice, &object).unwrap_err().contains("cost limit"));
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_chosen_and_joined_costs_no_more_than_there_is() {
+    fn filter_and_join_costs_are_bounded_by_input() {
         let env = vec![json!({"name": "A", "value": "x".repeat(60)}); 25];
         let container = |name: &str| json!({"name": name, "image": "registry.example.com/app:1", "env": env});
         let object = json!({"c": [container("b"), container("a"), container("c")], "i": [container("i")]});

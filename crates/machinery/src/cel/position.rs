@@ -64,7 +64,7 @@ mod tests {
     use super::super::{Program, Type};
 
     #[test]
-    fn errors_are_marked() {
+    fn errors_include_source_position() {
         let rows = [
             ("self.a == 1 && zed.b", "1:16: undeclared reference to 'zed'", "\n | ...............^"),
             ("1 == 'x'", "1:3: found no matching overload for '_==_'", "\n | 1 == 'x'\n | ..^"),

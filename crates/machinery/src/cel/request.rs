@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slips_are_found_before_a_request_comes() {
+    fn type_checks_request_fields_at_compile_time() {
         let known = [("request", request_type()), ("namespaceObject", namespace_type())];
         let rows = [
             ("request.userInfo.username == 'x' && 'a' in request.userInfo.groups", None),

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signs_that_cancel_each_other_go() {
+    fn removes_double_negations() {
         let rows = [
             ("!!a", "  a"),
             ("! ! !a", "    !a"),
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_break_the_parser_is_refused() {
+    fn rejects_input_unsafe_for_parser() {
         let chain = |link: &str| format!("a{}", link.repeat(LINKS_MAX + 1));
         for source in
             ["a # b", "'a", r"'\q'", "a = b", &chain(".a"), &chain("[0]"), &chain(" + a"), &chain(" in a")]

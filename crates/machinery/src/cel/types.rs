@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_escaped_and_back() {
+    fn name_escaping_round_trips() {
         for (name, escaped) in
             [("a-b", "a__dash__b"), ("if", "__if__"), ("x.y/z", "x__dot__y__slash__z"), ("a_b", "a_b")]
         {

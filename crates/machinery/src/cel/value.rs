@@ -106,7 +106,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn schemas_say_what_texts_and_numbers_are() {
+    fn schema_determines_string_and_number_types() {
         let schema = json!({"type": "object", "properties": {"f": {"type": "number"}, "a-b": {"type": "integer"},
             "t": {"type": "string", "format": "date-time"}, "d": {"type": "string", "format": "duration"}}});
         let schema = from_crd(&schema).unwrap();

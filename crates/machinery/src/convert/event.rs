@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_has_two_names_for_its_fields() {
+    fn maps_event_fields_between_groups() {
         let stored = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "message": "m", "count": 2,
             "involvedObject": {"kind": "Pod"}, "source": {"component": "c"}, "firstTimestamp": null, "lastTimestamp": null,
             "reportingComponent": "", "reportingInstance": "", "eventTime": null, "type": "Normal"});
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_always_there_is_made() {
+    fn adds_always_present_fields() {
         let stored = Event.to_stored(json!({"metadata": {}})).unwrap();
         assert_eq!(
             stored,

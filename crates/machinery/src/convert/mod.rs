@@ -117,7 +117,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn every_alias_is_a_row_and_shows_another() {
+    fn every_alias_maps_to_another_registered_resource() {
         for alias in ALIASES {
             for [group, version, plural] in [alias.served, alias.stored] {
                 let row = resource::find(group, version, plural).unwrap();
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn forms_of_one_object_are_found_by_their_version() {
+    fn finds_equivalent_resources_by_version() {
         let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "message": "m"});
         let (served, schema) = to_version(&event, "events.k8s.io/v1").unwrap();
         assert_eq!((&served["note"], schema.short_definition()), (&json!("m"), "Event"));

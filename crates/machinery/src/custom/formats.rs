@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_have_formats() {
+    fn validates_string_formats() {
         let good = [
             ("date-time", "2024-02-29T10:00:00Z"),
             ("date-time", "2024-02-29T10:00:00.5+02:00"),

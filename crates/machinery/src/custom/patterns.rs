@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_are_kept_up_to_a_size() {
+    fn pattern_cache_is_bounded() {
         let mut known = PatternCache::default();
         assert!(known.get("^a+$").is_some_and(|pattern| pattern.is_match("aa")));
         assert!(known.get("(").is_none() && known.get("(a{1000}){1000}").is_none());

@@ -94,7 +94,7 @@ fn each_keyword_gives_its_own_error() {
 }
 
 #[test]
-fn all_that_is_wrong_is_told_in_order() {
+fn reports_all_errors_in_order() {
     let text = json!({"type": "string"});
     let named = |more: Value| {
         let mut schema = json!({"type": "object", "properties": {"a": text, "b": text}});
@@ -155,7 +155,7 @@ fn all_that_is_wrong_is_told_in_order() {
 }
 
 #[test]
-fn combinations_hold_as_they_say() {
+fn validates_schema_combinators() {
     let schema = json!({"type": "object", "properties": {"a": {"type": "integer",
         "anyOf": [{"minimum": 5}, {"maximum": 1}], "not": {"enum": [7]}}}});
     assert!(spec_errors(schema.clone(), json!({"a": 6}), None).is_empty());
@@ -165,7 +165,7 @@ fn combinations_hold_as_they_say() {
 }
 
 #[test]
-fn rules_say_what_is_wrong_and_where() {
+fn rules_report_message_and_field_path() {
     let schema = json!({"type": "object", "properties": {"low": {"type": "integer"}, "high": {"type": "integer"},
         "name": {"type": "string"}}, "x-kubernetes-validations": [
         {"rule": "self.low <= self.high", "message": "low must not exceed high"},
@@ -195,7 +195,7 @@ fn rules_say_what_is_wrong_and_where() {
 }
 
 #[test]
-fn updates_are_judged_by_what_changes() {
+fn updates_validate_only_changed_fields() {
     let schema = json!({"type": "object", "properties": {
         "owner": {"type": "string", "x-kubernetes-validations": [{"rule": "self == oldSelf", "message": "owner is fixed"}]},
         "count": {"type": "integer", "maximum": 9}, "list": {"type": "array", "x-kubernetes-list-type": "map",
@@ -212,7 +212,7 @@ fn updates_are_judged_by_what_changes() {
 }
 
 #[test]
-fn rules_that_came_later_warn_where_nothing_changes() {
+fn new_rules_only_warn_on_unchanged_values() {
     let schema = json!({"type": "object", "properties": {"n": {"type": "integer"}, "l": {"type": "array",
         "items": {"type": "string", "x-kubernetes-validations": [{"rule": "self == 'ok'"}]}}}});
     let on = |new: Value| validate_spec(schema.clone(), new, Some(json!({"l": ["bad", "bad"]})));
@@ -223,7 +223,7 @@ fn rules_that_came_later_warn_where_nothing_changes() {
 }
 
 #[test]
-fn whole_objects_inside_are_checked() {
+fn validates_embedded_resources() {
     let schema = json!({"type": "object", "properties": {"template": {"type": "object",
         "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true}}});
     let told = |template: Value| -> Vec<String> {
@@ -258,7 +258,7 @@ fn whole_objects_inside_are_checked() {
 }
 
 #[test]
-fn what_is_there_again_is_told_once() {
+fn reports_each_duplicate_once() {
     let schema = json!({"type": "object", "properties": {"n": {"type": "integer"},
         "set": {"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string"}}}});
     let thrice = json!({"set": ["a", "a", "b", "a"]});
@@ -267,7 +267,7 @@ fn what_is_there_again_is_told_once() {
 }
 
 #[test]
-fn defaults_must_fit() {
+fn defaults_must_match_schema() {
     let schema = |value: Value| from_crd(&json!({"type": "object", "properties": {"a": value}})).unwrap();
     let of = |ty: Value, default: Value| -> Vec<String> {
         let schema = schema(ty);
@@ -290,7 +290,7 @@ fn defaults_must_fit() {
 }
 
 #[test]
-fn rules_that_may_take_too_long_are_refused_with_their_definition() {
+fn rejects_crd_with_expensive_rules() {
     let definition = |schema: Value| {
         json!({"metadata": {"name": "lamps.gold.test"}, "status": {"storedVersions": ["v1"]},
             "spec": {"group": "gold.test", "scope": "Namespaced", "names": {"plural": "lamps", "singular": "lamp", "kind": "Lamp", "listKind": "LampList"},

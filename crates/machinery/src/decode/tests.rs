@@ -17,7 +17,7 @@ fn pod(spec: Value) -> Value {
 }
 
 #[test]
-fn wrong_types_are_refused_in_gos_words() {
+fn type_errors_match_go() {
     let rows = [
         (
             pod(json!({"containers": {"name": "x"}})),
@@ -101,7 +101,7 @@ fn unknown_and_duplicate_fields() {
 }
 
 #[test]
-fn what_means_nothing_is_left_out() {
+fn omits_empty_values() {
     let body = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": "a", "labels": {}, "annotations": null, "finalizers": []},
         "spec": {"containers": [null, {"name": "x", "command": [], "env": null, "stdin": false, "securityContext": {}}],
             "nodeName": "", "nodeSelector": {}, "terminationGracePeriodSeconds": 0, "hostNetwork": false}});
@@ -126,7 +126,7 @@ fn quantities_become_canonical() {
 }
 
 #[test]
-fn bodies_that_are_no_objects() {
+fn rejects_non_object_bodies() {
     let schema = builtin("core.v1.ConfigMap");
     for body in ["", "{", "[]", "\"hello\"", "{\"a\":1}x", "nope", "{\"a\":}"] {
         let status = object(body.as_bytes(), Format::Json, schema, FieldValidation::Warn).unwrap_err();
@@ -138,7 +138,7 @@ fn bodies_that_are_no_objects() {
 }
 
 #[test]
-fn options_are_told_from_what_is_none() {
+fn distinguishes_options_from_other_bodies() {
     let schema = schema::builtin("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions").unwrap();
     let read = |body: &str| options(body.as_bytes(), Format::Json, schema);
     assert_eq!(read("null"), Ok(json!({})));
@@ -154,7 +154,7 @@ fn options_are_told_from_what_is_none() {
 }
 
 #[test]
-fn yaml_is_read_by_the_rules_of_1_1() {
+fn parses_yaml_1_1() {
     let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: octal}\nspec:\n  automountServiceAccountToken: no\n  containers:\n  - {name: one, image: &i \"a:1\"}\n  - {name: two, image: *i}\n  volumes:\n  - name: v\n    secret: {secretName: s, defaultMode: 0400}\n";
     let pod =
         object(text.as_bytes(), Format::Yaml, builtin("core.v1.Pod"), FieldValidation::Strict).unwrap().value;
@@ -169,7 +169,7 @@ fn yaml_is_read_by_the_rules_of_1_1() {
 }
 
 #[test]
-fn kinds_must_be_those_of_the_path() {
+fn kind_must_match_request_path() {
     let gvk = Gvk::new("apps", "v1", "Deployment");
     let mut bare = json!({});
     check_type(&mut bare, &gvk).unwrap();
@@ -197,7 +197,7 @@ fn lists_hold_a_bounded_number_of_objects() {
 }
 
 #[test]
-fn schemas_inside_schemas_must_be_some() {
+fn nested_schemas_must_be_valid() {
     let definition = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
     let keywords = schema::builtin(definition).unwrap();
     let wrong = "json: cannot unmarshal number into Go struct field JSONSchemaProps.type of type string";
@@ -233,7 +233,7 @@ fn custom_resources_are_pruned_but_not_type_checked() {
 }
 
 #[test]
-fn nulls_of_custom_resources_go_where_they_are_no_values() {
+fn prunes_non_nullable_custom_resource_nulls() {
     let text = json!({"type": "string"});
     let schema = schema::from_crd(&json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
         "a": text, "o": {"type": "object", "properties": {"k": text}}, "may": {"type": "string", "nullable": true},
@@ -248,7 +248,7 @@ fn nulls_of_custom_resources_go_where_they_are_no_values() {
 }
 
 #[test]
-fn patched_objects_are_fitted_like_bodies() {
+fn normalizes_patched_objects_like_request_bodies() {
     let schema = builtin("core.v1.Pod");
     assert_eq!(
         check_patched(&mut pod(json!({"colour": 1})), schema).unwrap(),
@@ -270,6 +270,6 @@ fn patched_objects_are_fitted_like_bodies() {
 }
 
 #[test]
-fn of_several_yaml_documents_the_first_counts() {
+fn uses_first_yaml_document() {
     assert_eq!(yaml(b"---\na: 1\n---\nb: 2\n").unwrap(), json!({"a": 1}));
 }

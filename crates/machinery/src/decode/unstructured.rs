@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_become_what_their_field_takes() {
+    fn converts_numbers_to_field_type() {
         let rows = [
             (json!({"replicas": 2.0}), json!({"replicas": 2})),
             (json!({"replicas": 99_999_999_999_i64}), json!({"replicas": 1_215_752_191})),
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_way_into_a_field_is_refused() {
+    fn rejects_unconvertible_values() {
         let rows = [
             (json!({"replicas": 2.5}), "cannot convert float64 to int32"),
             (json!({"replicas": "x"}), "unrecognized type: int32"),

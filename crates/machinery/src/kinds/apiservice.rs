@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_of_the_api_is_named_after_what_it_serves() {
+    fn name_must_match_group_and_version() {
         let good = json!({"group": "g.example", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 10,
             "service": {"namespace": "n", "name": "s"}});
         assert_eq!(errors_of("v1.g.example", good.clone()), [""; 0]);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_local_one_is_available_at_once() {
+    fn local_api_service_is_immediately_available() {
         let mut object = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"}, "spec": {}});
         ApiService.derive_from_identity(&mut object);
         assert_eq!(object["status"]["conditions"][0]["lastTransitionTime"], "2026-01-01T00:00:00Z");

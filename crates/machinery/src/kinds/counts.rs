@@ -138,7 +138,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn conditions_are_whole_and_there_once() {
+    fn conditions_must_be_complete_and_unique() {
         let good = json!({"type": "Ready", "status": "True", "reason": "Up_1", "lastTransitionTime": "t"});
         let bad = json!({"type": "Ready", "status": "Maybe", "reason": "-", "observedGeneration": -1});
         let mut errors = FieldErrors::new();
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_was_there_only_grows() {
+    fn existing_count_cannot_decrease() {
         let status = |count: Value| json!({"status": {"collisionCount": count}});
         for (new, old, expected) in
             [(json!(2), json!(1), 0), (json!(1), json!(2), 1), (json!(null), json!(2), 1)]

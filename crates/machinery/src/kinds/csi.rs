@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn drivers_of_a_node_are_there_once_and_stay() {
+    fn node_drivers_are_unique_and_immutable() {
         let driver = |name: &str, id: &str| json!({"name": name, "nodeID": id, "topologyKeys": ["z"]});
         let node = |drivers: Value| json!({"spec": {"drivers": drivers}});
         let bad = node(json!([
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attachment_names_one_volume() {
+    fn attachment_requires_exactly_one_source() {
         let attachment =
             |source: Value| json!({"spec": {"attacher": "a.example", "nodeName": "n", "source": source}});
         let inline = "spec.source.inlineVolumeSpec";
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_is_told_how_it_gets_its_tokens() {
+    fn validates_driver_token_settings() {
         let driver = |spec: Value| {
             let mut object = json!({"spec": {"attachRequired": true, "podInfoOnMount": false, "storageCapacity": false,
                 "fsGroupPolicy": "File"}});

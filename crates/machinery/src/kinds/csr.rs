@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_says_what_for_and_to_whom() {
+    fn validates_usages_and_signer() {
         let object = json!({"spec": {"request": "aGVsbG8=", "signerName": "plain", "usages": [],
             "expirationSeconds": 599}});
         let mut errors = FieldErrors::new();
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn decisions_are_made_once_and_by_approval_only() {
+    fn approval_is_final_and_set_only_through_subresource() {
         let approved = with(json!([{"type": "Approved", "status": "True"}]));
         let none = with(json!([]));
         let both =
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_keeps_decisions_that_it_repeats() {
+    fn status_update_preserves_approval_conditions() {
         let old = with(json!([{"type": "Approved", "status": "True", "reason": "Seen"}]));
         let mut new = with(json!([{"type": "Approved", "status": "True"}]));
         CertificateSigningRequest.prepare_status_update(&mut new, &old);

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_are_judged_last_and_when_they_change() {
+    fn validates_endpoints_last_and_only_on_change() {
         let nodes: Vec<Value> = (0..9).map(|i| json!({"name": format!("n{i}")})).collect();
         let slice = json!({"addressType": "IPv6", "ports": [{"port": 99999, "protocol": "Pigeon"}], "endpoints": [
             {"addresses": ["foo", "192.0.2.5", "::1", "2001:DB8::1"]},
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_told_by_fields_of_their_own() {
+    fn topology_uses_dedicated_fields() {
         let mut slice = json!({"endpoints": [{"deprecatedTopology": {"a": "b"}}]});
         let old = slice.clone();
         EndpointSlice.prepare_update(&mut slice, &old);

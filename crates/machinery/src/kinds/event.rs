@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_new_group_demands_more_than_the_old_one() {
+    fn events_group_validates_more_strictly_than_core() {
         let rows: [(Value, &[&str], &[&str]); 6] = [
             (json!({}), &[], &[]),
             (json!({"eventTime": null}), &[], &["eventTime"]),
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_of_the_new_group_only_grows_in_number() {
+    fn events_group_allows_only_series_updates() {
         let old = whole();
         let changed = |name: &str, value: Value| {
             let mut new = old.clone();
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_name_fields_as_their_group_does() {
+    fn field_selectors_use_group_specific_names() {
         assert_eq!(EventsV1Event.stored_field("regarding.name"), "involvedObject.name");
         assert_eq!(EventsV1Event.stored_field("reportingController"), "reportingComponent");
         for name in EVENTS_V1_FIELDS {

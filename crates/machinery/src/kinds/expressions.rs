@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_expression_comes_to_just_what_is_wanted() {
+    fn expression_must_have_expected_type() {
         let rows = [
             ("object.spec.paused", ResultType::Bool, "must evaluate to bool but got dyn"),
             ("object.spec.paused == true", ResultType::Bool, ""),

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_catches_every_request_stays() {
+    fn catch_all_configuration_is_immutable() {
         let told = |kind: &str, name: &str, change: fn(&mut Value)| {
             let mut spec = fixed_flow_spec(kind, name).unwrap();
             change(&mut spec);

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_says_whose_requests_go_where() {
+    fn validates_flow_schema() {
         let good = json!({"matchingPrecedence": 900, "priorityLevelConfiguration": {"name": "p"}, "rules": [{
             "subjects": [{"kind": "User", "user": {"name": "*"}}],
             "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "clusterScope": true}]}]});

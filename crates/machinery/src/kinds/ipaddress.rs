@@ -112,7 +112,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_range_may_get_one_of_the_other_family() {
+    fn service_cidr_can_add_second_ip_family() {
         let (a, b, six) = ("10.1.0.0/16", "10.2.0.0/16", "2001:db8::/64");
         let rows = [
             (json!([a, six]), vec![]),

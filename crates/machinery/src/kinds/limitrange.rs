@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_together_is_told() {
+    fn reports_inconsistent_limits() {
         let rows = [
             (
                 json!([{"type": "Container", "min": {"cpu": "2"}, "max": {"cpu": "1"}}]),

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn all_stands_alone() {
+    fn wildcard_must_be_only_entry() {
         let rows = [
             (
                 json!({"operations": ["PEEK"], "apiGroups": ["*", "apps"], "resources": ["*", "pods"],
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_have_names_of_their_own() {
+    fn match_condition_names_must_be_unique() {
         let value =
             json!([{"name": "a", "expression": "true"}, {"name": "a", "expression": " "}, {"name": "a b"}]);
         let mut errors = FieldErrors::new();

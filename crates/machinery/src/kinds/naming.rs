@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_checked_by_what_they_are_of() {
+    fn validates_names_by_type() {
         type Rule = fn(&str, &FieldPath<'_>, &mut FieldErrors);
         let rows: [(Rule, &str, usize); 19] = [
             (validate_fully_qualified, "a.b.c", 0),

@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_strict_but_for_those_that_are_there() {
+    fn validates_only_new_cidrs_strictly() {
         let policy = |cidr: &str| json!({"spec": {"ingress": [{"from": [{"ipBlock": {"cidr": cidr}}]}]}});
         let told = |cidr: &str, old: &str| {
             let mut errors = FieldErrors::new();

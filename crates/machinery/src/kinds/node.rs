@@ -265,7 +265,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_left_out_follows_from_the_rest() {
+    fn derives_omitted_fields() {
         let mut node = json!({"spec": {"podCIDR": "10.0.0.0/24"}, "status": {"capacity": {"cpu": "4"}}});
         Node.default(&mut node);
         assert_eq!(node["spec"]["podCIDRs"], json!(["10.0.0.0/24"]));
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn taints_amounts_and_ranges_are_checked() {
+    fn validates_taints_quantities_and_cidrs() {
         let rows = [
             (json!({"spec": {"taints": [{"key": "a", "effect": "NoSchedule"}]}}), vec![]),
             (
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_and_providers_are_given_once() {
+    fn pod_cidrs_and_provider_id_are_immutable_once_set() {
         let old = json!({"spec": {"podCIDRs": ["10.0.0.0/24"], "providerID": "a"}});
         let told = |new: Value, old: &Value| {
             let mut errors = FieldErrors::new();

@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn options_need_something_that_is_mounted() {
+    fn mount_options_require_supporting_volume_type() {
         let told = |source: &str| {
             let annotations = json!({ MOUNT_OPTIONS: "ro" });
             let mut errors = FieldErrors::new();
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_stay_under_their_new_names() {
+    fn node_affinity_allows_only_beta_label_migration() {
         let affinity = |key: &str, zone: &str| {
             let term = json!({"matchExpressions": [{"key": key, "operator": "In", "values": [zone]}]});
             json!({"required": {"nodeSelectorTerms": [term]}})
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn the_source_stays() {
+    fn volume_source_is_immutable() {
         let old = json!({"spec": {"hostPath": {"path": "/a"}, "volumeMode": "Block"}});
         let new =
             json!({"spec": {"hostPath": {"path": "/b"}, "volumeMode": "Filesystem", "nodeAffinity": {}}});

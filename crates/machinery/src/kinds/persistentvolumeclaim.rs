@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_say_how_much_and_how() {
+    fn validates_size_and_access_modes() {
         let reported = |object: Value| {
             let mut errors = FieldErrors::new();
             PersistentVolumeClaim.validate(&object, &mut errors);
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn only_bound_claims_grow() {
+    fn only_bound_claims_can_expand() {
         let reported = |new: &Value, old: &Value| {
             let mut errors = FieldErrors::new();
             PersistentVolumeClaim.validate_update(new, old, &mut errors);
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_are_given_once() {
+    fn class_is_immutable_once_set() {
         let reported = |new: Value, old: Value| {
             let mut errors = FieldErrors::new();
             PersistentVolumeClaim.validate_update(&new, &old, &mut errors);
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_about_storage() {
+    fn validates_status_resources() {
         let rows = [
             (
                 json!({"capacity": {"storage": "1Gi"}, "allocatedResources": {"storage": "1Gi", "example.com/iops": "5"},
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn both_names_of_the_first_content_agree() {
+    fn data_source_must_match_data_source_ref() {
         let mut object = claim(json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "other"}}));
         PersistentVolumeClaim.prepare_create(&mut object);
         assert_eq!(object["spec"]["dataSourceRef"], object["spec"]["dataSource"]);

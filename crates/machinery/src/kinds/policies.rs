@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_says_about_what_it_judges_and_how() {
+    fn checks_validating_policy_spec() {
         let spec = json!({"failurePolicy": "Fail", "matchConstraints": chosen("DELETE"),
             "validations": [{"expression": "true"}]});
         assert_eq!(errors_of(&VALIDATING, spec.clone()), [""; 0]);
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mutating_policy_changes_what_stays() {
+    fn checks_mutating_policy_spec() {
         let spec = json!({"failurePolicy": "Fail", "matchConstraints": chosen("DELETE"),
             "mutations": [{"patchType": "JSONPatch", "applyConfiguration": {"expression": "x"}}]});
         assert_eq!(

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binding_names_its_policy_and_what_follows() {
+    fn binding_requires_policy_and_actions() {
         let spec = json!({"policyName": "P", "paramRef": {"name": "a", "selector": {}},
             "validationActions": ["Deny", "Warn", "Deny", "Cry"]});
         assert_eq!(

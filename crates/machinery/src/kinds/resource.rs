@@ -158,7 +158,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn names_are_known_where_they_mean_something() {
+    fn validates_resource_names_by_context() {
         let told = |rule: fn(&str, &FieldPath<'_>, &mut FieldErrors), name: &str| {
             let mut errors = FieldErrors::new();
             rule(name, &FieldPath::new("x"), &mut errors);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_counted_is_whole() {
+    fn countable_resources_must_be_integers() {
         let told = |name: &str, value: Value| {
             let mut errors = FieldErrors::new();
             validate_quantity(name, &value, &FieldPath::new("x"), &mut errors);

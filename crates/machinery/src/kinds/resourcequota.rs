@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn names_amounts_and_scopes_are_checked() {
+    fn validates_names_quantities_and_scopes() {
         let rows = [
             (json!({"hard": {"pods": "10", "requests.cpu": "4", "count/deployments.apps": "3"}}), vec![]),
             (json!({"hard": {"pods": "-1"}}), vec!["spec.hard[pods]"]),
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_above_the_limits_are_warned_of() {
+    fn warns_about_requests_above_limits() {
         let rows = [
             (json!({"requests.cpu": "500m", "limits.cpu": "1"}), vec![]),
             (
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn scopes_stay() {
+    fn scopes_are_immutable() {
         let quota = |scopes: Value| json!({"spec": {"scopes": scopes}});
         let errors_before = |new: Value, old: Value| {
             let mut errors = FieldErrors::new();

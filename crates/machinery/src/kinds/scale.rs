@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_selector_is_text_too() {
+    fn formats_map_selector_as_string() {
         let rc = json!({"spec": {"replicas": 0, "selector": {"a": "b"}}});
         let scale = scale_of(&rc);
         assert_eq!((&scale["spec"], &scale["status"]["selector"]), (&json!({}), &json!("a=b")));

@@ -55,14 +55,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn secrets_are_names() {
+    fn secret_references_retain_only_names() {
         let mut account = json!({"secrets": [{"name": "a", "kind": "Secret", "uid": "u"}], "imagePullSecrets": [{"name": ""}]});
         ServiceAccount.prepare_create(&mut account);
         assert_eq!(account, json!({"secrets": [{"name": "a"}], "imagePullSecrets": [{}]}));
     }
 
     #[test]
-    fn an_old_annotation_is_warned_of_once() {
+    fn warns_once_about_deprecated_annotation() {
         let with = json!({"metadata": {"annotations": { ENFORCED: "true" }}});
         assert_eq!(ServiceAccount.warnings_on_update(&with, &json!({})).len(), 1);
         assert!(ServiceAccount.warnings_on_update(&with, &with).is_empty());

@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_become_volumes_and_pods_are_called_by_their_numbers() {
+    fn validates_template_with_claim_volumes_and_ordinal_names() {
         let spec = json!({"volumeClaimTemplates": [{"metadata": {"name": "data"}}], "template": {"spec": {
             "hostname": "Bad_X", "volumes": [{"name": "tmp"}, {"name": "data"}]}}});
         let made = effective_template(&spec);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_change_is_checked_once() {
+    fn validates_immutable_fields_only_on_create() {
         let container = json!({"name": "c", "image": "i", "imagePullPolicy": "Always",
             "terminationMessagePolicy": "File"});
         let pod = json!({"restartPolicy": "Always", "dnsPolicy": "Default", "terminationGracePeriodSeconds": 1,

@@ -145,7 +145,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn places_of_volumes_are_named_once() {
+    fn allowed_topologies_must_be_unique() {
         let term = |value: &str| json!({"matchLabelExpressions": [{"key": "zone", "values": [value]}]});
         for (terms, expected) in
             [(json!([term("a"), term("b")]), 0), (json!([term("a"), term("a")]), 1), (json!([{}]), 1)]
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_driver_was_told_of_volumes_stays() {
+    fn driver_parameters_are_immutable() {
         let class = |driver: &str| json!({"driverName": driver, "parameters": {"a": driver}});
         let mut errors = FieldErrors::new();
         VolumeAttributesClass.validate_update(&class("x"), &class("y"), &mut errors);

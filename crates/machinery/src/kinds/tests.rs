@@ -52,7 +52,7 @@ fn job() -> Value {
 }
 
 #[test]
-fn minimal_objects_are_whole() {
+fn minimal_objects_are_valid() {
     let rows = [
         (
             "apps",
@@ -163,7 +163,7 @@ fn minimal_objects_are_whole() {
 }
 
 #[test]
-fn what_is_wrong_is_told() {
+fn reports_invalid_objects() {
     let spec = |spec: Value| json!({ "spec": spec });
     let rows: Vec<(&str, &str, Value, Vec<&str>)> = vec![
         ("", "ConfigMap", json!({"data": {"a/b": "x"}}), vec!["data[a/b]"]),
@@ -291,7 +291,7 @@ fn what_is_wrong_is_told() {
 }
 
 #[test]
-fn what_may_not_change_is_told() {
+fn reports_immutable_field_changes() {
     let rows = [
         (
             "apps",
@@ -371,7 +371,7 @@ fn generations_count_changes_of_the_spec_only() {
 }
 
 #[test]
-fn making_an_object_twice_changes_nothing() {
+fn create_preparation_is_idempotent() {
     for (group, kind, object) in [
         ("apps", "Deployment", workload()),
         ("batch", "Job", job()),
@@ -395,7 +395,7 @@ fn names_are_checked_by_the_rule_of_the_kind() {
 }
 
 #[test]
-fn deleting_objects_gain_no_finalizers() {
+fn terminating_objects_cannot_gain_finalizers() {
     let mut old = created("", "ConfigMap", json!({}));
     meta::set(&mut old, "deletionTimestamp", "2024-01-01T00:00:00Z");
     meta::set(&mut old, "finalizers", json!(["a/b"]));
@@ -406,7 +406,7 @@ fn deleting_objects_gain_no_finalizers() {
 }
 
 #[test]
-fn updates_cannot_say_which_object_it_is_or_when_it_goes() {
+fn updates_cannot_change_identity_or_deletion_timestamp() {
     let (config_map, schema) =
         (rules("", "ConfigMap"), schema::builtin("io.k8s.api.core.v1.ConfigMap").unwrap());
     let told = |old: &Value, key: &str, value: Value| {

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_webhook_is_reached_in_one_way() {
+    fn webhook_requires_either_url_or_service() {
         let rows = [
             (json!({"url": "https://dock.example/sniff"}), vec![]),
             (json!({"url": "http://dock.example/x"}), vec!["c.url"]),
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_of_a_webhook_is_told() {
+    fn reports_all_webhook_errors() {
         let object = json!({"webhooks": [
             {"name": "short.name", "clientConfig": {"url": "https://x.example"}, "sideEffects": "Some",
                 "admissionReviewVersions": ["v9"], "timeoutSeconds": 0},

@@ -43,7 +43,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn lists_without_keys_are_replaced_whole() {
+    fn lists_without_keys_are_atomic() {
         let pod = schema::builtin("io.k8s.api.core.v1.Pod").unwrap();
         let rows = [
             (json!({"metadata": {"labels": {"a": "b"}}}), vec![]),

@@ -92,7 +92,7 @@ mod tests {
 
     /// A write in v2 takes a field from a manager that owns it under its v1 name.
     #[test]
-    fn managers_lose_fields_in_their_own_form() {
+    fn managers_lose_fields_in_their_own_api_version() {
         let old_schema = schema::builtin("io.k8s.api.autoscaling.v1.HorizontalPodAutoscaler").unwrap();
         let schema = schema::builtin("io.k8s.api.autoscaling.v2.HorizontalPodAutoscaler").unwrap();
         let mut object = json!({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler",

@@ -107,7 +107,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn unknown_fields_wrong_types_and_doubles_are_told() {
+    fn reports_unknown_fields_wrong_types_and_duplicates() {
         let schema = schema::builtin("io.k8s.api.core.v1.Pod").unwrap();
         let good = json!({"spec": {"containers": [{"name": "a", "resources": {"limits": {"cpu": 1}},
             "ports": [{"containerPort": 1}, {"containerPort": 1, "protocol": "UDP"}], "args": ["a", "a"]}],

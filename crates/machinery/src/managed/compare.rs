@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_object_shows_pointers_and_not_values() {
+    fn new_object_tracks_pointer_structs_but_not_value_structs() {
         let new = json!({"metadata": {"name": "d"}, "spec": {"selector": {"matchLabels": {"a": "b"}},
             "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1}},
             "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"securityContext": {}, "containers": [
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_are_always_written_are_news_when_they_are_not_zero() {
+    fn always_serialized_numbers_count_as_added_when_nonzero() {
         for (value, want) in [
             (0, json!({"f:metadata": {"f:name": {}}})),
             (1, json!({"f:metadata": {"f:name": {}}, "f:value": {}})),
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_schema_objects_and_scalars_take_turns() {
+    fn schemaless_values_can_switch_between_object_and_scalar() {
         let schema = schema::from_crd(&json!({"type": "object", "properties": {
             "spec": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}))
         .unwrap();
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn items_that_are_there_twice_change_as_one() {
+    fn duplicate_items_change_together() {
         let pod = |env: Value| json!({"spec": {"containers": [{"name": "c", "env": env}]}});
         let twice = pod(json!([{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]));
         let once = pod(json!([{"name": "A", "value": "7"}]));

@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn elements_survive_their_text_form() {
+    fn elements_round_trip_through_text() {
         for text in ["f:a.b/c", r#"k:{"containerPort":80,"protocol":"TCP"}"#, r#"v:"x""#, "v:3", "i:2"] {
             assert_eq!(PathElement::parse(text).unwrap().encode(), text);
         }
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_are_shown_as_in_conflicts() {
+    fn formats_elements_for_conflict_messages() {
         let rows = [
             ("f:a", ".a"),
             (r#"k:{"protocol":"TCP","port":80}"#, r#"[port=80,protocol="TCP"]"#),

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_are_not_valid_are_refused() {
+    fn rejects_invalid_entries() {
         for (key, value) in
             [("operation", "Do"), ("apiVersion", ""), ("fieldsType", "FieldsV2"), ("fieldsV1", "x")]
         {
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_updaters_become_one() {
+    fn merges_excess_update_managers() {
         let entries: Vec<Value> = (0..12)
             .map(|n| entry(&format!("m{n:02}"), "Update", &format!("2024-05-06T07:08:{n:02}Z")))
             .collect();

@@ -66,7 +66,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_means_something_in_html_is_escaped() {
+    fn escapes_html_characters() {
         let mut object = json!({"metadata": {"annotations": {ANNOTATION: "{}"}}});
         refresh(&mut object, &json!({"data": {"a": "1<2&3"}}));
         assert_eq!(

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn applied_order_holds_and_others_keep_their_place() {
+    fn preserves_applied_order_and_position_of_other_items() {
         let rows: [(&[&str], &[&str], &[&str]); 7] = [
             (&["a", "b", "c"], &["c", "a", "b"], &["c", "a", "b"]),
             (&["c", "a", "b"], &["d", "a"], &["c", "d", "a", "b"]),

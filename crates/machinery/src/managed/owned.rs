@@ -58,7 +58,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_object_owns_what_it_states() {
+    fn owns_specified_fields() {
         let schema = schema::builtin("io.k8s.api.core.v1.Pod").unwrap();
         let pod = json!({"metadata": {"labels": {"a": "b"}, "annotations": null, "finalizers": ["x"]},
             "spec": {"containers": [{"name": "c", "args": ["x"], "ports": [{"containerPort": 80}],
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_parts_of_custom_resources_are_owned_by_what_they_are() {
+    fn deduces_ownership_of_unknown_custom_resource_fields() {
         let schema = schema::from_crd(&json!({"type": "object", "properties": {"spec": {"type": "object",
             "x-kubernetes-preserve-unknown-fields": true, "properties": {"any": {"x-kubernetes-preserve-unknown-fields": true}}}}}))
         .unwrap();

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_owns_any_more_goes() {
+    fn prunes_unowned_fields() {
         let merged =
             json!({"metadata": {"name": "x", "labels": {"l": "1"}}, "data": {"a": "1", "b": "1", "c": "1"}});
         let last = json!({"f:metadata": {"f:labels": {"f:l": {}}}, "f:data": {"f:a": {}, "f:b": {}}});
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_emptied_stays_as_long_as_somebody_owns_it() {
+    fn retains_empty_owned_fields() {
         let schema = schema::from_crd(
             &json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
             "map": {"type": "object", "additionalProperties": {"type": "string"}},
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn items_go_with_their_defaulted_fields() {
+    fn prunes_items_with_their_defaulted_fields() {
         let merged = json!({"spec": {"containers": [
             {"name": "a", "image": "i", "imagePullPolicy": "Always"}, {"name": "b", "image": "j"}]}});
         let item = json!({".": {}, "f:name": {}, "f:image": {}});

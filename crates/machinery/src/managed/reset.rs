@@ -105,7 +105,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn parts_own_what_they_are_about() {
+    fn subresources_own_only_their_fields() {
         let fields = json!({"f:metadata": {".": {}, "f:name": {}, "f:labels": {".": {}, "f:a": {}}},
             "f:spec": {"f:x": {}}, "f:status": {"f:y": {}}});
         let filtered = |subresource: &str, plural: &str| {

@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_survive_their_stored_form() {
+    fn sets_round_trip_through_storage() {
         let fields = json!({"f:data": {".": {}, "f:a": {}}, "f:spec": {"f:ports": {"k:{\"port\":80}": {".": {}, "f:port": {}}},
             "f:tags": {"v:\"x\"": {}}}});
         assert_eq!(set(fields.clone()).encode(), fields);
@@ -404,14 +404,14 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_sorted_and_those_of_one_element_put_together() {
+    fn sorts_and_merges_duplicate_nodes() {
         let text = r#"{"f:b":{},"v:1":{},"f:a":{"f:x":{}},"f:b":{"f:z":{},"f:y":{}}}"#;
         let want = r#"{"f:a":{"f:x":{}},"f:b":{".":{},"f:y":{},"f:z":{}},"v:1":{}}"#;
         assert_eq!(set(text.into()).to_json(), want);
     }
 
     #[test]
-    fn operations_look_at_members_alone() {
+    fn set_operations_consider_only_members() {
         let a = set(json!({"f:data": {".": {}, "f:a": {}, "f:b": {}}, "f:x": {}}));
         let b = set(json!({"f:data": {"f:b": {}, "f:c": {}}, "f:y": {}}));
         let rows = [
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_cut_out_and_kept() {
+    fn removes_and_retains_subtrees() {
         let mut a = set(json!({"f:metadata": {"f:labels": {".": {}, "f:a": {}}}, "f:status": {"f:x": {}}}));
         a.remove_subtree(&["status"]);
         a.remove_subtree(&["metadata", "annotations"]);

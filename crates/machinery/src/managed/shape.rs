@@ -313,7 +313,7 @@ mod tests {
     use coracle_api::schema;
 
     #[test]
-    fn parts_are_found_however_far_apart_they_are() {
+    fn cursor_finds_fields_at_any_distance() {
         let schema = schema::builtin("io.k8s.api.core.v1.PodSpec").unwrap();
         for step in 1..schema.fields.len() {
             let mut parts = FieldContext::root(schema).cursor();

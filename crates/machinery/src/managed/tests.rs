@@ -102,7 +102,7 @@ fn appliers_share_conflict_and_force() {
 }
 
 #[test]
-fn a_null_is_news_where_there_is_nothing() {
+fn applying_null_to_absent_field_is_a_change() {
     let mut first = run_apply(None, "alpha", 1, false, Value::Null).unwrap();
     assert_eq!(entries(&first), ["alpha Apply 1 {}"]);
     // What is null is not stored.
@@ -114,7 +114,7 @@ fn a_null_is_news_where_there_is_nothing() {
 }
 
 #[test]
-fn what_an_applier_leaves_out_goes_unless_another_owns_it() {
+fn apply_prunes_omitted_fields_unless_shared() {
     let first = run_apply(None, "alpha", 1, false, json!({"cup": "1", "jar": "1"})).unwrap();
     let second =
         run_apply(Some(&first), "beta", 2, false, json!({"jar": "1", "lid": "1", "tin": "1"})).unwrap();
@@ -128,7 +128,7 @@ fn what_an_applier_leaves_out_goes_unless_another_owns_it() {
 }
 
 #[test]
-fn managers_can_be_forgotten_and_begin_anew() {
+fn managed_fields_can_be_reset() {
     let first = create("a", json!({"x": "1"}));
     let mut wiped = first.clone();
     wiped["metadata"]["managedFields"] = json!([{}]);
@@ -161,7 +161,7 @@ fn a_client_may_rewrite_the_managers() {
 }
 
 #[test]
-fn entries_of_versions_that_there_are_not_are_dropped() {
+fn drops_entries_for_unknown_versions() {
     let first = create("a", json!({"x": "1"}));
     let mut sent = first.clone();
     let entry = |manager: &str, version: &str| {
@@ -174,7 +174,7 @@ fn entries_of_versions_that_there_are_not_are_dropped() {
 }
 
 #[test]
-fn an_emptied_map_stays_its_owners() {
+fn emptied_map_retains_owner() {
     let first = create("curl", json!({"a": "1"}));
     let taken = run_apply(Some(&first), "m", 2, true, json!({"a": "2"})).unwrap();
     assert_eq!(entries(&taken), [r#"m Apply 2 {"f:a":{}}"#, "curl Update 1 {}"]);
@@ -186,7 +186,7 @@ fn an_emptied_map_stays_its_owners() {
 }
 
 #[test]
-fn kubectl_takes_over_what_its_annotation_says() {
+fn kubectl_takes_over_last_applied_fields() {
     let annotation = "kubectl.kubernetes.io/last-applied-configuration";
     let last = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"m","annotations":{}},"data":{"a":"1","b":"1"}}"#;
     let mut live = map(json!({"a": "1", "b": "1"}));
@@ -204,7 +204,7 @@ fn kubectl_takes_over_what_its_annotation_says() {
 }
 
 #[test]
-fn statements_must_be_of_the_kind_and_name_no_managers() {
+fn apply_requires_matching_kind_and_no_managed_fields() {
     let gvk = Gvk::new("", "v1", "ConfigMap");
     let refused = |stated: Value| {
         apply(None, &stated, schema(), &gvk, &writer("m", 1), false).map(|_| ()).unwrap_err().message
@@ -222,7 +222,7 @@ fn statements_must_be_of_the_kind_and_name_no_managers() {
 }
 
 #[test]
-fn replicas_belong_to_who_scales() {
+fn scale_manager_owns_replicas() {
     let path = ["spec".to_owned(), "replicas".to_owned()];
     let writer = |manager, subresource| {
         let reset = ResetFields::for_resource("apps", "deployments", subresource, true);
@@ -264,7 +264,7 @@ fn replicas_belong_to_who_scales() {
 }
 
 #[test]
-fn a_change_of_times_alone_is_none() {
+fn timestamp_only_change_is_a_no_op() {
     let old = create("a", json!({"x": "1"}));
     let mut new = old.clone();
     new["metadata"]["managedFields"][0]["time"] = json!("2030-01-01T00:00:00Z");
@@ -276,7 +276,7 @@ fn a_change_of_times_alone_is_none() {
 }
 
 #[test]
-fn who_owns_nothing_that_changed_stays_as_they_were() {
+fn unaffected_managers_are_unchanged() {
     let sent = |old: &Value, second: i64, change: fn(&mut Value)| {
         let mut new = old.clone();
         new["metadata"]["managedFields"] = Value::Null;

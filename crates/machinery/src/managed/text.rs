@@ -104,7 +104,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn fields_are_text_inside_and_json_outside() {
+    fn fields_are_text_internally_and_json_externally() {
         let object = json!({"kind": "ConfigMap", "fieldsV1": {"a": 1}, "metadata": {"name": "a", "managedFields": [
             {"manager": "m\"", "fieldsV1": {"f:data": {"f:\"": {}}}}, {"manager": "n"}]}});
         let folded = parse_stored(object.to_string().as_bytes()).unwrap();
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object_is_an_error() {
+    fn rejects_non_objects() {
         for text in ["", "[]", "{", "{} 1", r#"{"metadata": 1}"#, r#"{"metadata": {"managedFields": {}}}"#] {
             parse_stored(text.as_bytes()).unwrap_err();
         }

@@ -36,7 +36,7 @@ fn json_patches() {
 }
 
 #[test]
-fn json_patches_that_cannot_be_done_are_refused() {
+fn rejects_inapplicable_json_patches() {
     let object = json!({"data": {"a": "1"}});
     let rows = [
         ("", 400),
@@ -57,7 +57,7 @@ fn json_patches_that_cannot_be_done_are_refused() {
 }
 
 #[test]
-fn json_patches_as_the_servers_library_does_them() {
+fn json_patch_behavior_matches_upstream() {
     let object = json!({"data": {"a": "1"}, "list": [{"n": 1}, {"n": 2}]});
     let same = |pointer: &str, value: Value| {
         let mut out = object.clone();
@@ -101,7 +101,7 @@ fn json_patches_as_the_servers_library_does_them() {
 }
 
 #[test]
-fn strict_readers_tell_strange_members_of_operations() {
+fn strict_mode_reports_unknown_operation_fields() {
     let patch = r#"[{"op":"add","path":"/a","foo":1},{"op":"add","path":"/a","value":1,"value":2,"Op":""}]"#;
     let told = [
         r#"json patch unknown field "[0].foo""#,
@@ -132,7 +132,7 @@ fn copies_of_copies_are_bounded() {
 }
 
 #[test]
-fn nothing_becomes_too_deep_to_be_read_again() {
+fn limits_patched_object_depth() {
     let mut deep = json!(1);
     for _ in 0..100 {
         deep = json!({ "a": deep });
@@ -264,7 +264,7 @@ fn strategic_retain_keys_and_primitive_lists() {
 }
 
 #[test]
-fn strategic_patches_that_make_no_sense_are_refused() {
+fn rejects_invalid_strategic_patches() {
     let live = deployment(json!([{"name": "a"}]));
     let of_pod = |patch: Value| json!({"spec": {"template": {"spec": patch}}});
     let rows = [
@@ -312,7 +312,7 @@ fn strategic_patches_that_make_no_sense_are_refused() {
 }
 
 #[test]
-fn strategic_values_for_which_the_object_has_nothing_are_taken_as_they_are() {
+fn strategic_patch_copies_values_for_absent_fields() {
     let patch = json!({"spec": {"template": {"spec": {
         "volumes": [{"name": "v", "emptyDir": null}, {"name": "v"}, {"name": "w", "$patch": "delete"}],
         "affinity": {"$patch": "replace", "nodeAffinity": {}},
@@ -326,7 +326,7 @@ fn strategic_values_for_which_the_object_has_nothing_are_taken_as_they_are() {
 }
 
 #[test]
-fn strategic_lists_that_do_not_merge_are_the_ones_of_the_patch() {
+fn strategic_patch_replaces_non_merging_lists() {
     let live = json!({"spec": {"template": {"spec": {"tolerations": [{"key": "a"}]}}}});
     let patch = json!({"spec": {"template": {"spec": {"tolerations": [{"key": "b", "$patch": "merge"}, {"key": "c"}]}}}});
     assert_eq!(apply(&live, &patch).unwrap(), patch);
@@ -336,7 +336,7 @@ fn strategic_lists_that_do_not_merge_are_the_ones_of_the_patch() {
 }
 
 #[test]
-fn the_same_strategic_patch_twice_changes_nothing() {
+fn strategic_patch_is_idempotent() {
     let live = deployment(json!([{"name": "a", "image": "a:1"}, {"name": "b", "image": "b:1"}]));
     let patch = json!({"spec": {"replicas": 3, "template": {"spec": {"containers": [{"name": "b", "image": "b:2"}, {"name": "n", "image": "n"}]}}}});
     let once = apply(&live, &patch).unwrap();

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn definitions_are_written_with_all_that_clients_look_for() {
+    fn encodes_definition_fields_used_by_clients() {
         let document = json!({"swagger": "2.0", "info": {"title": "Kubernetes", "version": "v1"}, "paths": {},
             "definitions": {"io.k8s.api.core.v1.Lamp": {
                 "description": "A lamp.", "type": "object", "required": ["oil"],

@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn no_time_is_null_and_wild_times_are_refused() {
+    fn zero_time_is_null_and_out_of_range_times_are_rejected() {
         assert_eq!(read_time(&[], false), Ok(Value::Null));
         let at = |seconds: i64, nanos: i64| {
             let mut out = Vec::new();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_numbers_and_texts_are_told_apart() {
+    fn distinguishes_integers_from_strings() {
         for value in [json!(0), json!(-1), json!(8080), json!("http"), json!("50%"), json!("")] {
             let mut out = Vec::new();
             assert!(write_int_or_string(&mut out, &value));

@@ -114,7 +114,7 @@ fn read(bytes: &[u8], format: Format, schema: &Schema) -> Result<Value, String> 
 }
 
 #[test]
-fn what_kubectl_sends_is_what_it_would_send_as_json() {
+fn kubectl_protobuf_matches_its_json() {
     for (body, definition, want) in bodies() {
         let schema = builtin(definition);
         let as_json = read(want.to_string().as_bytes(), Format::Json, schema).unwrap();
@@ -123,7 +123,7 @@ fn what_kubectl_sends_is_what_it_would_send_as_json() {
 }
 
 #[test]
-fn what_go_writes_without_zeros_is_written_byte_by_byte() {
+fn encoding_matches_go_without_zero_values() {
     let body = unhex(
         "6b3873000a0f0a0276311209436f6e6669674d617012240a120a02633112001a0022002a0032003800420012060a016112016212060a017a1201791a002200",
     );
@@ -254,7 +254,7 @@ fn tidy_schema(value: &mut Value, schema: &Schema) {
 }
 
 #[test]
-fn objects_of_every_kind_come_back_as_they_were() {
+fn all_kinds_round_trip() {
     let mut dice = Dice(0x9e37_79b9_7f4a_7c15);
     for (api_version, kind) in kinds() {
         let message =
@@ -289,7 +289,7 @@ fn resource_definition(api_version: &str, kind: &str) -> String {
 }
 
 #[test]
-fn lists_written_item_by_item_are_lists() {
+fn incrementally_encoded_lists_decode() {
     let items = [json!({"metadata": {"name": "a"}, "data": {"k": "v"}}), json!({"metadata": {"name": "b"}})];
     let metadata = json!({"resourceVersion": "7", "continue": "x", "remainingItemCount": 3});
     for (api_version, kind) in [("v1", "ConfigMapList"), ("meta.k8s.io/v1beta1", "PartialObjectMetadataList")]
@@ -336,7 +336,7 @@ fn body(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn bodies_that_are_none_are_refused_as_by_kubernetes() {
+fn rejects_invalid_bodies_like_upstream() {
     let schema = builtin("core.v1.ConfigMap");
     let of = "the object provided is unrecognized (must be of type ConfigMap): ";
     let wrong = body("v1", "ConfigMap", &[0x08, 1]);
@@ -373,7 +373,7 @@ fn bodies_that_are_none_are_refused_as_by_kubernetes() {
 }
 
 #[test]
-fn other_kinds_are_left_to_the_check_of_types() {
+fn defers_kind_mismatch_to_type_check() {
     let schema = builtin("core.v1.ConfigMap");
     let lamp = read(&body("gold.test/v1", "Lamp", &[0xff]), Format::Protobuf, schema).unwrap();
     assert_eq!(lamp, json!({"apiVersion": "gold.test/v1", "kind": "Lamp"}));
@@ -392,7 +392,7 @@ fn other_kinds_are_left_to_the_check_of_types() {
 }
 
 #[test]
-fn odd_but_lawful_bytes_are_read() {
+fn decodes_unusual_valid_encodings() {
     let event = builtin("core.v1.Event");
     let decode = |bytes: &[u8], schema| read(&body("", "", bytes), Format::Protobuf, schema).unwrap();
     // A metadata in two parts, an unknown number, a count given twice, and a negative count.
@@ -413,7 +413,7 @@ fn odd_but_lawful_bytes_are_read() {
 }
 
 #[test]
-fn bounds_hold() {
+fn enforces_limits() {
     let definition = builtin_crd();
     let nested = |levels: usize| {
         let mut schema = vec![0x2a, 1, b'x'];
@@ -450,7 +450,7 @@ fn builtin_crd() -> &'static Schema {
 }
 
 #[test]
-fn damaged_bodies_never_do_harm() {
+fn corrupt_bodies_never_panic() {
     let mut dice = Dice(7);
     for (text, definition, _) in bodies() {
         let (bytes, schema) = (unhex(text), builtin(definition));
@@ -473,7 +473,7 @@ fn damaged_bodies_never_do_harm() {
 }
 
 #[test]
-fn old_clients_evict_too() {
+fn decodes_evictions_from_old_clients() {
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
     let sealed = encode_object(&eviction).unwrap();
     let old = Envelope { api_version: "policy/v1beta1".to_owned(), ..decode_envelope(&sealed).unwrap() };
@@ -481,7 +481,7 @@ fn old_clients_evict_too() {
 }
 
 #[test]
-fn what_has_no_protobuf_form_says_so() {
+fn reports_unsupported_protobuf_encoding() {
     let lamp = json!({"apiVersion": "gold.test/v1", "kind": "Lamp"});
     assert_eq!(
         encode_object(&lamp).unwrap_err().to_string(),

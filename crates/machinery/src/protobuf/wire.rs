@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn varints_are_as_long_as_they_must_be() {
+    fn varints_use_minimal_length() {
         for value in [0, 1, 127, 128, 16_383, 16_384, u64::from(u32::MAX), u64::MAX] {
             let mut out = Vec::new();
             put_varint(&mut out, value);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_field_is_refused_in_gos_words() {
+    fn invalid_field_errors_match_go() {
         let rows: [(&[u8], &str); 9] = [
             (&[0x0a], "unexpected EOF"),
             (&[0x0a, 5, 1], "unexpected EOF"),
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_passed_over() {
+    fn skips_groups() {
         let bytes = [0x0b, 0x13, 0x08, 1, 0x12, 2, 9, 9, 0x14, 0x0c, 0x10, 5];
         let mut reader = Reader::new(&bytes, "X");
         assert_eq!(reader.next(), Ok(Some((1, Wire::Group))));

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_read_as_in_kubectl() {
+    fn duration_format_matches_kubectl() {
         let (minute, hour, day) = (60, 3600, 86_400);
         let rows = [
             (-5, "<invalid>"),

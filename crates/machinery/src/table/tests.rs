@@ -79,7 +79,7 @@ fn pods() {
 }
 
 #[test]
-fn rows_of_pods_that_ended_say_so() {
+fn terminated_pods_have_row_conditions() {
     let resource = resource::find("", "v1", "pods").unwrap();
     let conditions = |phase: &str| {
         let pod = json!({"metadata": meta("p"), "status": {"phase": phase}});
@@ -227,7 +227,7 @@ fn storage_and_devices() {
 }
 
 #[test]
-fn what_governs_requests() {
+fn request_policy_kinds() {
     let group = "admissionregistration.k8s.io";
     let flow = "flowcontrol.apiserver.k8s.io";
     let selector = json!({"matchLabels": {"a": "b"}, "matchExpressions": [{"key": "k", "operator": "In", "values": ["x", "y"]}]});
@@ -294,7 +294,7 @@ fn what_governs_requests() {
 }
 
 #[test]
-fn flow_schemas_are_in_the_order_in_which_they_are_tried() {
+fn sorts_flow_schemas_by_precedence() {
     let schema = |name: &str, precedence: i64| json!({"metadata": {"name": name}, "spec": {"matchingPrecedence": precedence}});
     let resource = resource::find("flowcontrol.apiserver.k8s.io", "v1", "flowschemas").unwrap();
     let table = render(resource, &[schema("a", 9), schema("c", 1), schema("b", 1)], now(), Include::None);
@@ -303,7 +303,7 @@ fn flow_schemas_are_in_the_order_in_which_they_are_tried() {
 }
 
 #[test]
-fn addresses_hosts_and_targets_are_cut_short() {
+fn truncates_addresses_hosts_and_targets() {
     let rule = |host: &str| json!({"host": host});
     let quantity =
         |name: &str| json!({"type": name, name.to_lowercase(): {"target": {"averageValue": "10"}}});
@@ -368,7 +368,7 @@ fn check<const N: usize>(rows: [(&str, &str, Value, Value); N]) {
 }
 
 #[test]
-fn a_scale_has_columns_of_its_own() {
+fn scale_has_dedicated_columns() {
     let scale = json!({"metadata": meta("d"), "spec": {"replicas": 3}, "status": {"replicas": 1}});
     let table = render_scale(&scale, now(), Include::None);
     assert_eq!(table["rows"][0]["cells"], json!(["d", 3, 1, "10m"]));
@@ -376,7 +376,7 @@ fn a_scale_has_columns_of_its_own() {
 }
 
 #[test]
-fn rows_carry_what_was_asked_for() {
+fn rows_honor_include_object() {
     let secret = json!({"kind": "Secret", "metadata": meta("s"), "type": "Opaque", "data": {"k": "v"}});
     let resource = resource::find("", "v1", "secrets").unwrap();
     let shown = |include| {

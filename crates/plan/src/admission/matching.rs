@@ -100,7 +100,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn rules_take_what_they_name() {
+    fn rules_match_listed_resources() {
         let namespace = json!({"metadata": {"name": "n", "labels": {"a": "b"}}});
         let object = json!({"metadata": {"name": "o", "labels": {"x": "y"}}});
         let request = Request {

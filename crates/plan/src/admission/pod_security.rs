@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_say_what_a_namespace_demands() {
+    fn parses_policy_from_namespace_labels() {
         let good = json!({"pod-security.kubernetes.io/enforce": "baseline",
             "pod-security.kubernetes.io/enforce-version": "v1.26"});
         let good = |name: &str| good[name].as_str();
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn each_level_allows_less() {
+    fn each_level_is_stricter() {
         let plain = json!({"spec": {"containers": [{"name": "c"}]}});
         assert!(violations(latest(Level::Baseline), &plain).is_empty());
         assert_eq!(
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn restricted_pods_say_no_lax_word() {
+    fn restricted_level_rejects_permissive_settings() {
         let context = |context: Value| json!({ "securityContext": context });
         let rows = [
             (json!({}), json!({}), None),
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn old_annotations_and_labels_count() {
+    fn checks_apparmor_annotations_and_selinux_labels() {
         let mut pod = restricted_pod(
             json!({"securityContext": {"seLinuxOptions": {"type": "spc_t", "user": "u"}}}),
             json!({}),

@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_is_used_up_and_freed() {
+    fn charges_and_releases_quota() {
         let mut quota =
             json!({"metadata": {"name": "q"}, "spec": {"hard": {"pods": "2", "requests.cpu": "300m"}}});
         let pods = ("", "pods");
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn scopes_choose_what_is_counted() {
+    fn scopes_filter_usage() {
         let service = json!({"spec": {"type": "NodePort", "ports": [{"port": 80}]}});
         let scoped = json!({"spec": {"scopes": ["BestEffort"]}});
         assert!(
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_are_chosen_by_name() {
+    fn matches_classes_by_name() {
         let covers = |plural: &str, scope: &str, operator: &str, object: Value| {
             let selector =
                 json!({"matchExpressions": [{"scopeName": scope, "operator": operator, "values": ["a"]}]});
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn every_name_leads_to_what_it_counts() {
+    fn maps_quota_names_to_resources() {
         let kinds = |name: &str| {
             let quota = json!({"spec": {"hard": {name: "1"}}});
             counted_resources(&quota)

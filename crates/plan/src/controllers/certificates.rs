@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_approved_is_signed_once_and_then_goes() {
+    fn signs_approved_request_once_and_cleans_it_up() {
         let approved = json!({"conditions": [{"type": "Approved", "status": "True", "lastUpdateTime": "1970-01-01T00:00:09Z"}]});
         let requested_s = request(NODE_SERVER, "system:node:n1", NAMED, approved.clone());
         let identity = SigningParams { client: false, server: true, lifetime_s: LIFETIME_S, node_uid: None };

@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_gathered_by_name_and_once() {
+    fn aggregates_unique_rules_in_name_order() {
         let whole = |rules: Value| {
             role(json!({"metadata": {"name": "whole", "labels": {"part-of": "x"}}, "rules": rules,
                 "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"part-of": "x"}}]}}))

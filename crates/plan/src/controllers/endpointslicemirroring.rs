@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_follows_its_endpoints_to_the_end() {
+    fn slice_tracks_endpoints_until_deletion() {
         let with = |ip: &str, port: i32| json!([{"addresses": [{"ip": ip}], "ports": [{"port": port}]}]);
         let mut state = snapshot(endpoints(with("10.0.0.1", 80)), &[]);
         assert_eq!(apply(&mut state), ["create"]);

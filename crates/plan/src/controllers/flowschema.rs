@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_says_whether_its_level_exists() {
+    fn condition_reports_dangling_priority_level() {
         let found = stated(&snapshot(json!({}), true)).unwrap();
         let condition = &found["conditions"][0];
         assert_eq!((&condition["status"], &condition["reason"]), (&json!("False"), &json!("Found")));

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_has_the_nodes_that_answer_until_the_class_changes() {
+    fn status_lists_serving_nodes_until_class_changes() {
         let written = made(&plan(&snapshot(ingress("a", CLASS))));
         let ports = json!([{"port": 8080, "protocol": "TCP"}, {"port": 443, "protocol": "TCP", "error": PORT_UNAVAILABLE}]);
         assert_eq!(
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn events_say_what_does_not_work() {
+    fn events_report_misconfiguration() {
         let conflicting = ["a", "b"].map(|name| Arc::new(ingress(name, CLASS))).to_vec();
         let unusable_secrets = vec![("tls".to_owned(), "does not exist".to_owned())];
         let younger =
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_class_comes_with_a_gateway_and_takes_nobodys_default() {
+    fn creates_class_with_gateway_and_preserves_existing_default() {
         assert_eq!(made(&plan_class(&[], false)), Value::Null);
         let other = json!({"metadata": {"name": "other", "annotations": {IS_DEFAULT_CLASS: "true"}}});
         let beside = made(&plan_class(&[Arc::new(serde_json::from_value(other).unwrap())], true));

@@ -51,7 +51,7 @@ mod tests {
     use crate::controllers::testing::at;
 
     #[test]
-    fn it_is_the_default_unless_another_is() {
+    fn class_is_default_unless_another_default_exists() {
         let made = |classes: Vec<StorageClass>| {
             let classes = classes.into_iter().map(Arc::new).collect();
             let plan = plan(&Snapshot { classes }, at(1));
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn its_volumes_can_grow_unless_somebody_says_otherwise() {
+    fn allows_expansion_unless_explicitly_disabled() {
         for (said, writes) in [(Some(true), 0), (Some(false), 0), (None, 1)] {
             let class = StorageClass { allow_volume_expansion: said, ..local_path::class(true) };
             let plan = plan(&Snapshot { classes: vec![Arc::new(class)] }, at(1));

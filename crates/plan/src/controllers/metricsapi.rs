@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_missing_is_made_where_a_node_can_be_asked() {
+    fn creates_missing_objects_when_a_node_serves_metrics() {
         let with = |has_source, has_service, has_reader: bool| {
             created(&Snapshot { has_source, has_service, reader: has_reader.then(|| Arc::new(reader())) })
         };
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reader_may_watch_also_where_an_older_version_made_it() {
+    fn adds_watch_permission_to_older_reader_role() {
         let with = |verbs: &[&str]| {
             let role = ClusterRole { rules: Some(vec![rule(verbs)]), ..reader() };
             created(&Snapshot { has_source: true, has_service: true, reader: Some(Arc::new(role)) })

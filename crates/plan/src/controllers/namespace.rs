@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_deleted_and_waited_for_before_the_rest() {
+    fn deletes_pods_before_other_resources() {
         let secrets = || (ResourceType::of::<Secret>(), vec![meta("s")]);
         let first = plan(&snapshot(vec![(ResourceType::of::<Pod>(), vec![meta("p")]), secrets()]), at(10));
         assert_eq!(first.writes().map(Write::name).collect::<Vec<_>>(), ["p"]);
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_namespace_is_let_go_unless_something_is_unknown() {
+    fn finalizes_empty_namespace_unless_discovery_fails() {
         let mut facts = snapshot(vec![]);
         let Some(Write::Update { part: WrittenPart::Finalize, object, .. }) =
             plan(&facts, at(10)).writes().next().cloned()
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_stays_while_an_extension_server_is_away() {
+    fn unavailable_extension_server_blocks_finalization() {
         let mut facts = snapshot(vec![(ResourceType::of::<Secret>(), vec![meta("s")])]);
         facts.discovery_failures.push("tides.example.com/v1beta1: unavailable".into());
         assert_eq!(plan(&facts, at(10)).writes().map(Write::name).collect::<Vec<_>>(), ["s"]);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_deleted_holds_up_nothing_else() {
+    fn deletion_failure_does_not_block_other_resources() {
         let contents = vec![
             (ResourceType::of::<ConfigMap>(), vec![meta("kept")]),
             (ResourceType::of::<Secret>(), vec![meta("s")]),
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn the_conditions_of_an_empty_namespace_that_others_hold_are_up_to_date() {
+    fn updates_conditions_of_empty_namespace_with_other_finalizers() {
         let mut facts = snapshot(vec![]);
         let mut namespace = (*facts.namespace).clone();
         namespace.metadata.finalizers = Some(vec!["example.com/hold".into()]);

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_free_ranges_are_given() {
+    fn allocates_first_free_cidrs() {
         let nodes = vec![
             node("a", Some("10.128.0.0/18")),
             node("b", None),
@@ -170,13 +170,13 @@ mod tests {
     }
 
     #[test]
-    fn ranges_of_another_size_are_avoided() {
+    fn avoids_overlap_with_cidrs_of_other_sizes() {
         let nodes = vec![node("a", Some("10.128.0.0/16")), node("b", None)];
         assert_eq!(given(nodes, "10.128.0.0/9", 18).0, ["10.129.0.0/18"]);
     }
 
     #[test]
-    fn nodes_that_take_few_pods_get_small_ranges() {
+    fn low_capacity_nodes_get_small_cidrs() {
         let taking = |pods: &str| {
             let mut node = (*node(pods, None)).clone();
             node.status.as_mut().unwrap().capacity = serde_json::from_value(json!({ "pods": pods })).unwrap();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_a_kubelet_gets_none() {
+    fn skips_nodes_without_kubelet() {
         let made = Node { status: None, ..(*node("a", None)).clone() };
         let registered = Node {
             status: Some(NodeStatus { node_info: Some(NodeSystemInfo::default()), ..NodeStatus::default() }),
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exhausted_range_is_told() {
+    fn reports_cidr_exhaustion() {
         let nodes = vec![node("a", None), node("b", None)];
         let (given, actions) = given(nodes, "10.128.0.0/24", 24);
         assert_eq!((given.len(), actions), (1, 2));

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_go_with_their_node() {
+    fn deletes_pods_of_deleted_node() {
         let running = MakePod::new("a").node("n").phase("Running").build();
         let done = MakePod::new("b").node("n").phase("Succeeded").build();
         let pods = vec![running, done];
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_out_of_service_ends_nothing() {
+    fn force_deletes_terminating_pods_on_out_of_service_node() {
         let ending = MakePod::new("a").node("n").phase("Running").deleting().build();
         let pods = vec![ending, MakePod::new("b").node("n").phase("Running").build()];
         assert_eq!(verbs(node(OUT_OF_SERVICE, "Unknown"), pods.clone(), 9), (vec!["patch", "delete"], false));

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn its_pods_belong_to_it() {
+    fn owns_its_pods() {
         let plan = plan(&snapshot(controller(2), vec![MakePod::new("orphan").build()]), at(10));
         let writes: Vec<&Write> = plan.writes().collect();
         let [Write::Patch { patch, .. }, Write::Create { object, .. }] = &writes[..] else {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn its_status_is_told_once() {
+    fn updates_status_once() {
         let mut controller = controller(1);
         let pods = vec![MakePod::new("a").owned_by(&controller).ready(0).build()];
         let told = plan(&snapshot(controller.clone(), pods.clone()), at(10));

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_namespace_gets_both_and_a_full_one_nothing() {
+    fn creates_missing_default_account_and_ca_config_map() {
         let mut facts = snapshot();
         let first = plan(&facts, at(0));
         assert_eq!(verbs(&first), ["create default", "create kube-root-ca.crt"]);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminating_namespace_gets_nothing() {
+    fn skips_terminating_namespace() {
         let mut facts = snapshot();
         Arc::make_mut(&mut facts.namespace).metadata.deletion_timestamp = Some(Time(at(1)));
         assert!(plan(&facts, at(2)).actions.is_empty());

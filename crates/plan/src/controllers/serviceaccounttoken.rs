@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_filled_once() {
+    fn populates_secret_once() {
         let mut facts = snapshot(None);
         let first = plan(&facts, at(0));
         assert_eq!(writes(&first), ["update s"]);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_goes_with_its_account() {
+    fn deletes_secret_with_service_account() {
         let mut gone = snapshot(None);
         gone.account = None;
         assert_eq!(writes(&plan(&gone, at(0))), ["delete s"]);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn an_account_forgets_a_secret_that_is_gone() {
+    fn removes_reference_to_deleted_secret() {
         let mut facts = snapshot(None);
         facts.secret = None;
         assert!(plan(&facts, at(0)).actions.is_empty());

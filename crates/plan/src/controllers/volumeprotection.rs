@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_stays_while_a_pod_uses_it() {
+    fn protects_claim_in_use() {
         let named = |name: &str| json!({"name": "data", "persistentVolumeClaim": {"claimName": name}});
         let own = json!({"name": "data", "ephemeral": {}});
         let rows = [
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_stays_while_it_is_bound() {
+    fn protects_bound_volume() {
         for (phase, goes) in [("Bound", false), ("Released", true), ("Available", true)] {
             let mut volume: PersistentVolume =
                 serde_json::from_value(json!({"status": {"phase": phase}})).unwrap();

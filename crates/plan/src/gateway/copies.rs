@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_follows_its_original_while_it_is_wanted() {
+    fn syncs_copy_while_referenced() {
         let reference =
             Reference { kind: ReferenceKind::Secret, namespace: "shop".into(), name: "tls".into() };
         let made = Arc::new(copy(&reference, &material("a")));
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn other_keys_of_a_secret_stay_where_they_are() {
+    fn does_not_copy_other_secret_keys() {
         let mut data = material("a");
         data.insert("password".to_owned(), ByteString(b"p".to_vec()));
         assert_eq!(tls_data_from_secret(&Secret { data: Some(data), ..Secret::default() }), material("a"));

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_read_as_they_are_written() {
+    fn ports_round_trip() {
         for text in ["", "80=8080", "80=80,443=8443,9000="] {
             assert_eq!(OpenPorts::parse(text).to_string(), text);
         }

@@ -148,7 +148,7 @@ mod tests {
     use crate::scheduler::testing::{MakeNode, MakePod};
 
     #[test]
-    fn the_first_resource_that_is_short_is_named() {
+    fn reports_first_insufficient_resource() {
         let node = NodeFacts { allocatable_cpu_milli: 1000, allocatable_memory: 100, ..NodeFacts::default() };
         let requested = |milli_cpu: i64, memory: i64| Resources { milli_cpu, memory, ..Resources::default() };
         let reason = |requested: Resources, others: Resources, pods: usize| {
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn kernel_settings_are_the_pods_own_or_refused() {
+    fn rejects_unsafe_sysctls() {
         let cases = [
             ("net.ipv4.ip_unprivileged_port_start", false, None),
             ("net/ipv4/tcp_syncookies", false, None),
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn root_is_refused_where_it_is_named() {
+    fn run_as_non_root_rejects_explicit_root_user() {
         let refused = |pod_context: serde_json::Value, own: serde_json::Value| {
             let spec = serde_json::json!({"securityContext": pod_context,
                 "containers": [{"name": "c", "securityContext": own}]});
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_names_its_node_is_held_to_ports_and_labels() {
+    fn checks_ports_and_labels_for_preassigned_pod() {
         let port = |port: i32| HostPort { ip: String::new(), protocol: "TCP".to_owned(), port };
         let node = MakeNode::new("n").label("disk", "ssd").info();
         let node = NodeFacts { object: node.node().cloned().map(Arc::new), ..NodeFacts::default() };

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_of_another_kind_start_over() {
+    fn different_failure_kind_resets_backoff() {
         let first = Failure::after(None, IMAGE_PULL, reason::ERR_IMAGE_PULL, "x".into(), at(0));
         assert_eq!((first.delay_s, first.retry_at), (10, at(10)));
         let second = Failure::after(Some(&first), IMAGE_PULL, reason::ERR_IMAGE_PULL, "x".into(), at(10));
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_read_as_go_prints_them() {
+    fn duration_format_matches_go() {
         for (seconds, text) in [(10, "10s"), (80, "1m20s"), (300, "5m0s"), (3661, "1h1m1s")] {
             assert_eq!(go_duration(seconds), text);
         }

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_match_images_as_in_kubernetes() {
+    fn registry_matching_follows_upstream() {
         for (server, image, fits) in [
             ("https://index.docker.io/v1/", "busybox", true),
             ("https://index.docker.io/v1/", "docker.io/team/app:v1", true),

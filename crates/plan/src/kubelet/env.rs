@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_what_is_missing() {
+    fn errors_identify_missing_reference() {
         for (from, message) in [
             (json!({"configMapKeyRef": {"name": "gone", "key": "k"}}), "configmap \"gone\" not found"),
             (
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_that_would_fill_the_memory_are_refused() {
+    fn rejects_oversized_environment() {
         let mut env = vec![json!({"name": "V0", "value": "0123456789"})];
         for n in 1..64 {
             env.push(json!({"name": format!("V{n}"), "value": format!("$(V{0})$(V{0})", n - 1)}));
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_optional_but_the_api_server_is_not() {
+    fn service_links_are_optional_except_api_server() {
         let service = |namespace: &str, name: &str| -> Service {
             serde_json::from_value(json!({"metadata": {"name": name, "namespace": namespace}})).unwrap()
         };

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn thresholds_are_read() {
+    fn parses_thresholds() {
         let all = "memory.available<100Mi,nodefs.available<7.5%".parse::<Thresholds>().unwrap().0;
         assert_eq!(all[0].least, Amount::Units(100 << 20));
         assert_eq!(all[1].least.resolve(1000), 75);
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_outlast_their_cause_and_grace_comes_first() {
+    fn honors_transition_and_grace_periods() {
         let policy = policy("memory.available<10,nodefs.available<10%", 20);
         let mut watch = ThresholdTracker::default();
         let mut look = |memory: u64, disk: u64, second: i64| {
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_too_much_and_matters_least_goes() {
+    fn evicts_lowest_priority_pod_exceeding_requests() {
         let pod =
             |uid: &str, priority, request, usage| Candidate { uid: uid.into(), priority, request, usage };
         let all = [

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_joined_by_one_mark() {
+    fn validates_name_separators() {
         for good in ["a", "a.b", "a_b", "a__b", "a---b"] {
             assert!(is_component(good), "{good}");
         }

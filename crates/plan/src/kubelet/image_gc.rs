@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unused_for_longest_goes_first() {
+    fn removes_least_recently_used_images_first() {
         let policy = Policy::default();
         for (available, images, short) in [
             (160, &[][..], None),
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn age_alone_may_be_enough() {
+    fn removes_images_past_max_age() {
         let policy = Policy { max_age_s: 950, ..Policy::default() };
         assert_eq!(ledger().plan_removal(policy, disk(900), at(1000)).images, ["old"]);
     }

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn holders_of_the_login_or_the_secret_may_and_others_pull_again() {
+    fn cached_image_requires_matching_credentials_or_secret() {
         let mut pulls = Pulls::default();
         assert!(pulls.is_accessible("id", IMAGE, &[]), "no credentials were needed");
         assert!(pulls.record_intent(IMAGE) && pulls.record_success(IMAGE, "id", Some(proof("s", "1", "x"))));
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_anybody_could_pull_stays_everybodys() {
+    fn anonymously_pulled_image_stays_public() {
         let mut pulls = Pulls::default();
         assert!(pulls.record_success(IMAGE, "id", None));
         assert!(!pulls.record_success(IMAGE, "id", Some(proof("s", "1", "x"))));
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pull_that_was_broken_off_proves_nothing() {
+    fn interrupted_pull_grants_no_access() {
         let mut pulls = Pulls::default();
         assert!(pulls.record_intent(IMAGE) && !pulls.record_intent(IMAGE));
         let kept: Pulls = serde_json::from_str(&serde_json::to_string(&pulls).unwrap()).unwrap();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn images_that_are_gone_are_forgotten() {
+    fn prunes_records_of_deleted_images() {
         let mut pulls = Pulls::default();
         pulls.record_success(IMAGE, "id", Some(proof("s", "1", "x")));
         let gone = pulls.ids();

@@ -48,7 +48,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_empty_dir_has_its_limit() {
+    fn enforces_empty_dir_size_limit() {
         let pod = |limit: serde_json::Value| -> Pod {
             let volumes = json!([{"name": "v", "emptyDir": {"sizeLimit": limit}}]);
             serde_json::from_value(json!({"metadata": {}, "spec": {"containers": [], "volumes": volumes}}))

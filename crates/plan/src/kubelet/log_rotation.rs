@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_stay_and_are_compressed() {
+    fn retains_and_compresses_newest_logs() {
         let rotated = ["0.log.20260103-000000", "0.log.20260101-000000.gz", "0.log.20260102-000000.gz"];
         let cleanup = plan_cleanup(&rotated, policy(4));
         assert_eq!(cleanup.remove, ["0.log.20260101-000000.gz"]);
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_interrupted_compression_left_goes() {
+    fn cleans_up_interrupted_compression() {
         let cleanup = plan_cleanup(&["0.log.1", "0.log.1.gz", "0.log.2", "0.log.2.tmp"], policy(5));
         assert_eq!((cleanup.remove, cleanup.compress), (vec!["0.log.1", "0.log.2.tmp"], vec!["0.log.2"]));
     }

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_passed_is_taken_away() {
+    fn removes_stale_status() {
         let of = |kinds: &[&str]| {
             let conditions = kinds.iter().map(|kind| json!({"type": kind, "status": "True"}));
             status(json!({"conditions": conditions.collect::<Vec<_>>()}))
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_state_is_none() {
+    fn empty_state_equals_absent_state() {
         let container = json!({"name": "a", "image": "", "imageID": "", "ready": true, "restartCount": 0});
         let desired = status(json!({"containerStatuses": [container]}));
         let mut shown = serde_json::to_value(&desired).unwrap();
@@ -254,13 +254,13 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_went_away_become_null_and_foreign_ones_stay() {
+    fn nulls_removed_fields_and_preserves_foreign_ones() {
         let stored = status(json!({"message": "m", "qosClass": "Burstable"}));
         assert_eq!(patch(&stored, &PodStatus::default())["status"], json!({"message": null}));
     }
 
     #[test]
-    fn parts_of_a_second_are_no_difference() {
+    fn ignores_subsecond_differences() {
         let stored = status(json!({"startTime": "2026-01-01T00:00:01Z"}));
         let desired = status(json!({"startTime": "2026-01-01T00:00:01.5Z"}));
         assert_ne!(stored, desired);

@@ -243,7 +243,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_timeout_is_told_as_users_know_it() {
+    fn timeout_messages_match_upstream() {
         let timing = Timing::of(&Probe::default());
         let cases = [
             (
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn verdicts_need_their_threshold_in_a_row() {
+    fn thresholds_require_consecutive_results() {
         let timing = Timing::of(&probe(2, 3));
         let mut state = ProbeState::default();
         let results = [true, false, true, true, false, false, true, false, false, false, false];
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_those_of_kubernetes() {
+    fn defaults_match_upstream() {
         let expected = Timing {
             initial_delay_s: 0,
             period_s: 10,
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn startup_goes_first_and_its_failure_restarts() {
+    fn startup_probe_runs_first_and_restarts_on_failure() {
         let container = Container {
             startup_probe: Some(probe(1, 1)),
             liveness_probe: Some(probe(1, 1)),
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn warming_up_is_short_and_quick() {
+    fn warmup_probes_briefly_at_short_intervals() {
         assert_eq!(warm_up_retry_delay_ms(0, 0), Some(4));
         assert_eq!(warm_up_retry_delay_ms(3, 60), Some(32));
         assert_eq!(warm_up_retry_delay_ms(30, 999), Some(200));

@@ -53,7 +53,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_two_families() {
+    fn generates_service_and_docker_link_variables() {
         let service: Service = serde_json::from_value(json!({
             "metadata": {"name": "my-db"},
             "spec": {"clusterIP": "10.0.0.7", "ports": [{"name": "sql", "port": 5432}]}

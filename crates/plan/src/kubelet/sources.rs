@@ -160,7 +160,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn what_may_change_soon_is_looked_at_soon() {
+    fn refreshes_volatile_sources_sooner() {
         let access = json!({"name": "access", "projected": {"sources": [
             {"serviceAccountToken": {"path": "token", "expirationSeconds": 3607}},
             {"configMap": {"name": "kube-root-ca.crt"}},

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_stage_that_matches_decides() {
+    fn first_matching_stage_wins() {
         let (none, all) = (json!([]), json!([{"exitAfter": "1m"}]));
         let first = json!([{"attempts": 2, "exitCode": 1}, {"container": "init", "exitAfter": "3s"}]);
         let others = json!([
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_refused() {
+    fn rejects_invalid_stages() {
         for wrong in [json!({"exitAftr": "1s"}), json!({"exitAfter": "soon"})] {
             assert!(serde_json::from_value::<Stage>(wrong).is_err());
         }

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_becomes_a_pod_of_its_node_and_a_mirror() {
+    fn manifest_yields_static_pod_and_mirror_pod() {
         let pod = from_manifest(&manifest("a"), "n1").unwrap();
         assert_eq!(pod.metadata.name.as_deref(), Some("web-n1"));
         assert!(is_static(&pod) && !is_mirror(&pod));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told() {
+    fn reports_invalid_manifests() {
         let told = |value: Value| from_manifest(&value, "n").unwrap_err().to_string();
         assert_eq!(told(json!({"apiVersion": "v1", "kind": "Node"})), "expected a v1 Pod, found v1 Node");
         assert_eq!(told(json!({"apiVersion": "v1", "kind": "Pod"})), "the pod has no metadata.name");

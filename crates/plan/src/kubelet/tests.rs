@@ -395,19 +395,19 @@ fn a_pod_starts_crashes_and_is_deleted() {
 }
 
 #[test]
-fn a_pod_that_runs_once() {
+fn restart_policy_never_runs_once() {
     play("never", one_container("Never"));
 }
 
 #[test]
-fn who_starts_again_sees_what_has_changed() {
+fn restarted_container_sees_updated_volumes() {
     let mut spec = one_container("Always");
     spec["volumes"] = json!([{"name": "v", "configMap": {"name": "m"}}]);
     play("volumes", spec);
 }
 
 #[test]
-fn images_that_cannot_be_pulled() {
+fn image_pull_failures() {
     play("pull", one_container("Always"));
 }
 
@@ -423,7 +423,7 @@ fn init_containers_and_sidecars() {
 }
 
 #[test]
-fn sidecars_share_the_grace_period_and_end_in_reverse_order() {
+fn sidecars_share_grace_period_and_stop_in_reverse_order() {
     play(
         "sidecars",
         json!({"restartPolicy": "Always", "terminationGracePeriodSeconds": 6,
@@ -434,7 +434,7 @@ fn sidecars_share_the_grace_period_and_end_in_reverse_order() {
 }
 
 #[test]
-fn probes_decide_about_readiness_and_restarts() {
+fn probes_control_readiness_and_restarts() {
     play(
         "probes",
         json!({"restartPolicy": "Always", "terminationGracePeriodSeconds": 30,
@@ -451,14 +451,14 @@ fn restarts_of_kubelet_and_runtime() {
 }
 
 #[test]
-fn a_deadline_ends_a_pod() {
+fn active_deadline_terminates_pod() {
     let mut spec = one_container("Always");
     spec["activeDeadlineSeconds"] = json!(60);
     play("deadline", spec);
 }
 
 #[test]
-fn a_node_ends_what_it_cannot_keep() {
+fn eviction_terminates_pod() {
     play("evicted", one_container("Always"));
 }
 
@@ -470,7 +470,7 @@ fn running_containers_are_resized() {
 }
 
 #[test]
-fn a_container_of_another_policy_restarts_to_be_resized() {
+fn resize_policy_restarts_container() {
     let mut spec = one_container("Always");
     spec["containers"][0]["resizePolicy"] =
         json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
@@ -478,7 +478,7 @@ fn a_container_of_another_policy_restarts_to_be_resized() {
 }
 
 #[test]
-fn what_runs_tells_its_resources_though_it_has_none() {
+fn running_container_reports_empty_resources() {
     let mut world = World::new(one_container("Always"));
     world.command("run");
     let web = &world.status.container_statuses.as_ref().unwrap()[0];
@@ -487,7 +487,7 @@ fn what_runs_tells_its_resources_though_it_has_none() {
 }
 
 #[test]
-fn ephemeral_containers_run_once_beside_the_others() {
+fn ephemeral_containers_run_once_alongside_others() {
     play("debug", one_container("Always"));
 }
 
@@ -501,7 +501,7 @@ fn with_rule(container: Value, action: &str, operator: &str, code: i32) -> Value
 }
 
 #[test]
-fn exit_codes_decide_about_restarts() {
+fn exit_codes_control_restarts() {
     let web = with_rule(json!({"name": "web", "image": "web:1"}), "Restart", "In", 42);
     let job = with_rule(json!({"name": "job", "image": "job:1"}), "Restart", "NotIn", 7);
     play("restart_rules", json!({"restartPolicy": "Always", "containers": [web, job]}));
@@ -521,12 +521,12 @@ fn one_container_restarts_all() {
 }
 
 #[test]
-fn a_restart_of_the_kubelet_neither_forgets_nor_repeats_one_of_all() {
+fn restart_all_runs_exactly_once_across_kubelet_restart() {
     play("restart_all_kubelet", restarting_all());
 }
 
 #[test]
-fn what_was_started_before_the_exit_was_noticed_restarts_too() {
+fn restart_all_includes_containers_started_before_exit_was_observed() {
     let mut world = World::new(restarting_all());
     for command in ["run", "exit first 0", "run", "exit web 42", "advance 1"] {
         world.command(command);
@@ -539,7 +539,7 @@ fn what_was_started_before_the_exit_was_noticed_restarts_too() {
 }
 
 #[test]
-fn a_condition_tells_of_a_restart_of_all() {
+fn restart_all_sets_condition() {
     let mut world = World::new(restarting_all());
     let restarting = |status: &PodStatus| {
         let mut conditions = status.conditions.iter().flatten();
@@ -556,7 +556,7 @@ fn a_condition_tells_of_a_restart_of_all() {
 }
 
 #[test]
-fn a_status_tells_what_is_mounted() {
+fn status_reports_volume_mounts() {
     let mut spec = one_container("Always");
     spec["containers"][0]["volumeMounts"] =
         json!([{"name": "a", "mountPath": "/a", "readOnly": true}, {"name": "b", "mountPath": "/b"}]);
@@ -571,13 +571,13 @@ fn a_status_tells_what_is_mounted() {
 }
 
 #[test]
-fn a_plan_made_twice_is_the_same() {
+fn planning_is_deterministic() {
     let mut world = World::new(one_container("Always"));
     assert_eq!(world.plan(), world.plan());
 }
 
 #[test]
-fn a_pod_that_names_its_node_is_scheduled() {
+fn preassigned_pod_is_marked_scheduled() {
     let mut world = World::new(one_container("Always"));
     world.command("run");
     let conditions = world.status.conditions.iter().flatten();
@@ -587,7 +587,7 @@ fn a_pod_that_names_its_node_is_scheduled() {
 }
 
 #[test]
-fn conditions_keep_their_times_and_those_of_others() {
+fn preserves_transition_times_and_foreign_conditions() {
     let mut world = World::new(one_container("Always"));
     world.status.conditions = serde_json::from_value(json!([
         {"type": "PodScheduled", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}

@@ -36,7 +36,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ordinary_pod_gets_all_it_asks_for() {
+    fn ordinary_pod_has_no_unsupported_fields() {
         let spec = spec(json!({
             "volumes": [{"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}],
             "containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "2", "memory": "1Mi"}}}],
@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_without_effect_is_named() {
+    fn reports_all_unsupported_fields() {
         let spec = spec(json!({
             "resourceClaims": [{"name": "gpu", "resourceClaimName": "gpu"}],
             "initContainers": [{"name": "i", "ports": [{"containerPort": 3, "hostPort": 3, "protocol": "SCTP"}]}],

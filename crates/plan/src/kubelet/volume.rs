@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_may_read_its_files() {
+    fn fs_group_can_read_files() {
         let pod =
             json!({"metadata": {"name": "p"}, "spec": {"containers": [], "securityContext": {"fsGroup": 7}}});
         let pod: Pod = serde_json::from_value(pod).unwrap();
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_what_is_missing() {
+    fn errors_identify_missing_reference() {
         for (source, message) in [
             (json!({"configMap": {"name": "x"}}), "configmap \"x\" not found"),
             (

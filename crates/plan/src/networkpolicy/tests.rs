@@ -58,7 +58,7 @@ fn passes(
 }
 
 #[test]
-fn selectors_find_the_name_server_as_a_pod_of_coredns() {
+fn selectors_match_dns_server_as_coredns_pod() {
     let system = json!({"name": "kube-system", "labels": {"kubernetes.io/metadata.name": "kube-system"}});
     let namespaces: [core::Namespace; 1] = [serde_json::from_value(json!({"metadata": system})).unwrap()];
     let web = Pod::from(&pod("web", "shop", "web", "10.128.0.2", "a", 8080));
@@ -127,7 +127,7 @@ fn ingress() {
 }
 
 #[test]
-fn egress_to_named_ports_is_to_those_of_each_pod() {
+fn egress_resolves_named_ports_per_pod() {
     let spec = json!({"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Egress"], "egress": [
         {"to": [{"podSelector": {}}], "ports": [{"port": "main"}, {"port": 53, "protocol": "UDP"}]}]});
     let rules = decide(&[policy("shop", &spec)], &[], "a");
@@ -147,7 +147,7 @@ fn egress_to_named_ports_is_to_those_of_each_pod() {
 }
 
 #[test]
-fn policies_add_up() {
+fn policies_are_additive() {
     let allow = |app: &str| {
         let peer = json!({"podSelector": {"matchLabels": {"app": app}}});
         policy("shop", &json!({"podSelector": {}, "ingress": [{"from": [peer]}]}))
@@ -162,7 +162,7 @@ fn policies_add_up() {
 }
 
 #[test]
-fn a_node_hears_of_its_own_pods_where_there_are_policies() {
+fn node_gets_rules_for_its_pods_with_policies() {
     assert_eq!(decide(&[], &[], "a"), Rules::default());
     let none_selected = policy("shop", &json!({"podSelector": {"matchLabels": {"app": "none"}}}));
     let rules = decide(&[none_selected], &[], "a");
@@ -178,7 +178,7 @@ fn a_node_hears_of_its_own_pods_where_there_are_policies() {
 }
 
 #[test]
-fn pods_of_the_host_and_those_that_have_ended_are_no_peers() {
+fn host_network_and_terminated_pods_are_not_peers() {
     let mut host = pod("host", "shop", "web", "192.0.2.1", "a", 1);
     host.spec.as_mut().unwrap().host_network = Some(true);
     let mut ended = pod("ended", "shop", "web", "10.128.0.9", "a", 1);
@@ -194,7 +194,7 @@ fn pods_of_the_host_and_those_that_have_ended_are_no_peers() {
 }
 
 #[test]
-fn a_range_that_cannot_be_read_allows_nothing() {
+fn invalid_cidr_allows_nothing() {
     for block in [json!({"cidr": "10.0.0.0/33"}), json!({"cidr": "10.0.0.0/8", "except": ["10.0.0.0"]})] {
         let spec = json!({"podSelector": {}, "ingress": [{"from": [{"ipBlock": block}]}]});
         let rules = decide(&[policy("shop", &spec)], &[], "a");

@@ -136,7 +136,7 @@ fn changes_take_effect_in_any_order_and_leave_nothing_behind() {
 }
 
 #[test]
-fn masters_may_do_everything_without_any_role() {
+fn system_masters_needs_no_role() {
     let masters = [MASTERS.to_owned()];
     let index = Index::new();
     assert_eq!(index.allows(&ask("x", &masters, "delete", Target::Path("/"))), Some(Grant::Master));
@@ -144,7 +144,7 @@ fn masters_may_do_everything_without_any_role() {
 }
 
 #[test]
-fn grants_are_worded_as_by_the_real_server() {
+fn allow_reasons_match_upstream() {
     let mut index = Index::new();
     index.set_role(None, "r", vec![rule(json!({"verbs":["get"],"apiGroups":[""],"resources":["pods"]}))]);
     let robot = Subject { kind: "ServiceAccount".into(), name: "robot".into(), namespace: None };
@@ -169,7 +169,7 @@ fn grants_are_worded_as_by_the_real_server() {
 }
 
 #[test]
-fn missing_roles_are_told() {
+fn reports_missing_roles() {
     let mut index = Index::new();
     assert_eq!(index.missing_roles_message("ann", &[], Some("a")), "");
     index.set_binding(Some("a"), "b", &[user("ann")], &role_ref("Role", "r"));
@@ -184,7 +184,7 @@ fn missing_roles_are_told() {
 }
 
 #[test]
-fn refusals_are_worded_as_by_the_real_server() {
+fn denial_messages_match_upstream() {
     let ask = |target| ask("x", &[], "list", target).to_string();
     assert_eq!(
         ask(pods(Some("y"), None)),
@@ -209,7 +209,7 @@ fn refusals_are_worded_as_by_the_real_server() {
 }
 
 #[test]
-fn rights_that_one_lacks_cannot_be_handed_out() {
+fn prevents_privilege_escalation() {
     let own = rule(json!({"verbs":["get","list"],"apiGroups":[""],"resources":["pods","*/log"]}));
     let all = rule(json!({"verbs":["*"],"apiGroups":["*"],"resources":["*"]}));
     let named = rule(json!({"verbs":["get"],"apiGroups":[""],"resources":["secrets"],"resourceNames":["s"]}));
@@ -237,7 +237,7 @@ fn rights_that_one_lacks_cannot_be_handed_out() {
 }
 
 #[test]
-fn a_decision_does_not_look_at_other_subjects_roles() {
+fn decision_ignores_roles_of_other_subjects() {
     let mut index = Index::new();
     for i in 0..1000 {
         let name = format!("r{i}");
@@ -259,7 +259,7 @@ fn a_decision_does_not_look_at_other_subjects_roles() {
 }
 
 #[test]
-fn aggregation_keeps_each_rule_once() {
+fn aggregation_deduplicates_rules() {
     let a = [rule(json!({"verbs":["get"],"apiGroups":[""],"resources":["pods"]}))];
     let b = [a[0].clone(), rule(json!({"verbs":["get"],"apiGroups":[""],"resources":["nodes"]}))];
     assert_eq!(aggregate([&a[..], &b[..]]).len(), 2);

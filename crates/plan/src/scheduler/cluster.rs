@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_follow_the_pods() {
+    fn resource_totals_track_pods() {
         let mut cluster = Cluster::default();
         cluster.set_node(&MakeNode::new("a").arc());
         cluster.set_pod(MakePod::new("p").req(&[("cpu", "1")]).node("a").info());
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn iteration_begins_where_told() {
+    fn iteration_starts_at_given_offset() {
         let mut cluster = Cluster::default();
         for name in ["a", "b", "c"] {
             cluster.set_node(&MakeNode::new(name).arc());

@@ -55,7 +55,7 @@ mod tests {
     use crate::scheduler::testing::MakePod;
 
     #[test]
-    fn says_it_once_and_keeps_the_time_of_the_change() {
+    fn writes_condition_once_and_preserves_transition_time() {
         let first = Timestamp::from_second(100).unwrap();
         let later = Timestamp::from_second(200).unwrap();
         let mut pod = MakePod::new("p").obj();

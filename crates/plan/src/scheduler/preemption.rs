@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_important_go() {
+    fn preempts_lowest_priority_pods() {
         let nodes = || {
             vec![
                 small("a").pod(one("a1", 5)).pod(one("a2", 1)),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn budgets_are_kept_where_possible() {
+    fn respects_disruption_budgets_where_possible() {
         let budget = json!({"metadata": {"name": "b", "namespace": "default"},
             "spec": {"selector": {"matchLabels": {"app": "db"}}}, "status": {"disruptionsAllowed": 0,
             "currentHealthy": 1, "desiredHealthy": 1, "expectedPods": 1}});
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_keeps_others_away_can_be_taken_away() {
+    fn preempts_pod_with_blocking_anti_affinity() {
         let away = MakePod::new("x").label("app", "x").priority(1);
         let node = MakeNode::new("a").label("kubernetes.io/hostname", "a").pod(away);
         let term = json!([{"labelSelector": {"matchLabels": {"app": "x"}}, "topologyKey": "kubernetes.io/hostname"}]);
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn others_leave_the_nominated_room() {
+    fn reserves_capacity_for_nominated_pod() {
         let framework = Framework::new(ALL);
         let mut cluster = Cluster::default();
         small("a").add_to(&mut cluster);

@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_that_helps_brings_a_pod_back_behind_others() {
+    fn relevant_event_requeues_pod_behind_others() {
         let mut bench = Bench::new();
         bench.put(MakePod::new("p").req(&[("cpu", "4")]), 0);
         bench.pop(0).unwrap();
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_up_to_a_limit() {
+    fn backoff_doubles_up_to_limit() {
         let pauses: Vec<u64> = (1..=6).map(|attempts| backoff_delay(attempts).as_secs()).collect();
         assert_eq!(pauses, [1, 2, 4, 8, 10, 10]);
         assert_eq!(backoff_delay(u32::MAX), BACKOFF_MAX);
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_pod_is_tried_again_in_the_end() {
+    fn eventually_retries_unschedulable_pod() {
         let mut bench = Bench::new();
         bench.put(MakePod::new("p"), 0);
         bench.pop(0).unwrap();
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn gates_hold_until_the_pod_is_changed() {
+    fn gated_pod_waits_for_update() {
         let mut bench = Bench::new();
         let gated = bench.put(MakePod::new("p").gate("wait"), 0);
         assert!(matches!(gated, Queued::Gated(rejection) if rejection.plugin == "SchedulingGates"));
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn news_about_an_unschedulable_pod_but_not_of_its_status() {
+    fn requeues_on_pod_updates_except_status() {
         let mut bench = Bench::new();
         bench.put(MakePod::new("p"), 0);
         bench.pop(0).unwrap();
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_nobody_rejected_is_helped_by_any_node() {
+    fn any_node_requeues_pod_without_rejecting_plugin() {
         let mut bench = Bench::new();
         bench.put(MakePod::new("p"), 0);
         bench.pop(0).unwrap();

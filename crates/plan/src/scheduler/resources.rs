@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_count_only_for_comparison() {
+    fn default_requests_affect_only_scoring() {
         let pod = MakePod::new("p").req(&[]).req(&[("cpu", "1")]).obj();
         let spec = pod.spec.as_ref().unwrap();
         assert_eq!(pod_requests(spec).milli_cpu, 1000);
@@ -193,12 +193,12 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_nothing() {
+    fn invalid_quantities_count_as_zero() {
         assert_eq!(requests(MakePod::new("p").req(&[("cpu", "lots"), ("memory", "-1")])), (0, 0));
     }
 
     #[test]
-    fn what_was_added_can_be_taken_away() {
+    fn subtraction_reverses_addition() {
         let pod = MakePod::new("p").req(&[("cpu", "1"), ("example.com/gpu", "2")]).obj();
         let all = pod_requests(pod.spec.as_ref().unwrap());
         assert_eq!(all.scalar["example.com/gpu"], 2);

@@ -340,14 +340,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_choice_wins_over_an_emptier_one() {
+    fn preferred_node_wins_over_emptier_node() {
         let busy = small("a").label("disk", "ssd").pod(MakePod::new("x").req(&[("cpu", "500m")]));
         let pod = MakePod::new("p").prefer(1, "disk", "ssd");
         assert_eq!(run(&[busy, small("b")], pod), Ok("a".to_owned()));
     }
 
     #[test]
-    fn reasons_are_counted_as_users_know_them() {
+    fn failure_summary_matches_upstream() {
         let nodes = [small("a"), small("b").taint("role", "db", "NoSchedule")];
         let told = run(&nodes, MakePod::new("p").req(&[("cpu", "2")])).unwrap_err();
         assert_eq!(
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn preemption_is_told_apart() {
+    fn reports_preemption_separately() {
         let full = small("a").pod(MakePod::new("x").req(&[("cpu", "1")]));
         let pod = MakePod::new("p").req(&[("cpu", "1")]);
         let told = |pod: MakePod| run(std::slice::from_ref(&full), pod).unwrap_err();
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_is_tried_on_its_node_only() {
+    fn daemon_pod_considers_only_its_target_node() {
         let nodes = [small("a"), small("b"), small("c").cordon()];
         assert_eq!(run(&nodes, MakePod::new("p").on_named_nodes(&["b"])), Ok("b".to_owned()));
         let told = run(&nodes, MakePod::new("p").on_named_nodes(&["c"])).unwrap_err();
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn large_clusters_are_sampled_in_turn() {
+    fn samples_large_clusters_round_robin() {
         assert_eq!(feasible_nodes_to_find(50), 50);
         assert_eq!(feasible_nodes_to_find(1000), 420);
         assert_eq!(feasible_nodes_to_find(100_000), 5000);
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn equals_share_by_the_tie_and_fewer_pods_win() {
+    fn breaks_ties_by_pod_count_and_tie_breaker() {
         let framework = Framework::new(ALL);
         let two = cluster(&[small("a"), small("b")]);
         let pod = MakePod::new("p").info();

@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn kept_answers_equal_fresh_counts_whatever_changes() {
+    fn cached_counts_match_recomputed_counts() {
         let (mut cluster, mut seed, mut fullest) = (Cluster::default(), 7_u64, 0);
         for step in 0..3000 {
             change(&mut cluster, |sides| {

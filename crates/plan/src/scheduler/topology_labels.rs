@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_held_whole_or_not_at_all() {
+    fn never_truncates_label_values() {
         for (length, is_held) in [(0, true), (VALUE_BYTES_MAX, true), (VALUE_BYTES_MAX + 1, false)] {
             let value = "z".repeat(length);
             let labels = TopologyLabels::new(&[(KEYS[1].to_owned(), value.clone())].into());

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_keep_their_form() {
+    fn line_format_is_stable() {
         for text in ["a 10.128.0.0/18  0f3c9a1e", "b 10.128.64.0/18,fd00::/64 [2001:db8::1]:4000 7b524d6e"] {
             assert_eq!(format_line(&parse_line(text).unwrap()), text);
         }

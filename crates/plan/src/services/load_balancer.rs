@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_serve_the_ports_without_errors_of_our_class() {
+    fn nodes_serve_valid_ports_of_managed_class() {
         let expected = LoadBalancer {
             node_addresses: vec!["192.0.2.1".parse().unwrap()],
             ports: vec![(Protocol::Udp, 53)],
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_field_of_source_ranges_comes_before_the_annotation() {
+    fn source_ranges_field_overrides_annotation() {
         for (listed, annotated, expected) in [
             (json!([" 10.0.0.0/8"]), "11.0.0.0/8", Some("[10.0.0.0/8]")),
             (json!([]), "11.0.0.0/8, 12.0.0.0/8", Some("[11.0.0.0/8, 12.0.0.0/8]")),

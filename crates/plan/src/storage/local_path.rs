@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_belongs_to_its_node_and_takes_of_its_disk() {
+    fn volume_is_pinned_to_node_and_consumes_capacity() {
         let (node, class) = (node("3Gi"), class(true));
         let two = |name| claim(name, json!({"resources": {"requests": {"storage": "2Gi"}}}));
         let first = provision(&two("a"), &class, &node, []).unwrap();
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn data_goes_only_when_nobody_has_it_and_the_policy_says_so() {
+    fn deletes_data_only_when_unclaimed_with_delete_policy() {
         let of = |policy: &str, finalizers: &[&str], deleted: bool| {
             let mut volume =
                 crate::storage::testing::volume("v", "1Gi", json!({"persistentVolumeReclaimPolicy": policy}));
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_directory_cannot_be_is_refused() {
+    fn rejects_unsupported_claims() {
         let rows = [
             (json!({}), Ok(())),
             (json!({"accessModes": ["ReadWriteOncePod"]}), Ok(())),

@@ -124,7 +124,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_smallest_that_will_do_is_chosen() {
+    fn selects_smallest_matching_volume() {
         let rows = [
             (json!({}), Some("b")),
             (json!({"resources": {"requests": {"storage": "6Gi"}}}), Some("a")),
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_counts_before_size_but_not_before_fitness() {
+    fn prebound_volume_wins_if_compatible() {
         let promised = volume("p", "50Gi", json!({"claimRef": {"namespace": "ns", "name": "c"}}));
         let small = volume("s", "1Gi", json!({}));
         let all = [small, promised];
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_say_where_they_can_be_used() {
+    fn honors_volume_node_affinity() {
         let terms = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [
             {"key": "zone", "operator": "In", "values": ["east"]}]}]}});
         let bound = volume("v", "1Gi", json!({"nodeAffinity": terms}));

@@ -124,7 +124,7 @@ async fn pods_are_bound_and_spread() {
 }
 
 #[tokio::test]
-async fn a_bound_pod_is_not_tried_again_before_the_informer_knows() {
+async fn does_not_reschedule_assumed_pod() {
     let written = Written::default();
     let mut scheduler = scheduler(201, &written);
     scheduler.node_changed(&node("a", "4"));
@@ -143,7 +143,7 @@ async fn a_bound_pod_is_not_tried_again_before_the_informer_knows() {
 }
 
 #[tokio::test]
-async fn a_refused_binding_frees_the_node_and_waits() {
+async fn rejected_binding_frees_node_and_backs_off() {
     let written = Written::default();
     let mut scheduler = scheduler(409, &written);
     scheduler.node_changed(&node("a", "1"));
@@ -155,7 +155,7 @@ async fn a_refused_binding_frees_the_node_and_waits() {
 }
 
 #[tokio::test]
-async fn a_pod_without_a_node_is_tried_when_one_comes() {
+async fn retries_unschedulable_pod_when_node_is_added() {
     let written = Written::default();
     let mut scheduler = scheduler(201, &written);
     scheduler.node_changed(&node("small", "1"));
@@ -179,7 +179,7 @@ async fn a_pod_without_a_node_is_tried_when_one_comes() {
 }
 
 #[tokio::test]
-async fn only_waiting_pods_of_this_scheduler_are_taken() {
+async fn queues_only_pending_pods_for_this_scheduler() {
     let written = Written::default();
     let mut scheduler = scheduler(201, &written);
     scheduler.node_changed(&node("a", "4"));
@@ -205,7 +205,7 @@ async fn only_waiting_pods_of_this_scheduler_are_taken() {
 }
 
 #[tokio::test]
-async fn a_more_important_pod_takes_the_place_of_another() {
+async fn higher_priority_pod_preempts_another() {
     let written = Written::default();
     let mut scheduler = scheduler(201, &written);
     scheduler.node_changed(&node("a", "1"));

@@ -113,7 +113,7 @@ mod tests {
     use coracle_plan::rbac::{Index, Rule};
 
     #[test]
-    fn what_is_a_nodes_own_is_so_in_expressions_too() {
+    fn cel_authorizer_applies_node_authorization() {
         let pods = Rule {
             verbs: vec!["list".into()],
             api_groups: vec![String::new()],

@@ -244,7 +244,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_patch_whose_test_fails_changes_nothing() {
+    fn failed_json_patch_test_changes_nothing() {
         let object = json!({"a": 1});
         let add = json!({"op": "add", "path": "/b", "value": 2});
         let test = |value: u8| json!({"op": "test", "path": "/a", "value": value});

@@ -195,13 +195,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patches_come_in_base64() {
+    fn decodes_base64_patches() {
         assert_eq!(patch_of(&json!({"patch": "W10="})).unwrap(), b"[]");
         assert_eq!(patch_of(&json!({})), None);
     }
 
     #[test]
-    fn patches_are_for_who_may_change() {
+    fn only_mutating_webhooks_may_return_patches() {
         let rows = [
             (json!({"patch": "W10=", "patchType": "JSONPatch"}), true, true, true),
             (json!({"patch": "W10=", "patchType": "JSONPatch"}), true, false, false),

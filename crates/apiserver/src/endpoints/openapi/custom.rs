@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn where_any_member_is_right_version_two_names_none() {
+    fn v2_omits_properties_when_preserving_unknown_fields() {
         let spec =
             json!({"type": "object", "description": "d", "properties": {"colour": {"type": "string"}}});
         let [old, new] =
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn members_within_may_be_open_or_whole_objects() {
+    fn nested_properties_may_be_untyped_or_embedded_resources() {
         let open = json!({"type": "object", "description": "d", "properties": {"colour": {"type": "string"}},
             "x-kubernetes-preserve-unknown-fields": true, "x-kubernetes-embedded-resource": true});
         let whole = json!({"type": "object", "x-kubernetes-embedded-resource": true});

@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_find_kinds_and_parameters_in_paths() {
+    fn paths_include_kinds_and_parameters() {
         let document = apps();
         assert_eq!(document["openapi"], "3.0.0");
         let patch = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_have_the_names_that_generated_clients_know() {
+    fn operation_ids_match_upstream() {
         let document = v2(&[]);
         let rows = [
             ("/api/v1/namespaces/{namespace}/pods", "get", "listCoreV1NamespacedPod"),
@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn version_two_has_the_paths_too() {
+    fn v2_includes_paths() {
         let document = v2(&[]);
         let item = &document["paths"]["/api/v1/namespaces/{namespace}/pods/{name}"];
         let dry_run = json!({"name": "dryRun", "in": "query", "type": "string", "uniqueItems": true});
@@ -544,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn version_two_speaks_of_definitions() {
+    fn v2_references_definitions() {
         let mut value = json!({"a": {"allOf": [{"$ref": "#/components/schemas/x"}], "description": "d"}});
         to_v2(&mut value);
         assert_eq!(value, json!({"a": {"$ref": "#/definitions/x", "description": "d"}}));

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn schemas_say_no_more_than_version_two_can() {
+    fn strips_keywords_unsupported_in_v2() {
         let rows = [
             (json!({"type": "string", "enum": ["a"]}), json!({"type": "string", "enum": ["a"]})),
             (json!({"type": "string", "nullable": true}), json!({})),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_go_but_not_members_of_that_name() {
+    fn strips_defaults_but_not_properties_named_default() {
         let mut schema =
             json!({"properties": {"default": {"type": "string", "default": "x"}}, "default": {}});
         prune_defaults(&mut schema);

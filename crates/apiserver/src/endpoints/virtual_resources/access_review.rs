@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_are_told_as_requests_state_them() {
+    fn converts_selectors_to_request_format() {
         let told = |fields: Value, labels: Value| {
             let requested = json!({ "fieldSelector": fields, "labelSelector": labels });
             selectors(&json!({ "spec": { "resourceAttributes": requested } }))
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn decisions_are_those_of_the_roles() {
+    fn decisions_follow_rbac() {
         let ask = |namespace: &str| {
             let review = json!({"spec": {"user": "ann", "resourceAttributes": pods(namespace)}});
             review_subject(&authorizer(), review).unwrap()["status"]["allowed"].clone()
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_reviews_are_refused_as_by_the_real_server() {
+    fn rejects_malformed_reviews_like_upstream() {
         let user = UserInfo::new("u", ["g"]);
         let own = |spec: Value| review_self(&authorizer(), &user, json!({ "spec": spec })).unwrap_err();
         assert_eq!(

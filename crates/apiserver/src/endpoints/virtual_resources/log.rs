@@ -130,7 +130,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_what_the_kubelet_understands_is_passed_on() {
+    fn forwards_only_kubelet_log_options() {
         let query = Query::parse("follow=true&container=c&sinceTime=2024-01-01T00:00:00%2B01:00");
         assert_eq!(kubelet_query(&query), "?follow=true&sinceTime=2024-01-01T00%3A00%3A00%2B01%3A00");
         assert_eq!(kubelet_query(&Query::default()), "");
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_container_is_named_or_the_only_one() {
+    fn container_name_is_optional_for_single_container_pods() {
         assert_eq!(resolve_container(&pod(&["a"], &[]), None).unwrap(), "a");
         assert_eq!(resolve_container(&pod(&["a", "b"], &[]), Some("b")).unwrap(), "b");
         assert_eq!(resolve_container(&pod(&["a"], &["i"]), Some("i")).unwrap(), "i");

@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lives_are_bounded() {
+    fn bounds_token_expiration() {
         assert_eq!(ttl(&json!({})).unwrap(), TOKEN_TTL_S);
         assert_eq!(ttl(&json!({"expirationSeconds": 600})).unwrap(), 600);
         assert_eq!(ttl(&json!({"expirationSeconds": 599})).unwrap_err().code, 422);

@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_webhook_changes_no_more_than_it_may() {
+    fn restricts_conversion_webhook_changes() {
         let input = json!({"apiVersion": "g/v1", "kind": "K", "metadata": {"name": "a", "finalizers": ["x/y"],
             "labels": {"old": "1"}}});
         let reply = |metadata: Value| json!({"apiVersion": "g/v2", "kind": "K", "metadata": metadata});

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_on_a_node_are_marked_and_their_grace_only_shrinks() {
+    fn scheduled_pods_terminate_gracefully_and_grace_period_only_shrinks() {
         let (pods, now) = (settings("", "pods"), Timestamp::UNIX_EPOCH);
         let DeleteAction::Mark(marked) = plan(pods, pod(json!({})), &DeleteOptions::default(), now) else {
             panic!()
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_without_a_node_or_finished_go_at_once() {
+    fn deletes_unscheduled_and_finished_pods_immediately() {
         let (pods, now) = (settings("", "pods"), Timestamp::UNIX_EPOCH);
         for extra in [json!({"/spec/nodeName": ""}), json!({"/status/phase": "Succeeded"})] {
             let DeleteAction::Remove(last) = plan(pods, pod(extra), &DeleteOptions::default(), now) else {

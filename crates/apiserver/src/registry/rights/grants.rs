@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_list_what_is_missing() {
+    fn denial_lists_missing_permissions() {
         let rule = |verb: &str| Rule {
             verbs: vec![verb.into()],
             api_groups: vec![String::new()],

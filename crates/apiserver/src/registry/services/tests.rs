@@ -18,7 +18,7 @@ fn refused(all: &Allocators, spec: Value, old: Option<&Value>) -> Status {
 }
 
 #[test]
-fn an_address_is_given_once_and_freed_with_its_reservation() {
+fn allocates_unique_addresses_and_frees_them_with_the_reservation() {
     let all = allocators();
     let mut first = service(json!({"ports": []}));
     let kept = all.reserve(&mut first, None, false).unwrap();
@@ -31,7 +31,7 @@ fn an_address_is_given_once_and_freed_with_its_reservation() {
 }
 
 #[test]
-fn claims_go_with_the_write() {
+fn allocations_commit_with_the_write() {
     let all = allocators();
     let spec = json!({"type": "NodePort", "clusterIP": "10.0.0.9", "clusterIPs": ["10.0.0.9"],
         "ports": [{"port": 1, "nodePort": 30_001}]});
@@ -51,7 +51,7 @@ fn claims_go_with_the_write() {
 }
 
 #[test]
-fn a_claim_that_went_while_nobody_watched_is_forgotten() {
+fn frees_allocations_deleted_while_not_watching() {
     let all = allocators();
     let service = |ip: &str| service(json!({"clusterIP": ip, "clusterIPs": [ip], "ports": []}));
     let claim = |ip: &str| Bytes::from(format!("{CLAIMS}address/{ip}"));
@@ -63,7 +63,7 @@ fn a_claim_that_went_while_nobody_watched_is_forgotten() {
 }
 
 #[test]
-fn node_ports_go_with_port_numbers() {
+fn node_ports_follow_port_numbers() {
     let all = allocators();
     let ports = |ports: Value| {
         let mut new = service(json!({"type": "NodePort", "ports": ports}));
@@ -83,7 +83,7 @@ fn node_ports_go_with_port_numbers() {
 }
 
 #[test]
-fn an_update_keeps_what_it_has_and_frees_what_it_gives_up() {
+fn update_retains_used_allocations_and_frees_the_rest() {
     let all = allocators();
     let mut old = service(json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
         "healthCheckNodePort": 30_002, "ports": [{"port": 1, "nodePort": 30_001}]}));
@@ -102,7 +102,7 @@ fn an_update_keeps_what_it_has_and_frees_what_it_gives_up() {
 }
 
 #[test]
-fn a_name_gives_its_address_up() {
+fn external_name_service_releases_its_cluster_ip() {
     let old = service(json!({"type": "ClusterIP", "clusterIP": "10.0.0.9", "clusterIPs": ["10.0.0.9"]}));
     let all = allocators();
     all.mark_allocated(&all.allocation_of(&old));
@@ -112,7 +112,7 @@ fn a_name_gives_its_address_up() {
 }
 
 #[test]
-fn a_full_range_says_so() {
+fn reports_full_range() {
     let all = allocators();
     let ports: Vec<Value> = (0..33).map(|n| json!({"port": n + 1, "protocol": "TCP"})).collect();
     let full = refused(&all, json!({"type": "NodePort", "ports": ports}), None);
@@ -122,7 +122,7 @@ fn a_full_range_says_so() {
 }
 
 #[test]
-fn a_dry_run_claims_nothing() {
+fn dry_run_allocates_nothing() {
     let all = allocators();
     let ports = json!([{"port": 80}, {"port": 81}, {"port": 82, "nodePort": 80}]);
     for _ in 0..2 {

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn every_wrong_label_of_pod_security_is_told() {
+async fn reports_all_invalid_pod_security_labels() {
     let (registry, _shutdown) = registry().await;
     let labels =
         json!({"pod-security.kubernetes.io/warn": "x", "pod-security.kubernetes.io/enforce-version": "1.2"});
@@ -15,7 +15,7 @@ async fn every_wrong_label_of_pod_security_is_told() {
 }
 
 #[tokio::test]
-async fn a_node_makes_no_lease_of_another() {
+async fn node_cannot_create_lease_for_another_node() {
     let (registry, _shutdown) = registry().await;
     let make = async |name: &str| {
         let lease = json!({"metadata": {"name": name}, "spec": {}});
@@ -28,7 +28,7 @@ async fn a_node_makes_no_lease_of_another() {
 }
 
 #[tokio::test]
-async fn nobody_hands_out_more_than_they_have_whatever_else_is_wrong() {
+async fn escalation_check_precedes_other_errors() {
     let (registry, _shutdown) = registry().await;
     let write = async |method: Method, path: &str, rules: Value| {
         let uri = format!("/apis/rbac.authorization.k8s.io/v1/namespaces/ns/roles{path}");
@@ -46,7 +46,7 @@ async fn nobody_hands_out_more_than_they_have_whatever_else_is_wrong() {
 }
 
 #[tokio::test]
-async fn system_priority_classes_stay() {
+async fn system_priority_classes_cannot_be_deleted() {
     let (registry, _shutdown) = registry().await;
     let delete = async |name: &str| {
         let uri = format!("/apis/scheduling.k8s.io/v1/priorityclasses/{name}");
@@ -57,7 +57,7 @@ async fn system_priority_classes_stay() {
 }
 
 #[tokio::test]
-async fn a_mutation_that_fails_is_told_and_leaves_the_others() {
+async fn failed_mutation_is_reported_without_affecting_others() {
     let (registry, _shutdown) = registry().await;
     let group = "/apis/admissionregistration.k8s.io/v1";
     let patch = |expression: &str| json!({"patchType": "JSONPatch", "jsonPatch": {"expression": expression}});
@@ -148,7 +148,7 @@ async fn a_policy_changes_objects_in_the_version_of_its_rules() {
 }
 
 #[tokio::test]
-async fn a_definition_that_ends_takes_no_new_objects() {
+async fn terminating_crd_rejects_new_objects() {
     let (registry, _shutdown) = registry().await;
     let schema = json!({"openAPIV3Schema": {"type": "object"}});
     let definition = json!({"metadata": {"name": "lamps.gold.test"}, "spec": {"group": "gold.test", "scope": "Cluster",

@@ -39,7 +39,7 @@ async fn stored(kv: &Embedded) -> Bytes {
 }
 
 #[tokio::test]
-async fn secrets_are_unreadable_in_the_store_and_follow_their_keys() {
+async fn encrypts_secrets_at_rest_and_rotates_keys() {
     let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
     let is_plain = |value: &Bytes| value.windows(4).any(|part| part == b"data");
     let uri = "/api/v1/namespaces/ns/secrets";
@@ -113,7 +113,7 @@ impl KeyManagementService for Plugin {
 }
 
 #[tokio::test]
-async fn a_key_service_guards_the_keys() {
+async fn kms_plugin_protects_keys() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("kms");
     let key_id = Arc::new(parking_lot::Mutex::new("one"));

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_list_whose_state_is_gone_goes_on_at_one_newer_state() {
+async fn expired_list_continues_at_a_newer_revision() {
     let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
     let (registry, _shutdown) = registry_over(kv.clone()).await;
     for name in ["a", "b", "c", "d"] {

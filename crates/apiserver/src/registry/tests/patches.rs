@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_patch_leaves_an_object_of_its_kind() {
+async fn patch_cannot_change_object_kind() {
     let (registry, _shutdown) = registry().await;
     let made = send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
     let uri = format!("{MAPS}/a");
@@ -23,7 +23,7 @@ async fn a_patch_leaves_an_object_of_its_kind() {
 }
 
 #[tokio::test]
-async fn a_write_is_for_the_object_and_the_version_that_it_names() {
+async fn write_honors_uid_and_resource_version() {
     let (registry, _shutdown) = registry().await;
     send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
     let uri = format!("{MAPS}/a");
@@ -46,7 +46,7 @@ async fn a_write_is_for_the_object_and_the_version_that_it_names() {
 }
 
 #[tokio::test]
-async fn nobody_is_refused_for_being_one_of_many() {
+async fn concurrent_patches_all_succeed() {
     let (registry, _shutdown) = registry().await;
     send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
     let uri = format!("{MAPS}/a");
@@ -58,7 +58,7 @@ async fn nobody_is_refused_for_being_one_of_many() {
 }
 
 #[tokio::test]
-async fn an_application_is_refused_for_keys_that_are_there_twice() {
+async fn apply_rejects_duplicate_keys() {
     let (registry, _shutdown) = registry().await;
     let apply = async |validation: FieldValidation, more: &str| {
         let mut call = call(Method::PATCH, &format!("{MAPS}/a?force=true"), &Value::Null);

@@ -15,7 +15,7 @@ async fn with_pod() -> (Registry, CancellationToken, Value) {
 }
 
 #[tokio::test]
-async fn updates_may_leave_out_what_admission_gave() {
+async fn updates_may_omit_fields_set_by_admission() {
     let (registry, _shutdown, made) = with_pod().await;
     let uri = format!("{PODS}/p");
     let nothing = json!({"spec": {"priority": null, "tolerations": null}});
@@ -29,7 +29,7 @@ async fn updates_may_leave_out_what_admission_gave() {
 }
 
 #[tokio::test]
-async fn a_bound_pod_tells_its_zone_and_an_evicted_one_why_it_goes() {
+async fn binding_sets_zone_and_eviction_sets_condition() {
     let (registry, _shutdown, _) = with_pod().await;
     let node = json!({"metadata": {"name": "n", "labels": {"topology.kubernetes.io/zone": "z"}}});
     send(&registry, Method::POST, "/api/v1/nodes", node).await.unwrap();
@@ -52,7 +52,7 @@ async fn a_bound_pod_tells_its_zone_and_an_evicted_one_why_it_goes() {
 }
 
 #[tokio::test]
-async fn a_node_reads_what_its_pods_refer_to() {
+async fn node_can_read_objects_referenced_by_its_pods() {
     let (registry, _shutdown, _) = with_pod().await;
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     let ephemeral = json!({"volumeClaimTemplate": {"spec": claim}});

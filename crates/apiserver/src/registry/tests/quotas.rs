@@ -12,7 +12,7 @@ fn quota(hard: Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_quota_is_exact_however_many_create() {
+async fn quota_is_exact_under_concurrent_creates() {
     let store: Arc<dyn Kv> = Embedded::open(EmbeddedConfig::default()).await.unwrap();
     let (one, _shutdown) = registry_over(store.clone()).await;
     let other = Registry::new(store, Config::default());
@@ -69,7 +69,7 @@ async fn new_limits_are_counted_at_their_first_use() {
 }
 
 #[tokio::test]
-async fn a_quota_finds_what_was_written_by_who_did_not_know_it() {
+async fn quota_counts_objects_from_writers_unaware_of_it() {
     let (registry, _shutdown) = registry().await;
     let uri = "/api/v1/namespaces/ns/resourcequotas";
     send(&registry, Method::POST, uri, quota(json!({"configmaps": "5"}))).await.unwrap();

@@ -42,7 +42,7 @@ fn let_ann_get_config_maps(registry: &Registry) {
 }
 
 #[tokio::test]
-async fn roles_and_bindings_grant_no_more_than_their_writer_holds() {
+async fn roles_and_bindings_prevent_privilege_escalation() {
     let (registry, _shutdown) = registry().await;
     let_ann_get_config_maps(&registry);
     for (path, held, not_held) in [

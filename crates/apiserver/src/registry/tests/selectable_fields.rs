@@ -57,7 +57,7 @@ async fn told(events: &mut Events) -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn they_are_looked_for_in_what_the_webhook_makes() {
+async fn selects_on_fields_after_webhook_conversion() {
     let (registry, _shutdown) = registry().await;
     let (url, ca_pem) = crate::testing::serve(convert).await;
     let client = json!({"url": url, "caBundle": STANDARD.encode(ca_pem)});
@@ -106,7 +106,7 @@ async fn they_are_looked_for_in_what_the_webhook_makes() {
 }
 
 #[tokio::test]
-async fn they_are_those_of_the_version_that_is_named() {
+async fn selects_on_fields_of_the_requested_version() {
     let (registry, _shutdown) = registry().await;
     let versions = [version("v1", true, &["colour"]), version("v2", false, &["colour", "size"])];
     send(&registry, Method::POST, DEFINITIONS, berths(versions, Value::Null)).await.unwrap();

@@ -106,7 +106,7 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn newest_is_newest_whoever_wrote_last() {
+async fn consistent_reads_see_writes_from_any_server() {
     for tracking in [RevisionTracking::Progress, RevisionTracking::Reads] {
         let store = SharedStore::open(tracking).await;
         let (registry, _shutdown) = registry_over(store.clone()).await;
@@ -141,7 +141,7 @@ async fn newest_is_newest_whoever_wrote_last() {
 }
 
 #[tokio::test]
-async fn a_watch_repeats_nothing_that_a_read_of_the_store_showed() {
+async fn watch_does_not_replay_changes_already_read() {
     let store = SharedStore::open(RevisionTracking::Reads).await;
     let (registry, _shutdown) = registry_over(store.clone()).await;
     send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
@@ -165,7 +165,7 @@ async fn a_watch_repeats_nothing_that_a_read_of_the_store_showed() {
 }
 
 #[tokio::test]
-async fn a_definition_of_another_server_is_in_effect_before_its_watch_tells() {
+async fn serves_crd_from_another_server_before_its_watch_event() {
     let store = SharedStore::open(RevisionTracking::Reads).await;
     let (one, _shutdown) = registry_over(store.clone()).await;
     let flowing = watch::Sender::new(true);

@@ -41,7 +41,7 @@ async fn a_bookmark_is_a_table_too() {
 }
 
 #[tokio::test]
-async fn what_stands_beside_the_cells_is_of_the_version_that_was_asked_for() {
+async fn table_row_objects_use_the_requested_version() {
     let (registry, _shutdown) = registry().await;
     send(&registry, Method::POST, MAPS, json!({"metadata": {"name": "m"}})).await.unwrap();
     let mut call = table_call(MAPS);

@@ -41,7 +41,7 @@ async fn an_event_is_read_and_watched_in_both_groups() {
 }
 
 #[tokio::test]
-async fn the_newer_group_asks_for_more() {
+async fn events_group_validates_more_strictly() {
     let (registry, _shutdown) = registry().await;
     let about = json!({"kind": "Pod", "namespace": "ns", "name": "boat"});
     let old = json!({"metadata": {"name": "old"}, "involvedObject": about, "message": "m"});
@@ -52,7 +52,7 @@ async fn the_newer_group_asks_for_more() {
 }
 
 #[tokio::test]
-async fn an_autoscaler_is_whole_in_its_older_version() {
+async fn autoscaler_round_trips_through_v1() {
     let (registry, _shutdown) = registry().await;
     let (v1, v2) = (format!("/apis/autoscaling/v1{HPAS}"), format!("/apis/autoscaling/v2{HPAS}"));
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
@@ -84,7 +84,7 @@ async fn an_autoscaler_is_whole_in_its_older_version() {
 }
 
 #[tokio::test]
-async fn an_address_is_an_object_as_long_as_its_service() {
+async fn ip_address_object_shares_service_lifetime() {
     let (registry, _shutdown) = registry().await;
     let services = "/api/v1/namespaces/ns/services";
     let addresses = "/apis/networking.k8s.io/v1/ipaddresses";
@@ -109,7 +109,7 @@ async fn an_address_is_an_object_as_long_as_its_service() {
 }
 
 #[tokio::test]
-async fn paths_that_lead_nowhere_say_so() {
+async fn reports_unknown_paths() {
     let (registry, _shutdown) = registry().await;
     let rows = [
         (Method::POST, format!("{MAPS}/a"), 405),
@@ -126,7 +126,7 @@ async fn paths_that_lead_nowhere_say_so() {
 }
 
 #[tokio::test]
-async fn names_that_are_freed_go_to_who_waits_for_them() {
+async fn waiting_crd_acquires_released_names() {
     let (registry, _shutdown) = registry().await;
     let uri = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let lamps = |plural: &str| {

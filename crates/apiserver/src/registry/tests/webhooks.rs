@@ -42,7 +42,7 @@ const MUTATING: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookcon
 const VALIDATING: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 
 #[tokio::test]
-async fn webhooks_change_and_refuse_what_is_written() {
+async fn webhooks_mutate_and_deny_writes() {
     let (registry, _shutdown) = registry().await;
     let client = serve().await;
     let mutating = configuration("MutatingWebhookConfiguration", &client, json!({}));
@@ -63,7 +63,7 @@ async fn webhooks_change_and_refuse_what_is_written() {
 }
 
 #[tokio::test]
-async fn a_webhook_that_is_not_there_fails_as_it_is_told() {
+async fn unreachable_webhook_follows_failure_policy() {
     let (registry, _shutdown) = registry().await;
     let nobody = json!({"url": "https://127.0.0.1:1/"});
     for (policy, code) in [("Ignore", None), ("Fail", Some(500))] {
@@ -93,7 +93,7 @@ fn echo_request(_: &str, _: &str, review: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn webhooks_are_told_what_was_asked() {
+async fn webhooks_receive_request_attributes() {
     let (registry, _shutdown) = registry().await;
     send(&registry, Method::POST, MAPS, map("kept", "x")).await.unwrap();
     let (url, ca_pem) = crate::testing::serve(echo_request).await;
@@ -181,7 +181,7 @@ fn echo_metadata(_: &str, _: &str, review: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn who_may_change_an_update_sees_it_as_it_was_sent() {
+async fn mutating_admission_sees_update_as_submitted() {
     let (registry, _shutdown) = registry().await;
     send(&registry, Method::POST, MAPS, map("a", "1")).await.unwrap();
     let (url, ca_pem) = crate::testing::serve(echo_metadata).await;
@@ -269,7 +269,7 @@ async fn registry_with_reviewer(answer: fn(&str, &str, &Value) -> Value) -> (Reg
 }
 
 #[tokio::test]
-async fn rights_beside_the_request_may_be_a_webhooks_too() {
+async fn secondary_checks_use_authorization_webhook() {
     let (registry, shutdown) = registry_with_reviewer(allow_escalate).await;
     let role = json!({"metadata": {"name": "r"}, "rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]}]});
     for (user, code) in [("eve", Some(403)), ("ann", None)] {
@@ -288,7 +288,7 @@ fn allow_sail(_: &str, _: &str, review: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn expressions_ask_the_webhook_for_rights_too() {
+async fn cel_authorizer_uses_authorization_webhook() {
     let (registry, shutdown) = registry_with_reviewer(allow_sail).await;
     send(&registry, Method::POST, "/api/v1/namespaces", json!({"metadata": {"name": "ns"}})).await.unwrap();
     let group = "/apis/admissionregistration.k8s.io/v1";
@@ -326,7 +326,7 @@ async fn expressions_ask_the_webhook_for_rights_too() {
 }
 
 #[tokio::test]
-async fn refusals_name_what_has_no_name_yet() {
+async fn denials_identify_unnamed_objects() {
     let (registry, _shutdown) = registry().await;
     for (metadata, want) in [(json!({"generateName": "web-"}), "web-"), (json!({}), "Unknown")] {
         let spec = json!({"serviceAccountName": "nobody", "containers": [{"name": "c", "image": "i"}]});
@@ -402,7 +402,7 @@ async fn a_webhook_converts_between_versions() {
 }
 
 #[tokio::test]
-async fn policies_judge_what_is_sent_to_subresources() {
+async fn policies_validate_subresource_requests() {
     let (registry, _shutdown) = registry().await;
     let group = "/apis/admissionregistration.k8s.io/v1";
     let policy = json!({"metadata": {"name": "p"}, "spec": {
@@ -440,7 +440,7 @@ async fn policies_judge_what_is_sent_to_subresources() {
 }
 
 #[tokio::test]
-async fn policies_change_what_is_sent_to_subresources() {
+async fn policies_mutate_subresource_requests() {
     let (registry, _shutdown) = registry().await;
     let group = "/apis/admissionregistration.k8s.io/v1";
     let policy = json!({"metadata": {"name": "p"}, "spec": {"reinvocationPolicy": "Never",
@@ -476,7 +476,7 @@ async fn policies_change_what_is_sent_to_subresources() {
 }
 
 #[tokio::test]
-async fn an_update_is_refused_by_the_first_step_that_objects() {
+async fn update_stops_at_first_failing_step() {
     let (registry, _shutdown) = registry().await;
     let client = serve().await;
     let made = send(&registry, Method::POST, MAPS, map("a", "good")).await.unwrap();

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_come_and_go_and_the_same_ones_change_nothing() {
+    fn endpoints_track_servers_idempotently() {
         let one = servers(&[("10.127.255.1", "127.0.0.1:1")]);
         let two = servers(&[("10.127.255.1", "127.0.0.1:1"), ("10.127.255.2", "127.0.0.1:2")]);
         for (before, after) in endpoints(&one).iter().zip(&endpoints(&two)) {
@@ -128,14 +128,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_port_is_followed() {
+    fn updates_changed_port() {
         let [_, before] = endpoints(&servers(&[("10.127.255.1", "127.0.0.1:1")]));
         let [_, after] = endpoints(&servers(&[("10.127.255.1", "127.0.0.1:2")]));
         assert_eq!((before.reconcile)(&before.value, &after.value), Some(after.value));
     }
 
     #[test]
-    fn what_leads_elsewhere_is_put_right_and_what_users_add_stays() {
+    fn repairs_drift_and_preserves_user_additions() {
         for desired in endpoints(&servers(&[("10.127.255.1", "127.0.0.1:1")])) {
             let mut stored = desired.value.clone();
             stored["metadata"]["labels"] = json!({ "theirs": "1" });

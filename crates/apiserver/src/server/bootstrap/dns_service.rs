@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_has_the_tenth_address() {
+    fn dns_service_uses_tenth_address() {
         let address =
             |range: &str| service(range.parse().unwrap()).map(|one| one.value["spec"]["clusterIP"].clone());
         assert_eq!(address("10.0.0.0/16"), Some("10.0.0.10".into()));

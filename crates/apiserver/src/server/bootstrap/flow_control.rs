@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_users_made_theirs_stays() {
+    fn preserves_user_managed_objects() {
         let suggested = level("workload-low", json!({ "type": "Limited" }));
         let stored = |annotation: Option<&str>, generation: i64| {
             let mut stored = suggested.value.clone();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn mandatory_ones_are_nobodys_but_for_the_figures_of_the_exempt() {
+    fn resets_mandatory_objects_except_exempt_limits() {
         let exempt = mandatory().find(|desired| desired.plural == "prioritylevelconfigurations").unwrap();
         let mut stored = exempt.value.clone();
         stored["spec"]["exempt"]["nominalConcurrencyShares"] = 7.into();

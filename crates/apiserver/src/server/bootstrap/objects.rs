@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trust_is_added_to_that_of_others() {
+    fn appends_to_existing_ca_bundle() {
         let desired = json!({ "data": { "ca": "BEGIN CERTIFICATE own\n", "names": r#"["own"]"# } });
         let updated = |ca: &str, names: &str| {
             add_trust(&json!({ "data": { "ca": ca, "names": names } }), &desired).map(|updated| {

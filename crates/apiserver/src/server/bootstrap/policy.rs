@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn components_may_do_their_work_and_users_may_do_nothing() {
+    fn default_policy_authorizes_components_but_not_users() {
         let index = index();
         let table: &[(&str, &[&str], &str, &str, bool)] = &[
             ("system:kube-scheduler", &[], "create", "pods/binding", true),
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn aggregated_roles_hold_what_is_labelled_for_them() {
+    fn aggregated_roles_include_labeled_rules() {
         let index = index();
         let has = |role: &str, verb: &str, plural: &str| {
             let target =

@@ -68,7 +68,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     #[tokio::test]
-    async fn the_range_is_ready_once() {
+    async fn marks_service_cidr_ready_once() {
         let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
         let registry = Registry::new(kv, registry::Config::default());
         registry.start(CancellationToken::new()).await.unwrap();

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_without_queues_refuses() {
+    fn level_without_queues_rejects_requests() {
         let lane = lane(1, 0, 0);
         let first = seat(lane.request_seat(1));
         assert!(lane.request_seat(1).is_err());
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_much_waits_behind_himself() {
+    fn heavy_flow_does_not_starve_others() {
         let lane = lane(1, 1 << 40, 100);
         let first = seat(lane.request_seat(1));
         let mut greedy: Vec<_> = (0..50).map(|_| wait(lane.request_seat(1))).collect();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn queues_are_bounded_and_forget_who_gave_up() {
+    fn queues_are_bounded_and_drop_canceled_requests() {
         let lane = lane(1, 1, 2);
         let first = seat(lane.request_seat(1));
         let (gone, stays) = (wait(lane.request_seat(1)), wait(lane.request_seat(1)));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn more_places_let_more_in() {
+    fn adding_seats_admits_more_requests() {
         let lane = lane(1, 1, 9);
         let first = seat(lane.request_seat(1));
         let mut waiting: Vec<_> = (0..3).map(|_| wait(lane.request_seat(1))).collect();

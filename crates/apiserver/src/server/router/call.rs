@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_writes_are_checked() {
+    fn validates_write_options() {
         assert_eq!(options(Method::PUT, ""), Ok(false));
         assert_eq!(options(Method::PUT, "dryRun=All&fieldValidation=Strict"), Ok(true));
         assert_eq!(options(Method::DELETE, "dryRun=x"), Ok(false), "DeleteOptions are validated separately");
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn managers_are_named_after_the_program() {
+    fn derives_field_manager_from_user_agent() {
         assert_eq!(default_field_manager("kubectl/v1.36 (linux/amd64)"), "kubectl");
         assert_eq!(default_field_manager(""), "unknown");
         assert_eq!(default_field_manager(&"é".repeat(100)).len(), FIELD_MANAGER_BYTES_MAX);

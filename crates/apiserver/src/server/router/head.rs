@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_length_stays_where_it_is_known() {
+    fn preserves_known_content_length() {
         let length = |status: u16, body: Body, header: Option<u64>| {
             let mut response = Response::builder().status(status);
             if let Some(header) = header {

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_a_token() {
+    fn treats_basic_auth_password_as_token() {
         let authorization = |given: &str| {
             let request = Request::get("/v2/").header(AUTHORIZATION, given).body(()).unwrap();
             basic_to_bearer(&request.into_parts().0).headers[AUTHORIZATION].to_str().unwrap().to_owned()

@@ -356,7 +356,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn names_may_say_scheme_and_port() {
+    fn parses_scheme_and_port_from_name() {
         assert_eq!(parse_target("web"), Some(("", "web", "")));
         assert_eq!(parse_target("web:80"), Some(("", "web", "80")));
         assert_eq!(parse_target("https:web:"), Some(("https", "web", "")));
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_is_a_directory() {
+    fn proxy_root_requires_trailing_slash() {
         let redirect = |method: &str, uri: &str, upgrade: bool| {
             let mut request = Request::builder().method(method).uri(uri);
             if upgrade {
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_tell_their_port() {
+    fn resolves_pod_port() {
         let pod = json!({"spec": {"containers": [{"ports": [{"containerPort": 8080}]}]}, "status": {"podIP": "10.128.0.2"}});
         assert_eq!(address_of(&pod, "").unwrap().1, 8080);
         assert_eq!(address_of(&pod, "81").unwrap().1, 81);
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn extension_servers_are_told_who_asks() {
+    fn forwards_user_identity_to_extension_servers() {
         let mut user = UserInfo::new("ann", ["a", "b"]);
         user.extra.insert("example.com/scope".into(), vec!["x".into()]);
         let headers = identity_headers(&user);
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_is_not_passed_on() {
+    fn does_not_forward_client_credentials() {
         let given = [
             ("authorization", "Bearer x"),
             ("impersonate-user", "a"),

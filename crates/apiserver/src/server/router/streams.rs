@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn options_in_the_kubelets_words() {
+    fn translates_options_to_kubelet_parameters() {
         for (asked, expected) in [
             (
                 "exec?command=sh&command=-c&command=a+b&stdin=true&stderr=false&container=c",
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_are_told_what_is_wanted() {
+    fn passes_stream_options_to_admission() {
         let object = |query: &str| {
             let path = "/api/v1/namespaces/a/pods/p/exec";
             super::connect_options(&RequestInfo::parse(&Method::POST, path, Some(query)), query)
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_websocket_needs_more_than_reading() {
+    fn websocket_requires_more_than_get_permission() {
         let verb = |method| {
             let info = RequestInfo::parse(&method, "/api/v1/namespaces/a/pods/p/exec", None);
             assert!(is_stream_request(&info));

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_event_is_a_message_however_its_bytes_come() {
+    fn sends_one_message_per_event_regardless_of_chunking() {
         let mut buffer = BytesMut::from("{\"a\":1}\n{\"b\"");
         assert_eq!(take_events(&mut buffer), [Message::Text("{\"a\":1}\n".into())]);
         buffer.extend_from_slice(b":2}\n");
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_browser_sends_its_token_as_a_subprotocol_that_goes_no_further() {
+    fn extracts_and_strips_bearer_token_subprotocol() {
         let request = http::Request::get("/").header(SEC_WEBSOCKET_PROTOCOL, format!("a, {BEARER}YWJj,b"));
         let (mut parts, ()) = request.body(()).unwrap().into_parts();
         let info = RequestInfo::parse(&parts.method, "/api/v1/pods", Some("watch=true&as=Table"));

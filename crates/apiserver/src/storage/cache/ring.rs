@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_past_is_bounded_and_knows_where_it_begins() {
+    fn history_is_bounded_and_tracks_oldest_revision() {
         let mut ring = Ring::new(10, 1);
         for sequence in 1..=3_u64 {
             ring.push(Arc::new(Event::new(sequence, 10 + sequence as i64, None, None)));

@@ -19,7 +19,7 @@ fn object(name: &str, revision: i64, color: &str) -> Arc<Object> {
 }
 
 #[test]
-fn the_object_is_a_slice_of_the_frame_that_announced_it() {
+fn object_shares_its_watch_frame_buffer() {
     let object = object("a", 12, "red");
     let frame: Value = serde_json::from_slice(&object.frame(EventType::Added)).unwrap();
     assert_eq!(frame["object"], object.value().unwrap());
@@ -31,7 +31,7 @@ fn the_object_is_a_slice_of_the_frame_that_announced_it() {
 }
 
 #[test]
-fn events_follow_what_a_selector_saw_before_and_sees_now() {
+fn events_reflect_selector_transitions() {
     let (red, blue) = (object("a", 1, "red"), object("a", 2, "blue"));
     let is_red = |object: &Object| object.attributes.label("color") == Some("red");
     let turned = Event::new(1, 2, Some(blue.clone()), Some(red.clone()));
@@ -50,7 +50,7 @@ fn events_follow_what_a_selector_saw_before_and_sees_now() {
 }
 
 #[test]
-fn only_those_concerned_hear_and_the_slow_are_unhooked() {
+fn notifies_matching_watchers_and_drops_slow_ones() {
     let mut watchers = Watchers::new("spec.color");
     let (_, mut all) = watchers.add(&WatcherScope::All);
     let (_, mut other) = watchers.add(&WatcherScope::Namespace("elsewhere".into()));

@@ -28,7 +28,7 @@ fn map(count: u64, key: u64, value: Size<'static>) -> Size<'static> {
 type Row = (&'static str, Vec<(&'static str, Size<'static>)>, u64);
 
 #[test]
-fn the_language_costs_what_cel_go_says() {
+fn language_costs_match_cel_go() {
     let object = || Size::Record(Rc::new([("n", Size::Scalar)]));
     let text = |size| vec![("input", Size::Text(size)), ("other", Size::Text(500))];
     let table: Vec<Row> = vec![
@@ -104,7 +104,7 @@ fn the_language_costs_what_cel_go_says() {
 }
 
 #[test]
-fn functions_cost_what_kube_apiserver_says() {
+fn function_costs_match_upstream() {
     let table = [
         ("'ABCDEFGHIJ abcdefghij'.lowerAscii()", 3),
         ("'ABCDEFGHIJ abcdefghij'.upperAscii() == 'abcdefghij ABCDEFGHIJ'.upperAscii()", 9),
@@ -163,7 +163,7 @@ fn functions_cost_what_kube_apiserver_says() {
 }
 
 #[test]
-fn what_may_be_absent_costs_what_kube_apiserver_says() {
+fn optional_costs_match_upstream() {
     let schema = json!({"type": "object", "properties": {"l": {"type": "array", "items": {"type": "string"}},
         "obj": {"type": "object", "properties": {"field": {"type": "string"}}}}});
     let schema = from_crd(&schema).unwrap();
@@ -209,7 +209,7 @@ fn mapping(values: &str) -> String {
 }
 
 #[test]
-fn rules_cost_what_their_schema_allows() {
+fn schema_bounds_rule_cost() {
     let of = |ty: &str| format!(r#"{{"type":"{ty}"}}"#);
     let formatted = |format: &str| format!(r#"{{"type":"string","format":"{format}"}}"#);
     let int_or_string = r#"{"x-kubernetes-int-or-string":true}"#;
@@ -300,7 +300,7 @@ fn rules_cost_what_their_schema_allows() {
 }
 
 #[test]
-fn rules_are_as_dear_as_their_values_are_unbounded() {
+fn unbounded_values_increase_rule_cost() {
     let texts = json!({"type": "array", "items": {"type": "string"}});
     let few = json!({"type": "array", "maxItems": 10, "items": {"type": "string", "maxLength": 20}});
     let schema = json!({"type": "object", "properties": {

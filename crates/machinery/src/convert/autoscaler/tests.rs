@@ -12,7 +12,7 @@ fn target() -> Value {
 }
 
 #[test]
-fn every_metric_and_rule_survives_the_old_form() {
+fn metrics_and_behavior_round_trip_through_v1() {
     let metrics = json!([
         {"type": "Pods", "pods": {"metric": {"name": "knots", "selector": {"matchLabels": {"a": "b"}}},
             "target": {"type": "AverageValue", "averageValue": "12500m"}}},
@@ -41,7 +41,7 @@ fn every_metric_and_rule_survives_the_old_form() {
 }
 
 #[test]
-fn annotations_read_as_from_kube_apiserver() {
+fn annotations_match_upstream() {
     let stored = autoscaler(
         json!({"metrics": [{"type": "Pods", "pods": {"metric": {"name": "knots"},
             "target": {"type": "AverageValue", "averageValue": "12500m"}}}],
@@ -62,7 +62,7 @@ fn annotations_read_as_from_kube_apiserver() {
 }
 
 #[test]
-fn an_autoscaler_of_the_old_form_watches_the_processor() {
+fn v1_autoscaler_targets_cpu() {
     let old = |spec: Value| json!({"metadata": {"name": "a"}, "spec": spec});
     let stored = Autoscaler.to_stored(old(json!({"maxReplicas": 4}))).unwrap();
     assert_eq!(stored["spec"]["metrics"], json!([cpu_metric_spec(80)]));
@@ -72,7 +72,7 @@ fn an_autoscaler_of_the_old_form_watches_the_processor() {
 }
 
 #[test]
-fn annotations_that_say_nothing_are_dropped() {
+fn drops_meaningless_annotations() {
     for text in ["no json", "{}", r#"[{"type": "Pods", "pods": {"targetAverageValue": "lots"}}]"#] {
         let old = json!({"metadata": {"annotations": {METRICS: text, BEHAVIOR: "[]"}}, "spec": {}});
         let stored = Autoscaler.to_stored(old).unwrap();

@@ -19,7 +19,7 @@ fn warnings_and_error(body: &str, format: Format, schema: &Schema) -> (Vec<Strin
 }
 
 #[test]
-fn fields_are_told_in_the_order_of_the_document() {
+fn reports_fields_in_document_order() {
     let rows = [
         (
             r#"{"metadata": {"name": "x"}, "spec": {"unknownField": "foo", "replicas": 2, "replicas": 3}}"#,
@@ -55,7 +55,7 @@ fn fields_are_told_in_the_order_of_the_document() {
 }
 
 #[test]
-fn a_custom_resource_is_read_before_it_is_pruned() {
+fn checks_custom_resource_before_pruning() {
     let text = json!({"type": "string"});
     let schema = schema::from_crd(&json!({"type": "object", "properties": {"spec": {"type": "object",
         "properties": {"foo": text, "list": {"type": "array", "items": {"type": "object"}}}}}}))
@@ -75,7 +75,7 @@ fn a_custom_resource_is_read_before_it_is_pruned() {
 }
 
 #[test]
-fn yaml_tells_keys_by_their_lines_before_unknown_fields() {
+fn reports_duplicate_yaml_keys_before_unknown_fields() {
     let body = "apiVersion: apps/v1\nkind: Deployment\nspec:\n  unknown: 1\n  replicas: 2\n  replicas: 3\n\
                 metadata:\n  name: one\n  name: two\n";
     let (warnings, errors) = warnings_and_error(body, Format::Yaml, builtin("apps.v1.Deployment"));
@@ -86,7 +86,7 @@ fn yaml_tells_keys_by_their_lines_before_unknown_fields() {
 }
 
 #[test]
-fn the_line_is_that_of_the_later_value() {
+fn duplicate_key_error_uses_line_of_later_value() {
     let rows = [
         ("a: 1\nb: 2\na: 3\n", &[r#"line 3: key "a""#][..]),
         ("a:\n  x: 1\na:\n  x: 1\n  x: 2\n", &[r#"line 5: key "x""#, r#"line 4: key "a""#]),

@@ -49,7 +49,7 @@ fn with_field(schema: Value) -> Value {
 const ROOT: &str = "spec.validation.openAPIV3Schema";
 
 #[test]
-fn every_keyword_of_a_schema_is_looked_at() {
+fn validates_every_schema_keyword() {
     let list = |items: Value, more: Value| {
         let mut list = json!({"type": "array", "items": items});
         list.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -145,7 +145,7 @@ fn every_keyword_of_a_schema_is_looked_at() {
 }
 
 #[test]
-fn the_root_of_a_schema_describes_whole_objects() {
+fn validates_schema_root() {
     let status = json!({"subresources": {"status": {}}});
     let rows = [
         (json!({"type": "object", "nullable": true}), json!({}), vec!["Forbidden R.nullable"]),
@@ -183,7 +183,7 @@ fn the_root_of_a_schema_describes_whole_objects() {
 }
 
 #[test]
-fn rules_are_texts_first_and_expressions_after() {
+fn validates_rule_fields_before_compiling() {
     let rows = [
         (json!({"rule": "self\n== 'a'"}), vec!["Required V.message"]),
         (json!({"rule": "self == 'a'", "messageExpression": "  "}), vec!["Required V.messageExpression"]),
@@ -209,7 +209,7 @@ fn rules_are_texts_first_and_expressions_after() {
 }
 
 #[test]
-fn what_leads_to_fields_must_lead_there() {
+fn field_paths_must_resolve() {
     let columns = |column: Value| json!({"additionalPrinterColumns": [column]});
     let scale = |scale: Value| json!({"subresources": {"scale": scale}});
     let selectable = |paths: &[&str]| {
@@ -259,7 +259,7 @@ fn what_leads_to_fields_must_lead_there() {
 }
 
 #[test]
-fn paths_go_through_fields_and_members() {
+fn paths_traverse_fields_and_map_keys() {
     let schema = json!({"properties": {"a.b": {"additionalProperties": {"type": "string"}}}});
     let ok = |path: &str| fields::resolve_path(path, &schema, true).map(|(names, _)| names.join("/"));
     assert_eq!(ok("['a.b'].c"), Ok("a.b/c".to_owned()));
@@ -269,7 +269,7 @@ fn paths_go_through_fields_and_members() {
 }
 
 #[test]
-fn names_and_versions_are_told_in_order() {
+fn reports_name_and_version_errors_in_order() {
     let good = || version(json!({"type": "object"}), json!({}));
     let changed = |pointer: &str, value: Value| {
         let mut object = lamp_crd(json!([good()]));
@@ -317,7 +317,7 @@ fn names_and_versions_are_told_in_order() {
 }
 
 #[test]
-fn groups_of_the_community_need_an_approval() {
+fn protected_groups_require_approval() {
     let in_group = |annotation: &str| {
         let mut object = lamp_crd(json!([version(json!({"type": "object"}), json!({}))]));
         object["spec"]["group"] = json!("lamps.k8s.io");
@@ -337,7 +337,7 @@ fn groups_of_the_community_need_an_approval() {
 }
 
 #[test]
-fn a_conversion_is_reached_as_webhooks_are() {
+fn validates_conversion_webhook_config() {
     let client = |url: &str| json!({"url": url});
     let rows = [
         (
@@ -369,7 +369,7 @@ fn a_conversion_is_reached_as_webhooks_are() {
 }
 
 #[test]
-fn a_stored_definition_keeps_some_of_its_faults() {
+fn update_tolerates_some_existing_errors() {
     let faulty =
         with_field(json!({"type": "array", "items": {"type": "object"}, "x-kubernetes-list-type": "set"}));
     let old = lamp_crd(json!([version(faulty, json!({}))]));
@@ -385,7 +385,7 @@ fn a_stored_definition_keeps_some_of_its_faults() {
 }
 
 #[test]
-fn versions_that_were_stored_are_kept_in_mind() {
+fn tracks_stored_versions() {
     let version = |name: &str, storage: bool| json!({"name": name, "served": true, "storage": storage, "schema": {"openAPIV3Schema": {"type": "object"}}});
     let old = lamp_crd(json!([version("v1", true), version("v2", false)]));
     let mut new = old.clone();
@@ -397,7 +397,7 @@ fn versions_that_were_stored_are_kept_in_mind() {
 }
 
 #[test]
-fn schemas_of_items_are_kept_like_others() {
+fn preserves_item_schemas() {
     let items = json!({"type": "object", "odd": 1, "description": "", "default": null,
         "properties": {"b": {"type": "array", "items": {"type": "string", "odd": 1}}}});
     let definition =
@@ -410,7 +410,7 @@ fn schemas_of_items_are_kept_like_others() {
 }
 
 #[test]
-fn unknown_formats_are_warned_of_once() {
+fn warns_once_per_unknown_format() {
     let schema = |format: &str| with_field(json!({"type": "string", "format": format}));
     let (old, new) = (
         lamp_crd(json!([version(schema("nosuch"), json!({}))])),

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_for_something_countable() {
+    fn validates_claim_requests() {
         let mut object = json!({"spec": {"devices": {"requests": [
             {"name": "a", "exactly": {"deviceClassName": "c.example"}},
             {"name": "a", "firstAvailable": [{"name": "x", "deviceClassName": "", "allocationMode": "All", "count": 2}]},

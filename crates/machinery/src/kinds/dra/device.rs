@@ -232,7 +232,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_device_is_known_by_facts_of_one_value() {
+    fn device_attributes_require_exactly_one_value() {
         let rows = [
             (json!({"attributes": {"model": {"string": "x"}, "a.example/size": {"int": 1}}}), vec![]),
             (
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_may_tell_which_nodes_reach_it() {
+    fn validates_per_device_node_selection() {
         let rows = [
             (json!({"nodeName": "n"}), vec![]),
             (json!({}), vec!["d"]),
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn long_names_are_shown_without_their_middle() {
+    fn truncates_middle_of_long_names() {
         let name = format!("{}/{}", "d".repeat(80), "n".repeat(40));
         let set_fields = truncate_key(&name);
         assert_eq!(set_fields.len(), KEY_BYTES_MAX);

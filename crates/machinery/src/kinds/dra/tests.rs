@@ -14,14 +14,14 @@ fn errors_of(spec: Value) -> Vec<String> {
 }
 
 #[test]
-fn a_claim_does_not_change() {
+fn claim_spec_is_immutable() {
     let mut errors = FieldErrors::new();
     ResourceClaim.validate_update(&json!({"spec": 1}), &json!({"spec": 2}), &mut errors);
     assert_eq!(paths(errors), ["spec"]);
 }
 
 #[test]
-fn expressions_choose_devices() {
+fn validates_device_selectors() {
     let nested = |depth: usize| {
         let open: String = (0..depth).map(|i| format!("device.attributes['a'].all(k{i}, ")).collect();
         format!("{open}true{}", ")".repeat(depth))
@@ -49,7 +49,7 @@ fn expressions_choose_devices() {
 }
 
 #[test]
-fn a_class_may_stand_for_a_resource_of_containers() {
+fn validates_extended_resource_name() {
     for (name, expected) in [("d.example/gpu", 0), ("cpu", 1), ("kubernetes.io/gpu", 1), ("", 1)] {
         let mut errors = FieldErrors::new();
         DeviceClass.validate(&json!({"spec": {"extendedResourceName": name}}), &mut errors);
@@ -58,7 +58,7 @@ fn a_class_may_stand_for_a_resource_of_containers() {
 }
 
 #[test]
-fn a_slice_lies_in_one_place() {
+fn slice_requires_exactly_one_node_selection() {
     let pool = json!({"name": "p", "resourceSliceCount": 1});
     let rows = [
         (json!({"driver": "d.example", "pool": pool, "nodeName": "n"}), vec![]),
@@ -77,7 +77,7 @@ fn a_slice_lies_in_one_place() {
 }
 
 #[test]
-fn a_slice_has_devices_or_what_they_share() {
+fn slice_has_either_devices_or_shared_counters() {
     let with = |name: &str, value: Value| {
         let mut spec =
             json!({"driver": "d.example", "pool": {"name": "p", "resourceSliceCount": 1}, "nodeName": "n"});
@@ -126,7 +126,7 @@ fn a_slice_has_devices_or_what_they_share() {
 }
 
 #[test]
-fn an_empty_list_of_a_slice_counts_beside_the_other() {
+fn empty_slice_list_counts_as_set() {
     let schema = coracle_api::schema::builtin("io.k8s.api.resource.v1.ResourceSlice").unwrap();
     let rows = [
         (json!({"devices": [], "driver": "d"}), json!({"driver": "d"})),
@@ -144,7 +144,7 @@ fn an_empty_list_of_a_slice_counts_beside_the_other() {
 }
 
 #[test]
-fn shared_devices_give_of_their_capacity_by_rules() {
+fn validates_capacity_request_policy() {
     let path = FieldPath::new("c");
     let range = |range: Value| json!({"default": "2", "validRange": range});
     let at_range = "c.requestPolicy.validRange";
@@ -193,7 +193,7 @@ fn allocation(device: &str) -> Value {
 }
 
 #[test]
-fn the_status_of_a_claim_is_about_what_it_got() {
+fn claim_status_must_match_allocation() {
     let told = |new: Value, old: Value| {
         let mut errors = FieldErrors::new();
         ResourceClaim.validate_status(&claim(new), &claim(old), &mut errors);
@@ -243,7 +243,7 @@ fn the_status_of_a_claim_is_about_what_it_got() {
 }
 
 #[test]
-fn drivers_tell_of_devices_while_the_claim_has_them() {
+fn device_status_requires_allocated_device() {
     let device = json!({"driver": "d.example", "pool": "p", "device": "a"});
     let old = claim(json!({"allocation": allocation("a"), "devices": [device]}));
     let mut new = claim(json!({"devices": [device]}));

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_that_was_there_may_stay() {
+    fn update_tolerates_existing_target() {
         let of = |replicas: i64, kind: &str| {
             let target = json!({"apiVersion": "v1", "kind": kind, "name": "n"});
             json!({"spec": {"maxReplicas": replicas, "scaleTargetRef": target}})
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_metric_carries_what_its_type_names() {
+    fn metric_source_must_match_type() {
         let cpu = |target: Value| json!({"name": "cpu", "target": target});
         let rows: [(Value, &[&str]); 8] = [
             (

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_of_indexes_rise() {
+    fn indexes_must_increase() {
         assert_eq!(parse("", 5), Ok(Vec::new()));
         let some = parse("0,2-4,7", 8).unwrap();
         assert_eq!((some.as_slice(), count(&some)), (&[(0, 0), (2, 4), (7, 7)][..], 5));

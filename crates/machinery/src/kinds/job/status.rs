@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_makes_sense_by_itself_and_after_the_last_one() {
+    fn validates_status_and_transitions() {
         let running = json!({"startTime": "2031-01-02T03:04:05Z", "active": 1, "ready": 1});
         let condition = |kind: &str| json!({"type": kind, "status": "True"});
         let (start, end) = (json!("2031-01-02T03:04:05Z"), json!("2031-01-02T03:05:05Z"));

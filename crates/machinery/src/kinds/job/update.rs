@@ -74,7 +74,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_job_without_pods_may_be_fitted() {
+    fn job_without_pods_allows_template_updates() {
         let job = |suspend: bool, status: Value, pod: Value| {
             let mut spec = json!({"suspend": suspend, "template": {"spec": {"containers": [{"name": "c"}]}}});
             for (name, value) in pod.as_object().unwrap() {

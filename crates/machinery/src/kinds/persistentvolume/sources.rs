@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_are_checked_where_kube_apiserver_tells_them() {
+    fn source_error_paths_match_upstream() {
         let nfs = json!({"server": "a", "path": "/x"});
         let csi = |extra: Value| {
             let mut csi = json!({"driver": "a.b", "volumeHandle": "h"});
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_for_growing_may_come_later() {
+    fn expand_secret_can_be_added_later() {
         let csi = |secret: Value| json!({"csi": {"driver": "a", "controllerExpandSecretRef": secret}});
         let bare = json!({"csi": {"driver": "a"}});
         assert!(are_unchanged(&csi(json!({"name": "a"})), &bare));

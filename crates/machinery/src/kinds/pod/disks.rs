@@ -200,7 +200,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn disks_are_named_in_their_own_ways() {
+    fn validates_disk_identifiers() {
         let portal = |extra: Value| {
             let mut source =
                 json!({"targetPortal": "192.0.2.1:3260", "iqn": "iqn.2026-01.org.example:disk", "lun": 0});

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tag_decides_before_the_digest() {
+    fn tag_takes_precedence_over_digest() {
         let digest = format!("sha256:{}", "ab".repeat(32));
         let rows = [
             ("app".to_owned(), true),

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_are_completed_with_the_pods_own_values() {
+    fn merges_pod_label_values_into_selectors() {
         let term = json!({"topologyKey": "t", "labelSelector": {"matchLabels": {"a": "b"}},
             "matchLabelKeys": ["hash", "absent"], "mismatchLabelKeys": ["tenant"]});
         let mut pod = json!({"metadata": {"labels": {"hash": "1", "tenant": "x"}}, "spec": {

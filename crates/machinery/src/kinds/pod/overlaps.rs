@@ -106,7 +106,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn files_in_one_place_are_told() {
+    fn warns_about_overlapping_paths() {
         let items =
             json!([{"key": "a", "path": "x"}, {"key": "b", "path": "x/y"}, {"key": "c", "path": "xy"}]);
         let projected = json!({"sources": [{}, {"serviceAccountToken": {"path": "x"}},
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_told_than_a_client_is_sent() {
+    fn limits_number_of_warnings() {
         let items = vec![json!({"path": "x"}); 5_000];
         let mut out = Vec::new();
         warnings(&json!({"volumes": [{"name": "v", "configMap": {"items": items}}]}), &mut out);

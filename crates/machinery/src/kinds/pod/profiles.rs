@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn annotations_name_profiles_and_containers_and_agree_with_fields() {
+    fn validates_profile_annotations_against_fields() {
         let told = |annotations: Value, context: Value| {
             let (pod, mut errors) = (pod(annotations, context), FieldErrors::new());
             validate(&pod["metadata"], &pod["spec"], &FieldPath::new("annotations"), &mut errors);

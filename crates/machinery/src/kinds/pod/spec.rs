@@ -259,7 +259,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn rules_are_about_the_fields_beside_them_and_no_others() {
+    fn rules_depend_only_on_their_listed_fields() {
         let wrong = json!({
             "activeDeadlineSeconds": 0,
             "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {}}},

@@ -67,7 +67,7 @@ fn host_network_volumes_and_requests() {
 }
 
 #[test]
-fn every_error_is_told_with_its_path() {
+fn reports_every_error_with_field_path() {
     assert_eq!(errors(json!({"containers": []})), ["spec.containers: Required value"]);
     assert_eq!(
         errors(json!({"containers": [{}]})),
@@ -169,7 +169,7 @@ fn every_error_is_told_with_its_path() {
 }
 
 #[test]
-fn only_few_fields_may_change() {
+fn most_fields_are_immutable() {
     let old = made(
         json!({"containers": [{"name": "a", "image": "x:1"}], "activeDeadlineSeconds": 10, "tolerations": [{"key": "a", "operator": "Exists"}]}),
     );
@@ -195,7 +195,7 @@ fn only_few_fields_may_change() {
 }
 
 #[test]
-fn a_gated_pod_may_become_choosier() {
+fn gated_pod_can_tighten_node_selection() {
     let old = made(json!({"containers": [{"name": "a", "image": "x:1"}],
         "schedulingGates": [{"name": "a/b"}], "nodeSelector": {"zone": "x"}}));
     assert_eq!(old["status"]["conditions"][0]["reason"], "SchedulingGated");
@@ -234,7 +234,7 @@ fn ephemeral_containers_are_only_added() {
 }
 
 #[test]
-fn resizes_keep_the_class_and_what_was_limited() {
+fn resize_preserves_qos_class_and_limits() {
     let given = json!({"requests": {"cpu": "1"}, "limits": {"cpu": "2"}});
     let old = made(json!({"containers": [{"name": "a", "image": "x:1", "resources": given}]}));
     let change = |resources: Value| {
@@ -255,7 +255,7 @@ fn resizes_keep_the_class_and_what_was_limited() {
 }
 
 #[test]
-fn a_status_is_whole_and_sound() {
+fn validates_status() {
     let old = made(json!({"containers": [{"name": "a", "image": "x:1"}]}));
     let change = |status: Value| {
         let mut new = old.clone();
@@ -279,7 +279,7 @@ fn a_status_is_whole_and_sound() {
 }
 
 #[test]
-fn ended_containers_do_not_come_back() {
+fn terminated_containers_stay_terminated() {
     let told = |policy: &str, code: i32, after: Value| {
         let mut old = made(json!({"restartPolicy": policy, "containers": [{"name": "a", "image": "x:1"}]}));
         let container = |state: Value| json!([{"name": "a", "state": state}]);
@@ -298,7 +298,7 @@ fn ended_containers_do_not_come_back() {
 }
 
 #[test]
-fn ended_containers_come_back_by_their_rules() {
+fn restart_rules_allow_terminated_containers_to_restart() {
     let comes_back = |action: &str, operator: &str, code: i32| {
         let rule = json!({"action": action, "exitCodes": {"operator": operator, "values": [42]}});
         let ruled =

@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn doubtful_specs_are_warned_of() {
+    fn warns_about_questionable_specs() {
         let container = |extra: Value| {
             let mut base = json!({"name": "a"});
             base.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());

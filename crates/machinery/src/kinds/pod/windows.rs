@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_of_windows_have_names_of_their_own() {
+    fn validates_windows_user_names() {
         let rows = [
             ("ContainerAdministrator", 0),
             ("NT AUTHORITY\\SYSTEM", 0),

@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_step_with_errors_is_the_last() {
+    fn validation_stops_at_first_failing_step() {
         let with = |ips: Value, extra: Value| {
             let mut spec = json!({"clusterIP": ips[0], "clusterIPs": ips});
             spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_that_was_changed_counts() {
+    fn changed_cluster_ip_field_takes_precedence() {
         let old = json!({"clusterIP": "10.0.0.5", "clusterIPs": ["10.0.0.5"]});
         let rows = [
             (json!({}), json!("10.0.0.5"), json!(["10.0.0.5"])),

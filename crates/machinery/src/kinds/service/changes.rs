@@ -33,7 +33,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn addresses_and_the_port_of_health_checks_stay() {
+    fn cluster_ips_and_health_check_port_are_immutable() {
         let plain = json!({"type": "ClusterIP", "clusterIPs": ["10.0.0.1"]});
         let balancer = |port: u16| {
             json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "clusterIPs": ["10.0.0.1"],

@@ -57,7 +57,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_load_balancers_have_a_place() {
+    fn only_load_balancers_have_ingress_status() {
         let service = |ty: &str, points: Value| json!({"spec": {"type": ty}, "status": {"loadBalancer": {"ingress": points}}});
         let rows = [
             ("ClusterIP", json!([]), vec![]),

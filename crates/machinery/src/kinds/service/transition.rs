@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_ports_stay_with_the_names_of_their_ports() {
+    fn preserves_node_ports_by_port_name() {
         let spec = |ports: Value| json!({"type": "NodePort", "ports": ports});
         let old = spec(
             json!([{"name": "a", "port": 80, "nodePort": 30_080}, {"name": "b", "port": 81, "nodePort": 30_081}]),
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_type_has_no_use_for_goes() {
+    fn type_change_clears_unused_fields() {
         let address = json!({"clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1"]});
         let with = |extra: Value| {
             let mut spec = address.clone();

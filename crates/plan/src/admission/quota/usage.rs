@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn every_pod_is_an_object_and_those_that_run_take_more() {
+    fn counts_all_pods_and_charges_resources_for_active_ones() {
         let pod = |status: Value, metadata: Value| {
             format_usage(
                 "",
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_take_what_runs_at_the_same_time() {
+    fn pod_usage_sums_concurrent_containers() {
         let pod = |spec: Value, status: Value| {
             let taken = format_usage("", "pods", &json!({ "spec": spec, "status": status }));
             taken.replace("count/pods=1 ", "").replace("pods=1 ", "")
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn services_take_the_node_ports_that_they_get() {
+    fn services_consume_node_ports() {
         let service = |kind: &str, allocate: bool| {
             format_usage(
                 "",
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_take_storage_also_by_class_and_devices_by_theirs() {
+    fn claims_consume_storage_and_devices_by_class() {
         let claim = json!({ "spec": { "storageClassName": "gold", "resources": { "requests": { "storage": "1" } } },
             "status": { "allocatedResources": { "storage": "2500m" } } });
         assert_eq!(

@@ -64,7 +64,7 @@ fn job_name(at: &str) -> String {
 }
 
 #[test]
-fn a_job_is_made_when_it_is_due_and_only_then() {
+fn creates_job_only_when_due() {
     let mut hourly = cron_job(|_| {});
     let (plan, summary) = step(&mut hourly, &[], "2026-03-01T12:30:00Z");
     assert!(summary.is_empty());
@@ -82,7 +82,7 @@ fn a_job_is_made_when_it_is_due_and_only_then() {
 }
 
 #[test]
-fn a_job_that_was_made_but_not_noted_is_not_made_again() {
+fn does_not_recreate_unrecorded_job() {
     let mut hourly = cron_job(|_| {});
     let made = job(&hourly, &job_name("2026-03-01T13:00:00Z"), None, 60);
     assert!(step(&mut hourly, &[made], "2026-03-01T13:00:01Z").1.is_empty());
@@ -91,7 +91,7 @@ fn a_job_that_was_made_but_not_noted_is_not_made_again() {
 }
 
 #[test]
-fn of_missed_times_the_latest_is_made_up_for_within_the_deadline() {
+fn runs_latest_missed_schedule_within_deadline() {
     let mut late = cron_job(|_| {});
     let (_, summary) = step(&mut late, &[], "2026-03-01T17:30:00Z");
     assert_eq!(summary, [format!("create {}", job_name("2026-03-01T17:00:00Z"))]);
@@ -107,7 +107,7 @@ fn of_missed_times_the_latest_is_made_up_for_within_the_deadline() {
 }
 
 #[test]
-fn a_job_that_still_runs_is_joined_waited_for_or_replaced() {
+fn honors_concurrency_policy() {
     let due = format!("create {}", job_name("2026-03-01T14:00:00Z"));
     let table: [(&str, &[&str]); 3] =
         [("Allow", &[&due]), ("Forbid", &["JobAlreadyActive"]), ("Replace", &["delete running", &due])];
@@ -133,7 +133,7 @@ fn a_job_that_still_runs_is_joined_waited_for_or_replaced() {
 }
 
 #[test]
-fn history_is_kept_within_its_limits() {
+fn enforces_history_limits() {
     let mut one = cron_job(|spec| {
         spec.suspend = Some(true);
         spec.successful_jobs_history_limit = Some(2);
@@ -153,7 +153,7 @@ fn history_is_kept_within_its_limits() {
 }
 
 #[test]
-fn times_are_those_of_the_zone() {
+fn honors_time_zone() {
     let mut berlin = cron_job(|spec| {
         spec.schedule = "30 15 * * *".into();
         spec.time_zone = Some("Europe/Berlin".into());

@@ -92,7 +92,7 @@ fn rolling(surge: &str, unavailable: &str) -> DaemonSetUpdateStrategy {
 }
 
 #[test]
-fn every_node_gets_one_and_loses_it_with_itself() {
+fn runs_one_pod_per_existing_node() {
     let mut fixture = Fixture::new(&["a", "b"], |_| {});
     assert_eq!(fixture.settle(), ["create a", "create b"]);
     let status = fixture.status();
@@ -129,7 +129,7 @@ fn nodes_are_chosen_by_selector_and_taints() {
 }
 
 #[test]
-fn pods_aim_at_their_node_and_tolerate_its_troubles() {
+fn pods_get_node_affinity_and_default_tolerations() {
     let mut fixture = Fixture::new(&["a"], |_| {});
     fixture.step();
     let pod = &fixture.world.pods[0];
@@ -146,7 +146,7 @@ fn pods_aim_at_their_node_and_tolerate_its_troubles() {
 }
 
 #[test]
-fn a_new_template_replaces_as_many_as_may_be_away() {
+fn rolling_update_honors_max_unavailable() {
     for (unavailable, at_once) in [("1", 1), ("50%", 2), ("4", 4)] {
         let mut fixture = Fixture::new(&["a", "b", "c", "d"], |spec| {
             spec.update_strategy = Some(rolling("0", unavailable))
@@ -165,7 +165,7 @@ fn a_new_template_replaces_as_many_as_may_be_away() {
 }
 
 #[test]
-fn a_surge_makes_the_new_pod_first() {
+fn surge_creates_new_pod_first() {
     let mut fixture = Fixture::new(&["a", "b"], |spec| spec.update_strategy = Some(rolling("1", "0")));
     fixture.settle();
     fixture.image("v2");
@@ -177,7 +177,7 @@ fn a_surge_makes_the_new_pod_first() {
 }
 
 #[test]
-fn on_delete_leaves_it_to_the_user() {
+fn on_delete_strategy_waits_for_manual_deletion() {
     let type_ = Some("OnDelete".to_owned());
     let strategy = DaemonSetUpdateStrategy { type_, rolling_update: None };
     let mut fixture = Fixture::new(&["a"], |spec| spec.update_strategy = Some(strategy));
@@ -191,7 +191,7 @@ fn on_delete_leaves_it_to_the_user() {
 }
 
 #[test]
-fn broken_pods_are_replaced_first_and_failed_ones_not_at_once() {
+fn replaces_broken_pods_first_and_backs_off_on_failed_ones() {
     let mut fixture = Fixture::new(&["a", "b"], |_| {});
     fixture.settle();
     fixture.image("broken");

@@ -86,7 +86,7 @@ fn condition(plan: &Plan, kind: &str) -> Option<String> {
 }
 
 #[test]
-fn the_first_revision_is_made_at_full_size() {
+fn creates_first_revision_at_full_scale() {
     let plan = plan(&snapshot(deployment(3, "v1"), vec![]), at(10));
     assert_eq!(sizes(&plan), ["new: 3"]);
     assert_eq!(condition(&plan, "Progressing").unwrap(), "True NewReplicaSetCreated");
@@ -104,7 +104,7 @@ fn the_first_revision_is_made_at_full_size() {
 }
 
 #[test]
-fn orphans_are_adopted_before_anything_is_made() {
+fn adopts_orphans_before_creating() {
     let one = deployment(1, "v1");
     let mut orphan = ReplicaSet::clone(&set(&one, "v1", 1, 1, 1));
     orphan.metadata.owner_references = None;
@@ -137,7 +137,7 @@ fn a_rolling_update_stays_within_its_limits() {
 }
 
 #[test]
-fn recreate_empties_the_old_and_waits_for_its_pods() {
+fn recreate_scales_down_and_waits_for_old_pods() {
     let mut four = deployment(4, "v2");
     let spec = four.spec.as_mut().unwrap();
     spec.strategy = Some(DeploymentStrategy { type_: Some("Recreate".into()), rolling_update: None });
@@ -166,7 +166,7 @@ fn a_paused_rollout_scales_in_proportion() {
 }
 
 #[test]
-fn scaling_a_settled_deployment_touches_its_newest_set() {
+fn scaling_stable_deployment_updates_newest_replica_set() {
     let three = deployment(3, "v2");
     let sets = vec![set(&three, "v1", 1, 0, 0), set(&three, "v2", 2, 3, 3)];
     let mut five = three;
@@ -188,7 +188,7 @@ fn rolling_back_renumbers_the_old_revision() {
 }
 
 #[test]
-fn a_complete_rollout_forgets_old_history_and_then_rests() {
+fn completed_rollout_prunes_history_and_converges() {
     let mut three = deployment(3, "v9");
     three.spec.as_mut().unwrap().revision_history_limit = Some(1);
     three.metadata.annotations = Some([(REVISION.to_owned(), "9".to_owned())].into());
@@ -205,7 +205,7 @@ fn a_complete_rollout_forgets_old_history_and_then_rests() {
 }
 
 #[test]
-fn no_progress_within_the_deadline_is_told() {
+fn reports_exceeded_progress_deadline() {
     let mut three = deployment(3, "v1");
     let sets = vec![set(&three, "v1", 1, 3, 0)];
     let first = plan(&snapshot(three.clone(), sets.clone()), at(100));
@@ -223,7 +223,7 @@ fn no_progress_within_the_deadline_is_told() {
 }
 
 #[test]
-fn a_taken_name_is_avoided() {
+fn avoids_name_collision() {
     let one = deployment(1, "v1");
     let hash = revision::hash(&one.spec.as_ref().unwrap().template, 0);
     let mut facts = snapshot(one, vec![]);

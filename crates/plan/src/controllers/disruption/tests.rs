@@ -47,7 +47,7 @@ fn ready(name: &str) -> MakePod {
 }
 
 #[test]
-fn spare_pods_may_go() {
+fn allows_disruption_of_surplus_pods() {
     // Budget, ready pods of four, then: wanted healthy, allowed.
     let table = [
         ((Some("2"), None), 3, 2, 1),
@@ -71,7 +71,7 @@ fn spare_pods_may_go() {
 }
 
 #[test]
-fn what_is_not_ready_leaves_or_does_not_match_is_not_healthy() {
+fn unready_terminating_and_unmatched_pods_are_not_healthy() {
     let pods = vec![
         ready("a"),
         ready("b").deleting(),
@@ -84,7 +84,7 @@ fn what_is_not_ready_leaves_or_does_not_match_is_not_healthy() {
 }
 
 #[test]
-fn an_eviction_counts_until_its_pod_leaves_or_it_is_taken_to_have_failed() {
+fn eviction_counts_until_pod_deletion_or_timeout() {
     let mut evicted = budget(Some("1"), None);
     let disrupted = BTreeMap::from([("a".to_owned(), Time(at(100))), ("gone".to_owned(), Time(at(100)))]);
     evicted.status = Some(PodDisruptionBudgetStatus {
@@ -101,7 +101,7 @@ fn an_eviction_counts_until_its_pod_leaves_or_it_is_taken_to_have_failed() {
 }
 
 #[test]
-fn pods_of_unknown_size_may_not_go() {
+fn unknown_scale_blocks_disruptions() {
     let mut job = replica_set("job", 1);
     job.metadata.uid = Some("uid-of-no-scale".into());
     let pods = || vec![MakePod::new("p").owned_by(&job).ready(0)];

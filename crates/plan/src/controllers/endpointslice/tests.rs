@@ -117,7 +117,7 @@ fn named_ports_are_looked_up_in_each_pod() {
 }
 
 #[test]
-fn slices_hold_a_hundred_and_change_little() {
+fn slices_hold_100_endpoints_and_minimize_churn() {
     let pods: Vec<Arc<Pod>> = (0..250)
         .map(|n| MakePod::new(&format!("p{n:03}")).ip(&format!("10.128.1.{n}")).ready(1).build())
         .collect();
@@ -142,7 +142,7 @@ fn slices_hold_a_hundred_and_change_little() {
 }
 
 #[test]
-fn services_without_selector_are_left_alone_and_endpoints_go_with_the_service() {
+fn skips_selectorless_services_and_deletes_endpoints_with_service() {
     let mut manual = service(IntOrString::Int(80));
     manual.spec.as_mut().unwrap().selector = None;
     let pods = vec![MakePod::new("a").ip("10.128.0.2").ready(1).build()];

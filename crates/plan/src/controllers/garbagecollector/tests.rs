@@ -45,7 +45,7 @@ fn gone(names: &[&str]) -> HashSet<AbsentOwner> {
 }
 
 #[test]
-fn dependents_follow_their_last_owner() {
+fn deletes_dependents_with_last_owner() {
     let mut graph = Graph::default();
     assert_eq!(graph.observe(&pods(), &meta("a")), Observed::default());
     assert_eq!(graph.observe(&pods(), &meta("b")), Observed::default());
@@ -61,7 +61,7 @@ fn dependents_follow_their_last_owner() {
 }
 
 #[test]
-fn an_unknown_owner_is_asked_for_before_anything_is_deleted() {
+fn looks_up_unknown_owner_before_deleting() {
     let mut graph = Graph::default();
     assert_eq!(graph.observe(&pods(), &owned("child", &[("late", false)])).enqueue, ["uid-child"]);
     let unknown = graph.unknown_owners("uid-child", &gone(&[]));
@@ -72,7 +72,7 @@ fn an_unknown_owner_is_asked_for_before_anything_is_deleted() {
 }
 
 #[test]
-fn orphaning_cuts_references_and_then_lets_go() {
+fn orphaning_removes_references_then_finalizer() {
     let mut graph = Graph::default();
     graph.observe(&pods(), &meta("owner"));
     graph.observe(&pods(), &owned("child", &[("owner", true)]));
@@ -101,7 +101,7 @@ fn foreground_deletion_waits_for_blocking_dependents() {
 }
 
 #[test]
-fn foreground_deletion_goes_down_the_tree() {
+fn foreground_deletion_cascades() {
     let mut graph = Graph::default();
     graph.observe(&pods(), &deleting(meta("top"), FOREGROUND));
     graph.observe(&pods(), &owned("middle", &[("top", true)]));
@@ -128,7 +128,7 @@ fn messages(observed: &Observed) -> Vec<String> {
 }
 
 #[test]
-fn an_owner_of_another_namespace_is_none() {
+fn cross_namespace_owner_is_treated_as_absent() {
     let said =
         "ownerRef [v1/Pod, namespace: ns, name: owner, uid: uid-owner] does not exist in namespace \"ns\"";
     let child = owned("child", &[("owner", false)]);
@@ -159,7 +159,7 @@ fn an_owner_of_another_namespace_is_none() {
 }
 
 #[test]
-fn an_object_of_the_cluster_outlives_an_owner_of_a_namespace() {
+fn cluster_scoped_object_outlives_namespaced_owner() {
     for block in [false, true] {
         let mut graph = Graph::default();
         graph.observe(&pods(), &meta("owner"));
@@ -178,7 +178,7 @@ fn an_object_of_the_cluster_outlives_an_owner_of_a_namespace() {
 }
 
 #[test]
-fn a_reference_with_an_owners_uid_and_another_name_or_kind_is_asked_for() {
+fn looks_up_owner_on_name_or_kind_mismatch() {
     for (kind_name, name) in [("Pod", "other"), ("Widget", "owner")] {
         let mut child = owned("child", &[("owner", false)]);
         let reference = &mut child.owner_references.as_mut().unwrap()[0];
@@ -197,7 +197,7 @@ fn a_reference_with_an_owners_uid_and_another_name_or_kind_is_asked_for() {
 }
 
 #[test]
-fn references_go_only_when_every_owner_is_known() {
+fn removes_references_only_after_resolving_all_owners() {
     let mut graph = Graph::default();
     graph.observe(&pods(), &owned("child", &[("gone", false), ("unseen", false)]));
     assert!(writes(&decide(&graph, "uid-child", &gone(&["gone"]))).is_empty());
@@ -207,7 +207,7 @@ fn references_go_only_when_every_owner_is_known() {
 }
 
 #[test]
-fn another_owner_with_the_uid_of_one_that_is_gone_is_asked_for() {
+fn looks_up_different_owner_with_deleted_uid() {
     let mut graph = Graph::default();
     let mut child = owned("child", &[("late", false)]);
     child.owner_references.as_mut().unwrap()[0].kind = "Widget".into();

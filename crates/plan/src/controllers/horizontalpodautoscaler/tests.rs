@@ -90,7 +90,7 @@ fn events(plan: &Plan) -> Vec<&str> {
 }
 
 #[test]
-fn sizes_follow_what_pods_use() {
+fn replicas_follow_pod_usage() {
     let table: &[(&[Option<i64>], Option<i64>)] = &[
         (&[Some(100), Some(100)], Some(4)),
         (&[Some(52), Some(53)], None),
@@ -107,7 +107,7 @@ fn sizes_follow_what_pods_use() {
 }
 
 #[test]
-fn what_was_decided_is_told() {
+fn reports_scaling_decision() {
     let AutoscalerPlan { plan, .. } =
         plan(&snapshot(autoscaler(cpu(50), Value::Null), &[Some(100); 2]), at(NOW));
     assert_eq!(events(&plan), ["SuccessfulRescale"]);
@@ -119,7 +119,7 @@ fn what_was_decided_is_told() {
 }
 
 #[test]
-fn a_workload_shrinks_when_it_has_needed_less_for_a_while() {
+fn scales_down_after_stabilization_window() {
     let mut now = snapshot(autoscaler(cpu(50), Value::Null), &[Some(10); 4]);
     let first = plan(&now, at(NOW));
     assert_eq!(size(&first.plan), None);
@@ -130,7 +130,7 @@ fn a_workload_shrinks_when_it_has_needed_less_for_a_while() {
 }
 
 #[test]
-fn rules_bound_how_fast_a_workload_changes() {
+fn policies_limit_scaling_rate() {
     let rules = json!({"scaleUp": {"policies": [{"type": "Pods", "value": 1, "periodSeconds": 60}]},
         "scaleDown": {"stabilizationWindowSeconds": 0,
             "policies": [{"type": "Percent", "value": 50, "periodSeconds": 60}]}});
@@ -150,7 +150,7 @@ fn rules_bound_how_fast_a_workload_changes() {
 }
 
 #[test]
-fn what_cannot_be_measured_changes_nothing_and_is_told_once() {
+fn missing_metrics_prevent_scaling_and_are_reported_once() {
     let mut blind = snapshot(autoscaler(cpu(50), Value::Null), &[Some(100); 2]);
     blind.responses = vec![Err("the server is gone".into())];
     let first = plan(&blind, at(NOW));
@@ -170,7 +170,7 @@ fn what_cannot_be_measured_changes_nothing_and_is_told_once() {
 }
 
 #[test]
-fn a_refused_change_is_told_and_tried_again() {
+fn reports_and_retries_rejected_scale_update() {
     let mut busy = snapshot(autoscaler(cpu(50), Value::Null), &[Some(100); 2]);
     let AutoscalerPlan { mut history, .. } = plan(&busy, at(NOW));
     history.record_outcome(0, Some("forbidden".into()));
@@ -186,7 +186,7 @@ fn a_refused_change_is_told_and_tried_again() {
 }
 
 #[test]
-fn figures_of_other_kinds_count_as_well() {
+fn supports_other_metric_types() {
     let queue = json!({"name": "queue"});
     let about = json!({"kind": "Ingress", "apiVersion": "networking.k8s.io/v1", "name": "in"});
     let each = json!({"type": "AverageValue", "averageValue": "10"});

@@ -75,7 +75,7 @@ fn conditions(job: &Job) -> Vec<String> {
 }
 
 #[test]
-fn pods_are_made_up_to_parallelism_and_what_is_left() {
+fn creates_pods_up_to_parallelism_and_remaining_completions() {
     for (parallelism, completions, expected) in
         [(3, Some(5), 3), (3, Some(2), 2), (2, None, 2), (0, Some(1), 0)]
     {
@@ -113,7 +113,7 @@ fn success_is_recorded_then_released_then_counted_then_complete() {
 }
 
 #[test]
-fn failures_are_retried_with_pauses_up_to_the_limit() {
+fn retries_failures_up_to_backoff_limit() {
     let mut one = change(job(1, Some(1)), |spec| spec.backoff_limit = Some(1));
     let first = exited(pod(&one, "a", "Failed"), 1, 100);
     let (plan, writes) = step(&mut one, vec![first.clone()], 101);
@@ -132,7 +132,7 @@ fn failures_are_retried_with_pauses_up_to_the_limit() {
 }
 
 #[test]
-fn a_deadline_ends_active_pods_first() {
+fn deadline_terminates_active_pods_first() {
     let mut one = change(job(1, Some(1)), |spec| spec.active_deadline_seconds = Some(60));
     let running = pod(&one, "p", "Running");
     let (plan, _) = step(&mut one, vec![running.clone()], 10);
@@ -159,7 +159,7 @@ fn indexed_jobs_fill_their_gaps() {
 }
 
 #[test]
-fn failure_policies_ignore_or_end_at_once() {
+fn failure_policy_ignores_or_fails_immediately() {
     let rule = |action: &str, code: i32| PodFailurePolicyRule {
         action: action.into(),
         on_exit_codes: Some(PodFailurePolicyOnExitCodesRequirement {
@@ -183,7 +183,7 @@ fn failure_policies_ignore_or_end_at_once() {
 }
 
 #[test]
-fn suspending_ends_pods_and_resuming_starts_anew() {
+fn suspend_terminates_pods_and_resume_recreates_them() {
     let mut one = change(job(1, Some(1)), |spec| spec.suspend = Some(true));
     let running = pod(&one, "p", "Running");
     let (_, writes) = step(&mut one, vec![running], 10);
@@ -196,7 +196,7 @@ fn suspending_ends_pods_and_resuming_starts_anew() {
 }
 
 #[test]
-fn a_finished_job_lives_on_for_its_ttl() {
+fn retains_finished_job_until_ttl() {
     let mut one = change(job(1, Some(1)), |spec| spec.ttl_seconds_after_finished = Some(30));
     let mut status = JobStatus::default();
     set_condition(&mut status, "Complete", "True", "CompletionsReached", "", at(100));
@@ -208,7 +208,7 @@ fn a_finished_job_lives_on_for_its_ttl() {
 }
 
 #[test]
-fn nobody_waits_to_be_counted_by_a_job_that_is_gone() {
+fn removes_pod_finalizers_after_job_deletion() {
     let one = job(1, Some(1));
     let named = |pod: MakePod| pod.label("batch.kubernetes.io/job-name", "job");
     let running = pod(&one, "running", "Running").build();
@@ -233,7 +233,7 @@ fn nobody_waits_to_be_counted_by_a_job_that_is_gone() {
 }
 
 #[test]
-fn a_pod_that_no_longer_matches_goes_without_the_finalizer() {
+fn releases_unmatched_pod_and_removes_finalizer() {
     let mut one = job(1, Some(1));
     let stranger = pod(&one, "stranger", "Running").with(|pod| pod.metadata.labels = None);
     let (plan, _) = step(&mut one, vec![stranger], 10);
@@ -246,7 +246,7 @@ fn a_pod_that_no_longer_matches_goes_without_the_finalizer() {
 }
 
 #[test]
-fn each_index_has_its_own_failures() {
+fn tracks_failures_per_index() {
     let mut two = change(job(2, Some(2)), |spec| {
         spec.completion_mode = Some("Indexed".into());
         spec.backoff_limit = Some(i32::MAX);
@@ -280,7 +280,7 @@ fn each_index_has_its_own_failures() {
 }
 
 #[test]
-fn too_many_failed_indexes_end_the_job() {
+fn max_failed_indexes_fails_job() {
     let mut many = change(job(3, Some(9)), |spec| {
         spec.completion_mode = Some("Indexed".into());
         spec.backoff_limit = Some(i32::MAX);

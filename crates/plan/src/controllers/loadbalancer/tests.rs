@@ -62,7 +62,7 @@ fn assignments(snapshot: &Snapshot) -> Vec<String> {
 }
 
 #[test]
-fn a_port_stays_with_its_holder_and_then_goes_to_the_oldest() {
+fn port_stays_with_holder_then_passes_to_oldest_service() {
     let mut snapshot = cluster(None);
     add(&mut snapshot, "c", "80", json!({}));
     assert_eq!(settle(&mut snapshot), [""; 0]);
@@ -78,7 +78,7 @@ fn a_port_stays_with_its_holder_and_then_goes_to_the_oldest() {
 }
 
 #[test]
-fn which_nodes_serve() {
+fn selects_serving_nodes() {
     let slice = json!({"addressType": "IPv4", "endpoints": [
         {"addresses": ["10.128.0.1"], "nodeName": "n1", "conditions": {"ready": false}},
         {"addresses": ["10.128.0.2"], "nodeName": "n2"},
@@ -98,7 +98,7 @@ fn which_nodes_serve() {
 }
 
 #[test]
-fn addresses_of_a_range_are_kept_requested_and_used_up() {
+fn pool_addresses_are_retained_requested_and_exhausted() {
     let mut snapshot = cluster(Some("192.0.2.0/30"));
     add(&mut snapshot, "z", "80", json!({"loadBalancerIP": "192.0.2.2"}));
     add(&mut snapshot, "y", "80", json!({}));

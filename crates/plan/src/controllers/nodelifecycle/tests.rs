@@ -55,14 +55,14 @@ fn tolerating(name: &str, seconds: Option<i64>) -> Arc<Pod> {
 }
 
 #[test]
-fn a_heard_node_is_looked_at_when_its_grace_ends() {
+fn rechecks_healthy_node_after_grace_period() {
     let plan = plan(&snapshot(node("True", &[]), 90, vec![]), at(100));
     assert!(plan.actions.is_empty());
     assert_eq!(plan.requeue_at, Some(at(140)));
 }
 
 #[test]
-fn events_tell_of_nodes_that_come_and_go() {
+fn emits_events_for_added_and_removed_nodes() {
     let known = snapshot(node("True", &[]), 90, vec![]);
     for (snapshot, why, text) in [
         (
@@ -83,7 +83,7 @@ fn events_tell_of_nodes_that_come_and_go() {
 }
 
 #[test]
-fn a_silent_node_becomes_unknown_then_tainted_then_empty() {
+fn unresponsive_node_is_marked_unknown_tainted_and_drained() {
     let first = plan(&snapshot(node("True", &[]), 50, vec![]), at(100));
     assert_eq!(writes(&first), ["update-status n"]);
     let Some(Write::Update { object, .. }) = first.writes().next() else { panic!() };
@@ -111,7 +111,7 @@ fn a_silent_node_becomes_unknown_then_tainted_then_empty() {
 }
 
 #[test]
-fn a_node_that_is_back_loses_the_taints_and_keeps_the_users() {
+fn recovered_node_retains_only_user_taints() {
     let back = node("True", &[(UNREACHABLE, NO_EXECUTE), ("mine", NO_SCHEDULE)]);
     let pods = vec![tolerating("later", Some(300)), tolerating("stays", None)];
     let plan = plan(&snapshot(back, 99, pods), at(100));
@@ -151,7 +151,7 @@ fn cordoning_and_pressure_become_taints() {
 }
 
 #[test]
-fn taints_that_evict_are_withheld_and_taken_back() {
+fn withholds_and_removes_no_execute_taints() {
     let node =
         node("Unknown", &[(UNREACHABLE, NO_SCHEDULE), (UNREACHABLE, NO_EXECUTE), ("mine", NO_EXECUTE)]);
     let event = Some(("EvictionsStopped", "why".to_owned()));

@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pace_follows_the_share_of_nodes_that_are_not_ready() {
+    fn eviction_rate_follows_unready_node_fraction() {
         let rows: [(usize, usize, &[i64]); 7] = [
             (2, 1, &[100]),
             (10, 2, &[100, 110]),
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_zone_is_emptied_while_another_lives() {
+    fn evicts_from_failed_zone_while_another_is_healthy() {
         let mut zones = Zones::default();
         let nodes = [zone("a", 3, 3), zone("b", 3, 0)].concat();
         assert_eq!(zones.update_eviction_rates(&nodes, at(100)), DisruptionChange::Steady);
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_cut_off_evicts_nobody_and_begins_anew_when_the_link_is_back() {
+    fn pauses_evictions_during_partition_and_resets_on_recovery() {
         let mut zones = Zones::default();
         zones.update_eviction_rates(&zone("a", 4, 1), at(0));
         assert_eq!(zones.request_permit(&node("a0", "a", false), at(0)), EvictionPermit::Granted);
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_judged_only_after_a_review_counted_it() {
+    fn evaluates_node_only_after_zone_review() {
         let mut zones = Zones::default();
         zones.update_eviction_rates(&zone("a", 2, 0), at(0));
         let silent = node("a0", "a", false);
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn metrics_tell_the_health_of_zones() {
+    fn metrics_report_zone_health() {
         let mut zones = Zones::default();
         let nodes = zone("a", 4, 1);
         zones.update_eviction_rates(&nodes, at(0));

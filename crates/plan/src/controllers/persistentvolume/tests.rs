@@ -44,7 +44,7 @@ const BINDING: [&str; 3] =
     ["update PersistentVolume v", "update PersistentVolumeClaim c", "patch PersistentVolumeClaim c"];
 
 #[test]
-fn a_claim_takes_what_there_is() {
+fn claim_binds_to_available_volume() {
     let free = || volume("v", "2Gi", json!({}));
     assert_eq!(of_claim(view(claim("c", json!({})), vec![free()])), BINDING);
     assert_eq!(of_claim(view(claim("c", json!({})), vec![])), ["event FailedBinding"]);
@@ -60,7 +60,7 @@ fn a_claim_takes_what_there_is() {
 }
 
 #[test]
-fn both_sides_refer_to_each_other() {
+fn claim_and_volume_reference_each_other() {
     let view = view(claim("c", json!({})), vec![volume("v", "2Gi", json!({}))]);
     let plan = plan(&Snapshot::Claim(view), at(1));
     let objects: Vec<&Value> = plan
@@ -85,7 +85,7 @@ fn both_sides_refer_to_each_other() {
 const BOUND_BY_CONTROLLER_KEY: &str = crate::storage::BOUND_BY_CONTROLLER;
 
 #[test]
-fn a_class_decides_who_makes_the_volume() {
+fn storage_class_selects_provisioner() {
     let with = |class, claim| ClaimView { class, ..view(claim, vec![]) };
     let fast = || claim("c", json!({"storageClassName": "fast"}));
     assert_eq!(of_claim(with(None, fast())), ["event ProvisioningFailed"]);
@@ -109,7 +109,7 @@ fn a_class_decides_who_makes_the_volume() {
 }
 
 #[test]
-fn local_volumes_are_made_where_the_pod_runs() {
+fn provisions_local_volume_on_selected_node() {
     let mut node = (*MakeNode::new("n").arc()).clone();
     node.metadata.annotations = Some([(local_path::DIRECTORY.to_owned(), "/v".to_owned())].into());
     let capacity = json!({"ephemeral-storage": "10Gi"});
@@ -203,7 +203,7 @@ fn a_local_volume_grows_with_its_claim() {
 }
 
 #[test]
-fn a_claim_may_give_up_growing_beyond_the_disk() {
+fn claim_recovers_from_infeasible_expansion() {
     let refused = plan(&Snapshot::Claim(growing("4Gi", json!({}))), at(1));
     assert_eq!(summarize(&refused), ["patch PersistentVolumeClaim c", "event VolumeResizeFailed"]);
     assert_eq!(refused.requeue_at, Some(at(61)));
@@ -221,7 +221,7 @@ fn a_claim_may_give_up_growing_beyond_the_disk() {
 }
 
 #[test]
-fn a_settled_claim_is_told_of_its_loss() {
+fn bound_claim_reports_lost_volume() {
     let settled = || annotated(claim("c", json!({"volumeName": "v"})), BIND_COMPLETED, "yes");
     let lost = ["patch PersistentVolumeClaim c", "event ClaimLost"];
     assert_eq!(of_claim(view(settled(), vec![])), lost);

@@ -16,7 +16,7 @@ fn writes(plan: &Plan) -> Vec<String> {
 }
 
 #[test]
-fn the_missing_are_created_in_one_batch() {
+fn creates_missing_pods_in_one_batch() {
     let plan = plan(&snapshot(replica_set("web", 3), vec![]), at(10));
     assert_eq!(writes(&plan), ["create web-", "create web-", "create web-"]);
     assert!(matches!(&plan.actions[..], [Action::Batch(batch)] if batch.len() == 3));
@@ -33,7 +33,7 @@ fn a_burst_is_bounded() {
 }
 
 #[test]
-fn the_cheapest_pods_go_first() {
+fn deletes_lowest_cost_pods_first() {
     let set = replica_set("web", 1);
     let pod = |name: &str| MakePod::new(name).owned_by(&set);
     let pods = vec![
@@ -52,7 +52,7 @@ fn the_cheapest_pods_go_first() {
 }
 
 #[test]
-fn orphans_are_adopted_and_strangers_released() {
+fn adopts_orphans_and_releases_unmatched_pods() {
     let set = replica_set("web", 2);
     let other = replica_set("other", 1);
     let pods = vec![
@@ -67,7 +67,7 @@ fn orphans_are_adopted_and_strangers_released() {
 }
 
 #[test]
-fn a_set_that_is_being_deleted_only_reports() {
+fn terminating_replica_set_only_updates_status() {
     let mut set = replica_set("web", 3);
     set.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(1)));
     let pods = vec![MakePod::new("orphan").build(), MakePod::new("own").owned_by(&set).build()];
@@ -103,7 +103,7 @@ fn the_status_counts_pods_and_waits_for_availability() {
 }
 
 #[test]
-fn a_failure_is_told_before_it_is_repeated() {
+fn reports_failure_before_retrying() {
     let mut facts = snapshot(replica_set("web", 1), vec![]);
     facts.failure = Some(ManageFailure { creating: true, message: "exceeded quota".into() });
     let plan = plan(&facts, at(10));

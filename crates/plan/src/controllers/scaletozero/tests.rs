@@ -71,7 +71,7 @@ fn run(snapshot: &mut WorkloadSnapshot, loads: &[(i64, u64)]) -> Vec<(i64, i32)>
 }
 
 #[test]
-fn the_size_follows_the_load() {
+fn replicas_follow_load() {
     for (name, replicas, autoscaler_min, loads, expected) in [
         ("at rest", 0, None, vec![(0, 0)], vec![]),
         ("one request", 0, None, vec![(0, 0), (7, 1), (9, 0)], vec![(7, 1), (309, 0)]),
@@ -110,7 +110,7 @@ fn a_rollout_is_not_scaled_down() {
 }
 
 #[test]
-fn what_nothing_could_wake_keeps_its_pods() {
+fn does_not_scale_down_workload_without_service() {
     let mut snapshot = WorkloadSnapshot { concurrency: None, ..snapshot(workload(1, &[], json!([]))) };
     for (now, told) in [(0, 0), (300, 1), (301, 0)] {
         let WorkloadPlan { plan, history } = plan_workload(&snapshot, at(now));
@@ -120,7 +120,7 @@ fn what_nothing_could_wake_keeps_its_pods() {
 }
 
 #[test]
-fn a_bad_value_is_told_and_the_workload_still_wakes() {
+fn reports_invalid_setting_and_still_scales_up() {
     for (name, value, problem) in [
         ("idle-time", "soon", "invalid duration \"soon\": expected a value such as 30s or 5m"),
         ("activation-timeout", "1h", "\"1h\" is not between 1s and 600s"),
@@ -137,7 +137,7 @@ fn a_bad_value_is_told_and_the_workload_still_wakes() {
 }
 
 #[test]
-fn the_replica_sets_of_a_deployment_are_left_to_it() {
+fn ignores_replica_sets_owned_by_deployment() {
     let mut set = deployment(1, &[], json!([]));
     let of =
         |set: &Value| Workload::from_replica_set(&serde_json::from_value::<ReplicaSet>(set.clone()).unwrap());
@@ -195,7 +195,7 @@ fn a_service_is_marked_while_it_has_a_workload() {
 }
 
 #[test]
-fn a_service_tells_why_no_pod_comes() {
+fn service_reports_why_pods_cannot_start() {
     let waiting = |reason: &str| json!({"containerStatuses": [{"state": {"waiting": {"reason": reason}}}]});
     let ready = json!({"conditions": [{"type": "Ready", "status": "True"}]});
     let pending =
@@ -217,7 +217,7 @@ fn a_service_tells_why_no_pod_comes() {
 }
 
 #[test]
-fn a_report_expires() {
+fn load_report_expires() {
     let report = Lease { metadata: meta("load"), spec: None };
     let early = plan_report_expiry(&report, at(0), at(29));
     assert_eq!((early.writes().count(), early.requeue_at), (0, Some(at(30))));

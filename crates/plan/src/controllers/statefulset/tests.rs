@@ -101,7 +101,7 @@ fn rolling(partition: i32, max_unavailable: Option<i32>) -> StatefulSetUpdateStr
 }
 
 #[test]
-fn ordered_pods_come_one_by_one_and_go_from_the_end() {
+fn creates_pods_in_order_and_deletes_in_reverse() {
     let mut fixture = Fixture::new(3, |_| {});
     assert_eq!(fixture.step(), ["create web-0"]);
     assert!(fixture.step().is_empty(), "web-0 is not ready yet");
@@ -117,7 +117,7 @@ fn ordered_pods_come_one_by_one_and_go_from_the_end() {
 }
 
 #[test]
-fn a_set_names_the_pod_that_it_waits_for() {
+fn reports_blocking_pod() {
     let mut fixture = Fixture::new(2, |_| {});
     fixture.step();
     let wait = fixture.plan().wait.unwrap();
@@ -136,7 +136,7 @@ fn parallel_pods_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn pods_know_who_they_are() {
+fn pods_have_stable_identity() {
     let claim = PersistentVolumeClaim { metadata: meta("data"), ..PersistentVolumeClaim::default() };
     let mut fixture = Fixture::new(1, |spec| {
         spec.ordinals = Some(StatefulSetOrdinals { start: Some(5) });
@@ -155,7 +155,7 @@ fn pods_know_who_they_are() {
 }
 
 #[test]
-fn a_new_template_goes_from_the_last_pod_to_the_first() {
+fn updates_pods_in_reverse_ordinal_order() {
     let mut fixture = Fixture::new(3, |_| {});
     fixture.settle();
     fixture.image("v2");
@@ -232,7 +232,7 @@ fn a_stuck_pod_is_replaced_only_where_the_update_reaches_it() {
 }
 
 #[test]
-fn parallel_updates_wait_for_the_pods_that_they_made() {
+fn parallel_update_waits_for_new_pods() {
     let mut fixture = Fixture::new(3, |spec| {
         spec.pod_management_policy = Some("Parallel".into());
         spec.min_ready_seconds = Some(10);
@@ -251,7 +251,7 @@ fn parallel_updates_wait_for_the_pods_that_they_made() {
 }
 
 #[test]
-fn a_pending_pod_gets_back_a_claim_that_was_deleted() {
+fn recreates_deleted_claim_of_pending_pod() {
     let claim = PersistentVolumeClaim { metadata: meta("data"), ..PersistentVolumeClaim::default() };
     let mut fixture = Fixture::new(1, |spec| spec.volume_claim_templates = Some(vec![claim]));
     assert_eq!(fixture.step(), ["create PersistentVolumeClaim data-web-0", "create web-0"]);
@@ -259,7 +259,7 @@ fn a_pending_pod_gets_back_a_claim_that_was_deleted() {
 }
 
 #[test]
-fn on_delete_leaves_it_to_the_user() {
+fn on_delete_strategy_waits_for_manual_deletion() {
     let mut fixture = Fixture::new(2, |spec| spec.update_strategy = Some(on_delete()));
     fixture.settle();
     fixture.image("v2");
@@ -270,7 +270,7 @@ fn on_delete_leaves_it_to_the_user() {
 }
 
 #[test]
-fn undoing_returns_to_the_old_revision_and_heals_a_broken_rollout() {
+fn rollback_restores_revision_and_repairs_broken_rollout() {
     let mut fixture = Fixture::new(2, |_| {});
     fixture.settle();
     fixture.image("broken");
@@ -289,7 +289,7 @@ fn undoing_returns_to_the_old_revision_and_heals_a_broken_rollout() {
 }
 
 #[test]
-fn failed_pods_are_made_again_and_old_revisions_forgotten() {
+fn recreates_failed_pods_and_prunes_old_revisions() {
     let mut fixture = Fixture::new(1, |spec| spec.revision_history_limit = Some(1));
     fixture.settle();
     let failed = MakePod::from(std::mem::take(fixture.world.pod("web-0"))).phase("Failed");
@@ -305,7 +305,7 @@ fn failed_pods_are_made_again_and_old_revisions_forgotten() {
 }
 
 #[test]
-fn only_pods_with_its_names_are_its_own() {
+fn owns_only_pods_with_matching_names() {
     let mut fixture = Fixture::new(1, |_| {});
     for name in ["web-x", "web-00", "other-0", "web-0-1"] {
         fixture.world.pods.push(Pod::clone(&MakePod::new(name).ready(0).build()));
@@ -317,7 +317,7 @@ fn only_pods_with_its_names_are_its_own() {
 }
 
 #[test]
-fn claims_go_with_what_the_policy_says() {
+fn honors_claim_retention_policy() {
     let template = PersistentVolumeClaim { metadata: meta("data"), ..PersistentVolumeClaim::default() };
     let mut fixture = Fixture::new(2, |spec| spec.volume_claim_templates = Some(vec![template]));
     fixture.settle();

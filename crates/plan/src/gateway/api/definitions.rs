@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_missing_or_ours_and_older_is_written() {
+    fn writes_only_missing_or_outdated_managed_crds() {
         let table = [
             ("ours, current", Some(BUNDLE), BUNDLE, "standard", None),
             ("ours, older", Some("v1.4.10"), "v1.4.10", "standard", Some("update")),
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn every_type_and_default_of_the_text_is_known() {
+    fn all_schema_types_and_defaults_resolve() {
         for write in install_or_upgrade(&[]) {
             let Write::Create { object, .. } = &write else { panic!("{write:?}") };
             assert!(!object.to_string().contains(":null"), "{object}");

@@ -174,7 +174,7 @@ fn service_of(route: &Route) -> &str {
 }
 
 #[test]
-fn matches_are_ordered_as_the_specification_says() {
+fn match_precedence_follows_specification() {
     let rule = |service: &str, matcher: Value| json!({"matches": [matcher], "backendRefs": to(service)});
     let path = |type_: &str, value: &str| json!({"path": {"type": type_, "value": value}});
     let pair = json!([{"name": "A", "value": "1"}]);
@@ -222,7 +222,7 @@ fn grpc_methods_become_paths_of_http2_backends() {
 }
 
 #[test]
-fn a_route_is_told_why_it_does_not_attach() {
+fn route_reports_attachment_failure() {
     let mut teams = listener("teams", 80, "HTTP", "*.example.com");
     teams["allowedRoutes"] =
         json!({"namespaces": {"from": "Selector", "selector": {"matchLabels": {"team": "b"}}}});
@@ -251,7 +251,7 @@ fn a_route_is_told_why_it_does_not_attach() {
 }
 
 #[test]
-fn a_backend_that_leads_nowhere_keeps_its_share() {
+fn invalid_backend_retains_its_weight() {
     let grant = |kind: &str, name: &str| {
         let from = json!({"group": "gateway.networking.k8s.io", "kind": kind, "namespace": "a"});
         json!({"from": [from], "to": [{"group": "", "kind": "Service", "name": name}]})
@@ -309,7 +309,7 @@ fn mirrors_and_timeouts_are_read() {
 }
 
 #[test]
-fn a_listener_reports_what_it_lacks() {
+fn listener_reports_missing_configuration() {
     let https = |certificate: Value| json!({"name": "l", "port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [certificate]}});
     let invalid = |reason| format!("!Accepted:Invalid !Programmed:Invalid !ResolvedRefs:{reason}");
     let mut other_kind = listener("l", 80, "HTTP", "");
@@ -375,7 +375,7 @@ fn gateways_share_a_port_unless_their_listeners_differ() {
 }
 
 #[test]
-fn a_gateway_is_programmed_at_addresses_that_nodes_have() {
+fn gateway_is_programmed_with_node_addresses() {
     for (address, faults, shown) in [
         (json!({}), "", json!("10.0.0.1")),
         (json!({"value": "127.0.0.9"}), "", json!("127.0.0.9")),
@@ -395,7 +395,7 @@ fn a_gateway_is_programmed_at_addresses_that_nodes_have() {
 }
 
 #[test]
-fn gateways_of_a_class_with_a_range_have_an_address_each_and_keep_it() {
+fn gateways_get_stable_unique_addresses_from_class_range() {
     let (plain, secure) = (listener("l", 443, "HTTP", ""), listener("l", 443, "HTTPS", ""));
     let mut world = World::with_gateway(json!({"listeners": [plain]}))
         .gateway("a/kept", json!({"listeners": [secure]}))
@@ -431,7 +431,7 @@ fn gateways_of_a_class_with_a_range_have_an_address_each_and_keep_it() {
 }
 
 #[test]
-fn a_gateway_that_names_what_is_no_address_holds_on_to_the_one_that_it_has() {
+fn gateway_retains_address_when_requested_one_is_invalid() {
     let listeners = json!([listener("l", 80, "HTTP", "")]);
     let mistyped = json!({"addresses": [{"type": "Hostname", "value": "a.test"}], "listeners": listeners});
     let mut world = World::with_gateway(json!({"listeners": listeners})).gateway("a/mistyped", mistyped);
@@ -461,7 +461,7 @@ fn listener_sets_follow_their_gateway_and_each_other() {
 }
 
 #[test]
-fn the_policy_of_a_port_goes_before_that_of_its_service_and_fails_closed() {
+fn port_policy_overrides_service_policy_and_fails_closed() {
     let policy = |service: &str, section: Option<&str>, authority: &str| {
         let target = json!({"kind": "Service", "name": service, "sectionName": section});
         let validation =
@@ -490,7 +490,7 @@ fn the_policy_of_a_port_goes_before_that_of_its_service_and_fails_closed() {
 }
 
 #[test]
-fn statuses_are_written_once_and_keep_what_others_wrote() {
+fn writes_status_once_and_preserves_foreign_entries() {
     let mut world = World::new()
         .with("GatewayClass", "/theirs", json!({"controllerName": "example.com/other"}))
         .with("Gateway", "a/other", json!({"gatewayClassName": "theirs"}))

@@ -40,7 +40,7 @@ fn annotated(annotations: &[(&str, &str)]) -> (Rule, Vec<&'static str>) {
 }
 
 #[test]
-fn the_class_decides_who_serves() {
+fn ingress_class_selects_controller() {
     let named = |class: Option<&str>| {
         let mut ingress = ingress("a", &[], &[]);
         ingress.spec.as_mut().unwrap().ingress_class_name = class.map(str::to_owned);
@@ -57,7 +57,7 @@ fn the_class_decides_who_serves() {
 }
 
 #[test]
-fn exact_paths_go_first_then_long_ones_then_default_backends() {
+fn orders_exact_paths_then_longest_prefix_then_default_backend() {
     let mut first =
         ingress("a", &[("Prefix", "/"), ("Prefix", "/api/"), ("ImplementationSpecific", "/ap")], &[]);
     first.spec.as_mut().unwrap().default_backend = serde_json::from_value(backend("a", 80.into())).unwrap();
@@ -117,14 +117,14 @@ fn annotations_become_limits_and_filters() {
 }
 
 #[test]
-fn every_origin_never_gets_credentials() {
+fn wildcard_origin_never_allows_credentials() {
     let allows = |annotations| matches!(&annotated(annotations).0.filters[..], [Filter::Cors(it)] if it.allows_credentials);
     assert!(!allows(&[("enable-cors", "true")]));
     assert!(allows(&[("enable-cors", "true"), ("cors-allow-origin", "https://a.test")]));
 }
 
 #[test]
-fn what_has_no_effect_is_reported() {
+fn reports_ignored_settings() {
     for (annotation, reason) in [
         (("rewrite-target", "/a\r\nX-Admin: 1"), "InvalidAnnotation"),
         (("permanent-redirect", "https://b.test/\nSet-Cookie: a"), "InvalidAnnotation"),
@@ -144,13 +144,13 @@ fn what_has_no_effect_is_reported() {
 }
 
 #[test]
-fn access_control_that_is_not_enforced_closes_the_route() {
+fn unsupported_access_control_fails_closed() {
     let (rule, problems) = annotated(&[("auth-url", "https://login.test/")]);
     assert_eq!((&rule.backends[0].target, &problems[..]), (&Err(503), &["UnsupportedAccessControl"][..]));
 }
 
 #[test]
-fn a_closed_route_has_no_way_around_it() {
+fn closed_route_cannot_be_bypassed() {
     let guarded = ingress("a", &[("ImplementationSpecific", "/app/admin(?!x)")], &[("auth-type", "basic")]);
     let PathMatch::Regex(regex) = &translate(&guarded, &services).routes[0].matcher.path else { panic!() };
     let regex = regex::Regex::new(regex).unwrap();

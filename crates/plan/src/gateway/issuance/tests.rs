@@ -43,7 +43,7 @@ fn stored(names: &str, authority: Authority<'_>) -> Secret {
 }
 
 #[test]
-fn those_who_name_one_secret_share_a_certificate() {
+fn references_to_one_secret_share_a_certificate() {
     let ingress = |annotations: Value, class: &str, host: &str| {
         let spec = json!({"ingressClassName": class, "tls": [{"secretName": "tls", "hosts": [host]}]});
         Arc::new(
@@ -67,7 +67,7 @@ fn those_who_name_one_secret_share_a_certificate() {
 }
 
 #[test]
-fn a_certificate_is_issued_when_it_is_missing_due_or_does_not_fit() {
+fn issues_missing_expiring_or_mismatched_certificate() {
     let mut replaced = stored("a b", ACME);
     replaced.data.as_mut().unwrap().insert(CERTIFICATE.into(), ByteString(b"b a".to_vec()));
     let (new, keep) =
@@ -92,7 +92,7 @@ fn a_certificate_is_issued_when_it_is_missing_due_or_does_not_fit() {
 }
 
 #[test]
-fn the_clusters_authority_signs_only_names_for_development() {
+fn cluster_ca_signs_only_development_domains() {
     for (authority, names, is_issued) in [
         (CLUSTER, "app.localhost *.shop.test", true),
         (CLUSTER, "localhost", false),
@@ -126,7 +126,7 @@ fn order_times(
 }
 
 #[test]
-fn orders_stay_within_the_limits() {
+fn orders_respect_rate_limits() {
     let fail = |ledger: &mut Ledger, now| ledger.record_failure(0, now);
     let same = |_| "a.example.com".to_owned();
     let failing = order_times(40, same, fail);

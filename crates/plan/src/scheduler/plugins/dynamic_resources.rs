@@ -52,7 +52,7 @@ mod tests {
     use crate::scheduler::testing::{MakeNode, MakePod};
 
     #[test]
-    fn who_claims_devices_waits() {
+    fn pod_with_resource_claims_is_unschedulable() {
         let node = MakeNode::new("a").info();
         let filter =
             |pod| DynamicResources.filter(&CycleState::default(), &PodInfo::new(Arc::new(pod)), &node);

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn affinity_goes_where_the_others_are() {
+    fn affinity_colocates_pods() {
         let cluster = cluster(vec![("a1", app("db"))]);
         let near = |app: &str, key: &str| MakePod::new("p").spec(|spec| wants(spec, vec![term(app, key)]));
         assert_eq!(fits(&cluster, near("db", "zone")), ["a1", "a2"]);
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn anti_affinity_counts_from_both_sides() {
+    fn anti_affinity_is_symmetric() {
         let loner = |name: &str| app(name).spec(|spec| avoids(spec, vec![term("web", "zone")]));
         let here = cluster(vec![("a1", app("web"))]);
         assert_eq!(fits(&here, loner("other")), ["b1"]);
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_are_about_the_own_namespace_unless_they_say_more() {
+    fn terms_default_to_pod_namespace() {
         let mut cluster = cluster(vec![("a1", app("web").namespace("prod"))]);
         let away = |change: fn(&mut PodAffinityTerm)| {
             let mut term = term("web", "host");

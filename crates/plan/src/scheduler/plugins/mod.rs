@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn normalizing_stretches_to_the_best() {
+    fn normalizes_scores_to_maximum() {
         let cases: [(&[i64], bool, &[i64]); 4] = [
             (&[1, 2, 4], false, &[25, 50, 100]),
             (&[1, 2, 4], true, &[75, 50, 0]),

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_asked_for_is_looked_at() {
+    fn checks_only_specified_constraints() {
         assert_eq!(pre_filter(MakePod::new("p")), PreFiltered::Skip);
         assert_eq!(pre_filter(MakePod::new("p").node_selector("a", "b")), PreFiltered::Any);
         let daemon = MakePod::new("p").on_named_nodes(&["x"]);

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_frees_the_port_helps() {
+    fn freed_port_triggers_requeue() {
         let pod = MakePod::new("p").host_port("TCP", "", 80).info();
         let helps = |gone: MakePod| NodePorts.hint(&pod, &ClusterEvent::PodLeft(&gone.info()));
         assert!(helps(MakePod::new("q").host_port("TCP", "", 80)));

@@ -140,7 +140,7 @@ mod tests {
     type Case = (&'static [(&'static str, &'static str)], &'static [&'static str], bool);
 
     #[test]
-    fn says_what_is_short() {
+    fn reports_insufficient_resources() {
         let busy = node().pod(MakePod::new("x").req(&[("cpu", "1500m"), ("example.com/gpu", "1")])).info();
         let cases: [Case; 7] = [
             (&[], &[], true),
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_the_score() {
+    fn scores_by_free_resources() {
         let score = |node: MakeNode, requests: &[(&str, &str)]| {
             let pod = MakePod::new("p").req(requests).info();
             NodeResourcesFit.score(&CycleState::default(), &pod, &node.info(), &Cluster::default())

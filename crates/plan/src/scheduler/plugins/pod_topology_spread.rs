@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn no_zone_gets_further_ahead_than_the_skew() {
+    fn enforces_max_skew() {
         let uneven = cluster(&[("a1", "a", 2), ("a2", "a", 0), ("b1", "b", 1), ("lost", "", 0)]);
         let is_hard = "DoNotSchedule";
         assert_eq!(fits(&uneven, web(is_hard, |_| {})), ["b1"]);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn only_nodes_that_the_pod_may_use_are_compared() {
+    fn compares_only_eligible_nodes() {
         let uneven = cluster(&[("a1", "a", 1), ("b1", "b", 0)]);
         let bound = |pod: MakePod| pod.node_selector("zone", "a");
         assert_eq!(fits(&uneven, bound(web("DoNotSchedule", |_| {}))), ["a1", "b1"]);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wish_prefers_the_lighter_side() {
+    fn soft_constraint_prefers_emptier_domain() {
         let uneven = cluster(&[("a1", "a", 3), ("a2", "a", 0), ("b1", "b", 1)]);
         let framework = Framework::new(ALL);
         let pod = web("ScheduleAnyway", |_| {}).info();
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_like_those_it_counts_may_help() {
+    fn matching_pod_changes_trigger_requeue() {
         let pod = web("DoNotSchedule", |_| {}).info();
         let helps = |app: &str| {
             let other = MakePod::new("q").label("app", app).info();

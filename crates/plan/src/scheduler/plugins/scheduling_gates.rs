@@ -35,7 +35,7 @@ mod tests {
     use crate::scheduler::testing::MakePod;
 
     #[test]
-    fn gates_hold_a_pod_back() {
+    fn gates_block_scheduling() {
         assert!(SchedulingGates.pre_enqueue(&MakePod::new("p").info()).is_ok());
         let gated = MakePod::new("p").gate("a").gate("b").info();
         let reasons = SchedulingGates.pre_enqueue(&gated).unwrap_err().reasons;

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn preferences_do_not_keep_out_but_count() {
+    fn prefer_no_schedule_affects_only_score() {
         let node = MakeNode::new("a")
             .taint("slow", "", "PreferNoSchedule")
             .taint("old", "", "PreferNoSchedule")

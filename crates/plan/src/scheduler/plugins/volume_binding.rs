@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_goes_where_its_volume_is() {
+    fn schedules_pod_on_its_volume_node() {
         let mut settled = claim("c", json!({"volumeName": "v"}));
         settled.metadata.annotations = Some([(BIND_COMPLETED.to_owned(), "yes".to_owned())].into());
         for node in ["a", "b"] {
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_claim_gets_a_free_volume_of_the_node() {
+    fn pending_claim_binds_to_available_volume_on_node() {
         let mut spec = on("b");
         spec["storageClassName"] = json!("wait");
         let mut bench = Fixture::new(waiting(), vec![volume("v", "1Gi", spec)], NO_PROVISIONER);
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_provisioner_is_told_the_node() {
+    fn passes_selected_node_to_provisioner() {
         let bench = Fixture::new(waiting(), vec![], "x/y");
         let (node, actions) = bench.run().unwrap();
         let [Action::SelectNode { node: told, .. }, Action::AwaitClaims { .. }] = &actions[..] else {
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn local_volumes_need_room_on_the_disk() {
+    fn local_volumes_require_free_space() {
         let of = |size: &str| {
             let mut claim = waiting();
             let requests = json!({"requests": {"storage": size}});

@@ -92,7 +92,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn one_pod_has_it() {
+    fn enforces_read_write_once_pod() {
         let run = |mode: &str, used: bool| {
             let mut cluster = Cluster::default();
             let first = MakePod::new("first").namespace("ns").claim("c");

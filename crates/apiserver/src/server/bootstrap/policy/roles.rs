@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_a_rule() {
+    fn parses_one_rule_per_line() {
         let read = parse_rules(
             "get list | core apps | pods x/status\nget | /a /b/*\nevents\nsign | c | signers | a/b",
         );

@@ -36,7 +36,7 @@ async fn versions(registry: &Registry, reconciler: &Reconciler) -> Vec<(String, 
 }
 
 #[tokio::test]
-async fn what_is_in_order_is_not_written_again() {
+async fn skips_up_to_date_objects() {
     let (registry, mut reconciler, servers) = cluster().await;
     // The range's status is written after the range.
     reconciler.reconcile(&registry, &servers).await.unwrap();
@@ -57,7 +57,7 @@ async fn what_is_in_order_is_not_written_again() {
 }
 
 #[tokio::test]
-async fn what_is_deleted_is_told_of_and_comes_back() {
+async fn detects_and_recreates_deleted_objects() {
     let (registry, mut reconciler, servers) = cluster().await;
     let deleted = [
         ResourcePath::core("services").in_namespace("default").named("kubernetes"),
@@ -80,7 +80,7 @@ async fn what_is_deleted_is_told_of_and_comes_back() {
 }
 
 #[tokio::test]
-async fn endpoints_that_lead_elsewhere_are_put_right_and_a_users_flow_schema_stays() {
+async fn repairs_endpoints_and_preserves_user_flow_schema() {
     let (registry, mut reconciler, servers) = cluster().await;
     let endpoints = ResourcePath::core("endpoints").in_namespace("default").named("kubernetes");
     let mut stored = loopback::get(&registry, endpoints).await.unwrap();
@@ -99,7 +99,7 @@ async fn endpoints_that_lead_elsewhere_are_put_right_and_a_users_flow_schema_sta
 }
 
 #[test]
-fn the_drift_of_all_that_is_kept_is_told_of() {
+fn detects_drift_in_all_managed_objects() {
     let servers = ServerLeases::new();
     let reconciler = Reconciler::with_objects(registry::Config::default().service_cidr, Vec::new());
     let endpoints = api_service::endpoints(&servers);

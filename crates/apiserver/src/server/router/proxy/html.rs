@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn only_links_of_elements_are_rewritten_wherever_the_page_is_cut() {
+    fn rewrites_only_element_links_across_chunk_boundaries() {
         let long = format!("<img src=\"data:;base64,{}\">", "A/".repeat(2_000));
         let table = [
             ("<a href=\"/x\">/x</a>", "<a href=\"/P/x\">/x</a>"),

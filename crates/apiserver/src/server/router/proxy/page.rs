@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_pages_are_rewritten() {
+    async fn rewrites_only_html() {
         for (kind, expected) in [
             ("text/html", THROUGH),
             ("text/html; charset=utf-8", THROUGH),
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn redirects_lead_through_the_proxy_and_other_sites_are_told_nothing() {
+    async fn rewrites_redirects_and_strips_cors_headers() {
         let headers = [(LOCATION, "/login"), (CONTENT_TYPE, "text/html"), (ACCESS_CONTROL_ALLOW_ORIGIN, "*")];
         let (headers, _, body) = rewritten(&headers, Body::from(PAGE)).await;
         assert_eq!((&headers[LOCATION], &body[..]), (&HeaderValue::from_static("/P/login"), PAGE.as_bytes()));

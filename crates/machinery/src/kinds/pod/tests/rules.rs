@@ -23,7 +23,7 @@ fn check(rows: Vec<(Value, Vec<&str>)>) {
 }
 
 #[test]
-fn containers_name_what_there_is() {
+fn validates_container_references() {
     let env = |source: Value| container(json!({"env": [{"name": "A", "valueFrom": source}]}));
     let rule = json!({"exitCodes": {"operator": "In", "values": [1]}});
     let claims = json!([{"name": "c", "request": "x"}, {"name": "c", "request": "y"}, {"name": "c"}]);
@@ -52,7 +52,7 @@ fn containers_name_what_there_is() {
 }
 
 #[test]
-fn pods_have_resources_as_a_whole() {
+fn validates_pod_level_resources() {
     let limited = |limits: Value| with(json!({"resources": {"limits": limits}}));
     let mut greedy = container(json!({"resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "2"}}}));
     greedy["resources"] = json!({"limits": {"cpu": "1"}});
@@ -73,7 +73,7 @@ fn pods_have_resources_as_a_whole() {
 }
 
 #[test]
-fn places_are_described_once() {
+fn validates_scheduling_constraints() {
     let term = json!({"topologyKey": "t", "mismatchLabelKeys": ["a"]});
     let twice = json!({"matchLabels": {"a": "b"}, "matchExpressions": [{"key": "a", "operator": "Exists"}]});
     let spread = json!({"maxSkew": 1, "topologyKey": "a b", "whenUnsatisfiable": "ScheduleAnyway",
@@ -100,7 +100,7 @@ fn places_are_described_once() {
 }
 
 #[test]
-fn volumes_are_projected_and_claimed() {
+fn validates_projected_and_claim_volumes() {
     let projected = |sources: Value| {
         with(
             json!({"serviceAccountName": "s", "volumes": [{"name": "v", "projected": {"sources": sources}}]}),
@@ -137,7 +137,7 @@ fn volumes_are_projected_and_claimed() {
 }
 
 #[test]
-fn some_rules_of_volumes_are_those_of_pods_alone() {
+fn some_volume_rules_apply_only_to_pods() {
     let volume = |name: &str, source: Value| {
         let mut volume = source;
         volume["name"] = name.into();
@@ -159,7 +159,7 @@ fn some_rules_of_volumes_are_those_of_pods_alone() {
 }
 
 #[test]
-fn what_a_pod_shares_must_fit_its_system() {
+fn validates_shared_namespaces_against_os() {
     let sysctl = json!({"sysctls": [{"name": "net.core.somaxconn", "value": "1"}]});
     check(vec![
         (
@@ -186,7 +186,7 @@ fn what_a_pod_shares_must_fit_its_system() {
 }
 
 #[test]
-fn fields_of_features_that_are_off_come_to_nothing() {
+fn drops_disabled_feature_fields() {
     let mut spec = container(json!({"lifecycle": {"stopSignal": "SIGUSR1"}}));
     spec["schedulingGroup"] = json!({});
     let pod = made(spec);
@@ -197,7 +197,7 @@ fn fields_of_features_that_are_off_come_to_nothing() {
 }
 
 #[test]
-fn annotations_stay_and_are_looked_at_twice() {
+fn validates_annotations_on_update() {
     let old = made(with(json!({})));
     let told = |key: &str, value: &str| {
         let mut new = old.clone();
@@ -213,7 +213,7 @@ fn annotations_stay_and_are_looked_at_twice() {
 }
 
 #[test]
-fn pods_of_laxer_times_can_be_changed() {
+fn update_tolerates_legacy_invalid_values() {
     let old = made(with(json!({"securityContext": {"seLinuxChangePolicy": "MountOption"}})));
     let mut new = old.clone();
     new["spec"]["containers"][0]["image"] = json!("x:2");
@@ -221,7 +221,7 @@ fn pods_of_laxer_times_can_be_changed() {
 }
 
 #[test]
-fn only_processors_and_memory_are_resized() {
+fn only_cpu_and_memory_are_resizable() {
     let resources = json!({"requests": {"cpu": "1"}});
     let old = made(with(json!({"resources": resources,
         "initContainers": [{"name": "i", "image": "x:1", "resources": resources}]})));
@@ -241,7 +241,7 @@ fn only_processors_and_memory_are_resized() {
 }
 
 #[test]
-fn statuses_name_what_the_pod_has() {
+fn status_references_must_match_spec() {
     let mut old =
         made(container(json!({"resources": {"requests": {"a.b/gpu": "1"}, "limits": {"a.b/gpu": "1"}}})));
     old["spec"]["nodeName"] = json!("n");
