@@ -73,10 +73,10 @@ mod tests {
     use crate::health::v1::health_server::{Health, HealthServer};
     use crate::health::v1::{HealthCheckRequest, HealthCheckResponse};
 
-    struct Frail;
+    struct PanickingService;
 
     #[tonic::async_trait]
-    impl Health for Frail {
+    impl Health for PanickingService {
         async fn check(
             &self,
             request: Request<HealthCheckRequest>,
@@ -88,7 +88,7 @@ mod tests {
 
     #[tokio::test]
     async fn panic_fails_only_the_current_call() {
-        let channel = Channel::Direct(Routes::new(HealthServer::new(Frail)).prepare());
+        let channel = Channel::Direct(Routes::new(HealthServer::new(PanickingService)).prepare());
         let mut client = HealthClient::new(channel);
         let failed = client.check(HealthCheckRequest { service: "x".to_owned() }).await;
         assert_eq!(failed.unwrap_err().code(), Code::Internal);

@@ -134,7 +134,7 @@ pub enum ReadError {
     Absent(Digest),
     /// The stored file is corrupt.
     #[error("module {0} is corrupt on disk; remove the image and load it again")]
-    Damaged(Digest),
+    Corrupt(Digest),
     /// It could not be read.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -335,7 +335,7 @@ impl Store {
         let dir = self.inner.existing_dir().ok_or(ReadError::Absent(*id))?;
         let bytes = disk::read(&content::blob_path(&dir, id))?.ok_or(ReadError::Absent(*id))?;
         if Digest::of(&bytes) != *id {
-            return Err(ReadError::Damaged(*id));
+            return Err(ReadError::Corrupt(*id));
         }
         Ok(bytes.into())
     }

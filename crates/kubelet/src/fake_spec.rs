@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn reports_invalid_specs() {
-        for (text, complaint) in [
+        for (text, expected) in [
             ("node: []", "unknown field `node`"),
             ("nodes: [{pods: 254}]", "at most 253 pods"),
             ("nodes: [{capacity: {gpu: 1}}]", "capacity gpu"),
@@ -141,7 +141,7 @@ mod tests {
             ("stages: [{startAfter: 5m}]", "at most 100 s"),
         ] {
             let error = text.parse::<FakeSpec>().unwrap_err().to_string();
-            assert!(error.contains(complaint), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

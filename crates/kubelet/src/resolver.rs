@@ -82,7 +82,7 @@ mod tests {
 
     use super::*;
 
-    fn told(mut spec: Value) -> String {
+    fn render_config(mut spec: Value) -> String {
         let config = Config { cluster_domain: "c.local".into(), ..Config::default() };
         spec["containers"] = json!([]);
         let dns = dns_config(&config, "ns", &serde_json::from_value(spec).unwrap());
@@ -109,7 +109,7 @@ mod tests {
             ),
         ];
         for (spec, expected) in cases {
-            assert_eq!(told(spec.clone()), expected, "{spec}");
+            assert_eq!(render_config(spec.clone()), expected, "{spec}");
         }
     }
 

@@ -109,9 +109,9 @@ mod tests {
         };
         let [first, second] = spec.containers.as_slice() else { panic!("expected two containers") };
         assert_eq!((who(first), who(second)), ([1, 2], [5, 2]));
-        let told = annotations(&spec, first);
-        assert_eq!(told[0].0, NON_ROOT);
-        assert_eq!(told[1], (VOLUME_GROUPS.to_owned(), r#"{"/v":3}"#.to_owned()));
+        let actual = annotations(&spec, first);
+        assert_eq!(actual[0].0, NON_ROOT);
+        assert_eq!(actual[1], (VOLUME_GROUPS.to_owned(), r#"{"/v":3}"#.to_owned()));
         assert!(annotations(&spec, second).is_empty());
     }
 }

@@ -69,9 +69,9 @@ mod tests {
         .unwrap();
         assert!(limit_annotations(&spec, &spec.containers[0], &[]).is_empty());
         let environment = [("WHO".to_owned(), "me".to_owned())];
-        let told = limit_annotations(&spec, &spec.containers[1], &environment);
-        assert_eq!(told[0], (EPHEMERAL_STORAGE.to_owned(), "2048".to_owned()));
-        let volumes: serde_json::Value = serde_json::from_str(&told[1].1).unwrap();
+        let actual = limit_annotations(&spec, &spec.containers[1], &environment);
+        assert_eq!(actual[0], (EPHEMERAL_STORAGE.to_owned(), "2048".to_owned()));
+        let volumes: serde_json::Value = serde_json::from_str(&actual[1].1).unwrap();
         assert_eq!(volumes, json!({"/c": {"volume": "cache", "bytes": 1_048_576, "path": "of-me"}}));
     }
 }

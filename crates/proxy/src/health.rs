@@ -154,9 +154,9 @@ mod tests {
         let (none, two) = (health_response(&check(0)), health_response(&check(2)));
         assert_eq!((none.status().as_u16(), two.status().as_u16()), (503, 200));
         assert_eq!(two.headers()[WEIGHT], "2");
-        let told: serde_json::Value = serde_json::from_str(two.body()).unwrap();
+        let actual: serde_json::Value = serde_json::from_str(two.body()).unwrap();
         assert_eq!(
-            told,
+            actual,
             json!({"service": {"namespace": "ns", "name": "web"}, "localEndpoints": 2, "serviceProxyHealthy": true})
         );
     }

@@ -16,9 +16,9 @@ use crate::metadata::StoredManifest;
 use crate::route::Repository;
 use crate::{Access, Config, Peers, Service};
 
-struct Alone;
+struct NoPeers;
 
-impl Peers for Alone {
+impl Peers for NoPeers {
     fn servers(&self) -> BoxFuture<'_, Vec<ClusterRegistry>> {
         std::future::ready(Vec::new()).boxed()
     }
@@ -52,12 +52,12 @@ impl Registry {
     async fn new(quota_bytes: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let kv = Embedded::open(EmbeddedConfig::default()).await.unwrap();
-        let (dir_of_blobs, peers) = (dir.path().join("registry"), std::sync::Arc::new(Alone));
+        let (dir_of_blobs, peers) = (dir.path().join("registry"), std::sync::Arc::new(NoPeers));
         let config = Config { dir: dir_of_blobs, durable: false, quota_bytes, kv, peers };
         Self { service: Service::new(config), dir }
     }
 
-    async fn ask(&self, method: &str, path: &str, body: impl Into<Body>) -> (u16, Response<()>, Vec<u8>) {
+    async fn send(&self, method: &str, path: &str, body: impl Into<Body>) -> (u16, Response<()>, Vec<u8>) {
         self.ask_with(method, path, None, body).await
     }
 
@@ -72,8 +72,8 @@ impl Registry {
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
-        let answer = self.service.handle(&User, request.body(body.into()).unwrap()).await;
-        let (parts, body) = answer.into_parts();
+        let response = self.service.handle(&User, request.body(body.into()).unwrap()).await;
+        let (parts, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes().to_vec();
         (parts.status.as_u16(), Response::from_parts(parts, ()), body)
     }
@@ -81,7 +81,7 @@ impl Registry {
     async fn push_blob(&self, repository: &str, bytes: &'static [u8]) -> Digest {
         let digest = Digest::of(bytes);
         let path = format!("/v2/{repository}/blobs/uploads/?digest={digest}");
-        assert_eq!(self.ask("POST", &path, bytes).await.0, 201);
+        assert_eq!(self.send("POST", &path, bytes).await.0, 201);
         digest
     }
 
@@ -91,7 +91,7 @@ impl Registry {
         let blob = |digest: Digest, size: usize| json!({"mediaType": "x", "digest": digest, "size": size});
         let manifest =
             json!({"schemaVersion": 2, "config": blob(config, 2), "layers": [blob(layer, bytes.len())]});
-        self.ask("PUT", &format!("/v2/{repository}/manifests/{tag}"), manifest.to_string()).await.0
+        self.send("PUT", &format!("/v2/{repository}/manifests/{tag}"), manifest.to_string()).await.0
     }
 
     /// Backdates all blobs so that they are old enough to be collected.
@@ -110,7 +110,7 @@ impl Registry {
 #[tokio::test]
 async fn supports_chunked_uploads_and_range_requests() {
     let registry = Registry::new(1 << 20).await;
-    let (code, begun, _) = registry.ask("POST", "/v2/a/blobs/uploads/", "").await;
+    let (code, begun, _) = registry.send("POST", "/v2/a/blobs/uploads/", "").await;
     let upload = begun.headers()["location"].to_str().unwrap().to_owned();
     assert_eq!(code, 202);
     assert_eq!(registry.ask_with("PATCH", &upload, Some(("content-range", "0-4")), "hello").await.0, 202);
@@ -119,22 +119,22 @@ async fn supports_chunked_uploads_and_range_requests() {
     assert_eq!((code, refused.headers()["range"].to_str().unwrap()), (416, "0-4"));
     let digest = Digest::of(b"hello world");
     let wrong = Digest::of(b"hello");
-    assert_eq!(registry.ask("GET", &upload, "").await.0, 204);
-    let done = registry.ask("PUT", &format!("{upload}?digest={digest}"), " world").await;
+    assert_eq!(registry.send("GET", &upload, "").await.0, 204);
+    let done = registry.send("PUT", &format!("{upload}?digest={digest}"), " world").await;
     assert_eq!(
         (done.0, done.1.headers()["docker-content-digest"].to_str().unwrap()),
         (201, &*digest.to_string())
     );
-    assert_eq!(registry.ask("PUT", &format!("{upload}?digest={digest}"), "").await.0, 404);
+    assert_eq!(registry.send("PUT", &format!("{upload}?digest={digest}"), "").await.0, 404);
 
     let blob = format!("/v2/a/blobs/{digest}");
-    assert_eq!(registry.ask("GET", &blob, "").await.2, b"hello world");
+    assert_eq!(registry.send("GET", &blob, "").await.2, b"hello world");
     let (code, part, text) = registry.ask_with("GET", &blob, Some(("range", "bytes=6-")), "").await;
     assert_eq!((code, text.as_slice()), (206, &b"world"[..]));
     assert_eq!(part.headers()["content-range"], "bytes 6-10/11");
     assert_eq!(registry.ask_with("GET", &blob, Some(("range", "bytes=11-")), "").await.0, 416);
     let lie = format!("/v2/a/blobs/uploads/?digest={wrong}");
-    assert_eq!(registry.ask("POST", &lie, "something else").await.0, 400);
+    assert_eq!(registry.send("POST", &lie, "something else").await.0, 400);
     assert_eq!(registry.blobs(), 1);
 }
 
@@ -142,19 +142,19 @@ async fn supports_chunked_uploads_and_range_requests() {
 async fn digest_does_not_grant_access_to_other_repositories() {
     let registry = Registry::new(1 << 20).await;
     let digest = registry.push_blob("a", b"mine").await;
-    assert_eq!(registry.ask("GET", &format!("/v2/b/blobs/{digest}"), "").await.0, 404);
+    assert_eq!(registry.send("GET", &format!("/v2/b/blobs/{digest}"), "").await.0, 404);
     let mount = |from: &str| format!("/v2/b/blobs/uploads/?mount={digest}&from={from}");
     assert_eq!(
-        registry.ask("POST", &mount("secret/a"), "").await.0,
+        registry.send("POST", &mount("secret/a"), "").await.0,
         202,
         "an upload starts instead of a mount"
     );
-    assert_eq!(registry.ask("GET", "/v2/secret/a/tags/list", "").await.0, 403);
-    assert_eq!(registry.ask("POST", &mount("a"), "").await.0, 201);
-    assert_eq!(registry.ask("HEAD", &format!("/v2/b/blobs/{digest}"), "").await.0, 200);
+    assert_eq!(registry.send("GET", "/v2/secret/a/tags/list", "").await.0, 403);
+    assert_eq!(registry.send("POST", &mount("a"), "").await.0, 201);
+    assert_eq!(registry.send("HEAD", &format!("/v2/b/blobs/{digest}"), "").await.0, 200);
     let other =
         json!({"schemaVersion": 2, "config": {"mediaType": "x", "digest": Digest::of(b"?"), "size": 1}});
-    let (code, _, why) = registry.ask("PUT", "/v2/b/manifests/v1", other.to_string()).await;
+    let (code, _, why) = registry.send("PUT", "/v2/b/manifests/v1", other.to_string()).await;
     assert!(code == 400 && String::from_utf8_lossy(&why).contains("MANIFEST_BLOB_UNKNOWN"));
 }
 
@@ -163,21 +163,21 @@ async fn deleting_images_frees_quota() {
     let registry = Registry::new(100).await;
     assert_eq!(registry.push("a", "v1", &[1; 60]).await, 201);
     assert_eq!(registry.push("a", "v2", &[2; 30]).await, 201);
-    let tags = registry.ask("GET", "/v2/a/tags/list", "").await.2;
+    let tags = registry.send("GET", "/v2/a/tags/list", "").await.2;
     assert_eq!(String::from_utf8(tags).unwrap(), r#"{"name":"a","tags":["v1","v2"]}"#);
     let more = format!("/v2/a/blobs/uploads/?digest={}", Digest::of(&[3; 60]));
-    let (code, _, why) = registry.ask("POST", &more, vec![3; 60]).await;
+    let (code, _, why) = registry.send("POST", &more, vec![3; 60]).await;
     assert!(code == 507 && String::from_utf8_lossy(&why).contains("storage quota"), "{code}");
 
-    assert_eq!(registry.ask("DELETE", "/v2/a/manifests/v1", "").await.0, 202);
-    assert_eq!(registry.ask("GET", "/v2/a/manifests/v1", "").await.0, 404);
+    assert_eq!(registry.send("DELETE", "/v2/a/manifests/v1", "").await.0, 202);
+    assert_eq!(registry.send("GET", "/v2/a/manifests/v1", "").await.0, 404);
     registry.age();
     // The manifest is within its grace period, because a pull may be in flight.
     registry.service.remove_unreferenced(3600).await.unwrap();
     assert_eq!(registry.blobs(), 3);
     registry.service.remove_unreferenced(0).await.unwrap();
     assert_eq!(registry.blobs(), 3, "blobs stay linked during the grace period");
-    let (code, ..) = registry.ask("DELETE", &format!("/v2/a/blobs/{}", Digest::of(&[1; 60])), "").await;
+    let (code, ..) = registry.send("DELETE", &format!("/v2/a/blobs/{}", Digest::of(&[1; 60])), "").await;
     assert_eq!(code, 202);
     registry.service.remove_unreferenced(0).await.unwrap();
     assert_eq!(registry.blobs(), 2);
@@ -187,7 +187,7 @@ async fn deleting_images_frees_quota() {
 #[tokio::test]
 async fn rejected_chunk_does_not_declare_an_empty_body() {
     let registry = Registry::new(100).await;
-    let (_, begun, _) = registry.ask("POST", "/v2/a/blobs/uploads/", "").await;
+    let (_, begun, _) = registry.send("POST", "/v2/a/blobs/uploads/", "").await;
     let upload = begun.headers()["location"].to_str().unwrap();
     let (code, refused, body) =
         registry.ask_with("PATCH", upload, Some(("content-range", "5-9")), "hello").await;
@@ -199,7 +199,7 @@ async fn rejected_chunk_does_not_declare_an_empty_body() {
 async fn an_upload_with_a_wrong_digest_frees_its_quota() {
     let registry = Registry::new(100).await;
     let path = format!("/v2/a/blobs/uploads/?digest={}", Digest::of(b"other"));
-    assert_eq!(registry.ask("POST", &path, vec![1_u8; 60]).await.0, 400);
+    assert_eq!(registry.send("POST", &path, vec![1_u8; 60]).await.0, 400);
     assert!(registry.service.0.blobs.fits_quota(100));
 }
 
@@ -212,12 +212,12 @@ async fn the_grace_period_starts_when_a_manifest_loses_its_tag() {
         metadata.put_manifest(&repository, &Digest::of(tag.as_bytes()), &old, Some(tag)).await.unwrap();
     }
     assert_eq!(registry.push("a", "moved", b"new").await, 201);
-    assert_eq!(registry.ask("DELETE", "/v2/a/manifests/deleted", "").await.0, 202);
+    assert_eq!(registry.send("DELETE", "/v2/a/manifests/deleted", "").await.0, 202);
     for (untagged_s, code) in [(UNTAGGED_S, 200), (0, 404)] {
         registry.service.remove_unreferenced(untagged_s).await.unwrap();
         for tag in ["moved", "deleted"] {
             let path = format!("/v2/a/manifests/{}", Digest::of(tag.as_bytes()));
-            assert_eq!(registry.ask("GET", &path, "").await.0, code, "{tag}");
+            assert_eq!(registry.send("GET", &path, "").await.0, code, "{tag}");
         }
     }
 }

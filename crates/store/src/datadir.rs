@@ -61,7 +61,7 @@ pub enum OpenError {
     },
     /// The directory's contents are corrupt.
     #[error("the datastore in {} is corrupt: {reason}", path.display())]
-    Damaged {
+    Corrupt {
         /// The directory or the file in it.
         path: PathBuf,
         /// A description of the corruption.
@@ -103,7 +103,7 @@ fn read(path: &Path) -> Result<Option<String>, OpenError> {
         Ok(_) => Ok(Some(text)),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(e) if e.kind() == io::ErrorKind::InvalidData => {
-            Err(OpenError::Damaged { path: path.to_owned(), reason: "invalid UTF-8".into() })
+            Err(OpenError::Corrupt { path: path.to_owned(), reason: "invalid UTF-8".into() })
         }
         Err(e) => Err(not_writable(path, e)),
     }
@@ -148,7 +148,7 @@ fn check_version(dir: &Path, text: &str) -> Result<u32, OpenError> {
         |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u32>().ok());
     let (Some(found), Some(oldest_reader)) = (field("format "), field("oldest-reader ")) else {
         let reason = "expected the lines \"format N\" and \"oldest-reader N\"".into();
-        return Err(OpenError::Damaged { path: dir.join(VERSION), reason });
+        return Err(OpenError::Corrupt { path: dir.join(VERSION), reason });
     };
     if oldest_reader > FORMAT {
         return Err(OpenError::TooNew { path: dir.to_owned(), found, oldest_reader });
@@ -197,7 +197,7 @@ mod tests {
         assert_eq!(fs::read_to_string(scratch.path().join(VERSION)).unwrap(), "format 4\noldest-reader 1\n");
         assert!(check("format 1\noldest-reader 1\n").is_ok());
         assert_eq!(fs::read_to_string(scratch.path().join(VERSION)).unwrap(), "format 2\noldest-reader 2\n");
-        assert!(matches!(check("what\n"), Err(OpenError::Damaged { .. })));
+        assert!(matches!(check("what\n"), Err(OpenError::Corrupt { .. })));
     }
 
     #[test]

@@ -377,7 +377,7 @@ mod tests {
 
     /// Storage that drops unsynced writes when a sync fails, as kernels do.
     #[derive(Debug, Clone, Default)]
-    struct Forgetful(Arc<Disk>);
+    struct LossyStorage(Arc<Disk>);
 
     #[derive(Debug, Default)]
     struct Disk {
@@ -387,7 +387,7 @@ mod tests {
         fail: Mutex<bool>,
     }
 
-    impl StorageBackend for Forgetful {
+    impl StorageBackend for LossyStorage {
         fn len(&self) -> io::Result<u64> {
             Ok(self.0.seen.lock().0.len() as u64)
         }
@@ -428,7 +428,7 @@ mod tests {
     #[test]
     fn sync_after_failed_sync_persists_all_writes() {
         const TABLE: redb::TableDefinition<u64, &[u8]> = redb::TableDefinition::new("t");
-        let storage = Forgetful::default();
+        let storage = LossyStorage::default();
         let db = Db::open(DatabaseSource::Backend(Box::new(storage.clone())), 1 << 20, u64::MAX).unwrap();
         let write = |n: u64| -> Result<(), Fault> {
             let txn = db.write()?;
@@ -448,7 +448,7 @@ mod tests {
         // Simulate a power loss: only durable data survives.
         let disk = storage.0.seen.lock().1.clone();
         let left = Disk { seen: Mutex::new((disk.clone(), disk)), ..Disk::default() };
-        let left = DatabaseSource::Backend(Box::new(Forgetful(Arc::new(left))));
+        let left = DatabaseSource::Backend(Box::new(LossyStorage(Arc::new(left))));
         let db = Db::open(left, 1 << 20, u64::MAX).unwrap();
         let txn = db.read().unwrap();
         let table = txn.open_table(TABLE).unwrap();

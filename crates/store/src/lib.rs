@@ -101,7 +101,7 @@
 //! In the tables below, *varint* is an unsigned LEB128 number of at most 64 bits; an *i64* is
 //! written as the varint with the same bits; *bytes* are a varint length and then themselves;
 //! a *bool* is one byte, 0 or 1. Every record begins with a format byte, which is 1 unless
-//! said otherwise.
+//! noted otherwise.
 //!
 //! ## `log.wal`
 //!

@@ -75,7 +75,7 @@ pub enum SnapshotError {
     },
     /// The file is corrupt or not a snapshot.
     #[error("invalid snapshot {}: {reason}", path.display())]
-    Damaged {
+    Corrupt {
         /// The file.
         path: PathBuf,
         /// The reason the snapshot is invalid.
@@ -206,7 +206,7 @@ pub async fn save(
 pub fn status(path: &Path) -> Result<SnapshotInfo, SnapshotError> {
     let mut summary = Summary::default();
     let (checksum, bytes) = read(path, |section, key, value| summary.add_row(section, key, value))?;
-    let lacking = || SnapshotError::Damaged { path: path.to_owned(), reason: "missing state record".into() };
+    let lacking = || SnapshotError::Corrupt { path: path.to_owned(), reason: "missing state record".into() };
     let revision = summary.meta.ok_or_else(lacking)?.revision;
     Ok(SnapshotInfo { hash: short_hash(checksum), revision, keys: summary.keys, bytes })
 }
@@ -263,10 +263,10 @@ fn snapshot_error(path: &Path, e: ReadError) -> SnapshotError {
     let path = path.to_owned();
     match e {
         ReadError::Io(source) if source.kind() == io::ErrorKind::UnexpectedEof => {
-            SnapshotError::Damaged { path, reason: "the file is truncated".into() }
+            SnapshotError::Corrupt { path, reason: "the file is truncated".into() }
         }
         ReadError::Io(source) => SnapshotError::Io { path, source },
-        other => SnapshotError::Damaged { path, reason: other.to_string() },
+        other => SnapshotError::Corrupt { path, reason: other.to_string() },
     }
 }
 

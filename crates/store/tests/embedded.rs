@@ -117,7 +117,7 @@ async fn the_directory_is_ours_alone() {
     fs::write(scratch.path.join("VERSION"), "format 1\noldest-reader 1\n").unwrap();
     fs::write(scratch.path.join("state.redb"), "not a database").unwrap();
     let error = Embedded::open(scratch.config()).await.err().unwrap();
-    assert!(matches!(&error, OpenError::Damaged { path, .. } if path.ends_with("state.redb")), "{error}");
+    assert!(matches!(&error, OpenError::Corrupt { path, .. } if path.ends_with("state.redb")), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -245,7 +245,7 @@ async fn a_state_without_its_log_is_refused() {
     kv.shutdown().await;
     fs::remove_file(scratch.path.join("log.wal")).unwrap();
     let refused = Embedded::open(scratch.config()).await.map(drop).unwrap_err();
-    assert!(matches!(refused, OpenError::Damaged { .. }), "{refused}");
+    assert!(matches!(refused, OpenError::Corrupt { .. }), "{refused}");
     assert!(refused.to_string().contains("restore a snapshot"), "{refused}");
 }
 

@@ -344,7 +344,7 @@ fn snapshots() {
     std::fs::write(&file, bytes).unwrap();
     let damaged =
         snapshot::restore(&file, &etcd.scratch.path().join("no"), snapshot::RestoreOptions::default());
-    assert!(matches!(damaged, Err(snapshot::SnapshotError::Damaged { .. })), "{damaged:?}");
+    assert!(matches!(damaged, Err(snapshot::SnapshotError::Corrupt { .. })), "{damaged:?}");
 }
 
 async fn put(store: &Embedded, key: &str, value: &str) {

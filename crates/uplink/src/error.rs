@@ -20,7 +20,7 @@ pub enum Error {
     },
     /// The node has an uplink, but did not accept the stream in time.
     #[error("node {node} is not responding")]
-    NoAnswer {
+    Unresponsive {
         /// Its name.
         node: String,
     },

@@ -75,7 +75,7 @@ impl StreamTarget {
     pub(crate) fn error<B>(&self, refusal: &Response<B>) -> Error {
         match (self, refusal.status()) {
             (Self::Node(node, _), StatusCode::NOT_FOUND) => Error::NotConnected { node: node.clone() },
-            (Self::Node(node, _), StatusCode::GATEWAY_TIMEOUT) => Error::NoAnswer { node: node.clone() },
+            (Self::Node(node, _), StatusCode::GATEWAY_TIMEOUT) => Error::Unresponsive { node: node.clone() },
             (_, status) => {
                 let reason = refusal.headers().get(REASON).and_then(|reason| reason.to_str().ok());
                 Error::Refused { reason: reason.map_or_else(|| status.to_string(), str::to_owned) }
@@ -104,7 +104,7 @@ pub(crate) fn error_response(error: &Error) -> Response<()> {
     let mut response = Response::new(());
     let (status, reason) = match error {
         Error::NotConnected { .. } => (StatusCode::NOT_FOUND, None),
-        Error::NoAnswer { .. } => (StatusCode::GATEWAY_TIMEOUT, None),
+        Error::Unresponsive { .. } => (StatusCode::GATEWAY_TIMEOUT, None),
         Error::Refused { reason } => (StatusCode::FORBIDDEN, Some(reason.clone())),
         other => (StatusCode::BAD_GATEWAY, Some(other.to_string())),
     };

@@ -2,8 +2,8 @@
 //! directory can serve both:
 //!
 //! ```text
-//! <folder>/<registry>/hosts.toml       for example docker.io/ or registry.example:5000/
-//! <folder>/_default/hosts.toml         for every other registry
+//! <config_dir>/<registry>/hosts.toml       for example docker.io/ or registry.example:5000/
+//! <config_dir>/_default/hosts.toml         for every other registry
 //! ```
 //!
 //! ```toml
@@ -146,14 +146,14 @@ enum ClientFiles {
     Pairs(Vec<OneOrMore>),
 }
 
-/// Returns the endpoints for `registry` in the order to try, from the first matching file in `folders`.
+/// Returns the endpoints for `registry` in the order to try, from the first matching file in `config_dirs`.
 ///
 /// # Errors
 /// When there is a file that cannot be used.
-pub(crate) fn endpoints(folders: &[PathBuf], registry: &str) -> Result<Vec<Endpoint>, HostsError> {
-    for folder in folders {
+pub(crate) fn endpoints(config_dirs: &[PathBuf], registry: &str) -> Result<Vec<Endpoint>, HostsError> {
+    for config_dir in config_dirs {
         for name in [registry, "_default"] {
-            let path = folder.join(name).join("hosts.toml");
+            let path = config_dir.join(name).join("hosts.toml");
             match fs::read_to_string(&path) {
                 Ok(text) => {
                     let read = parse(&text, &path, registry);
@@ -181,19 +181,19 @@ fn parse(text: &str, path: &Path, registry: &str) -> Result<Vec<Endpoint>, Strin
         Some(_) => return Err("server is not a string".to_owned()),
     };
     let server_settings: Settings = file.try_into().map_err(|error| error.to_string())?;
-    let folder = path.parent().unwrap_or(Path::new("."));
+    let config_dir = path.parent().unwrap_or(Path::new("."));
     let mut found = Vec::new();
     for (url, settings) in hosts {
         let settings: Settings = settings.try_into().map_err(|error| format!("host {url:?}: {error}"))?;
-        let endpoint = endpoint(&url, settings, folder, Some(registry));
+        let endpoint = endpoint(&url, settings, config_dir, Some(registry));
         found.push(endpoint.map_err(|problem| format!("host {url:?}: {problem}"))?);
     }
     found.push(match server {
-        Some(url) => endpoint(&url, server_settings, folder, None)?,
+        Some(url) => endpoint(&url, server_settings, config_dir, None)?,
         None => {
             // As in containerd, the registry itself keeps all capabilities.
             let settings = Settings { capabilities: None, ..server_settings };
-            endpoint(&Endpoint::default_for(registry).base, settings, folder, None)?
+            endpoint(&Endpoint::default_for(registry).base, settings, config_dir, None)?
         }
     });
     Ok(found)
@@ -202,7 +202,7 @@ fn parse(text: &str, path: &Path, registry: &str) -> Result<Vec<Endpoint>, Strin
 fn endpoint(
     url: &str,
     settings: Settings,
-    folder: &Path,
+    config_dir: &Path,
     mirror_of: Option<&str>,
 ) -> Result<Endpoint, String> {
     let url = if url.contains("://") { url.to_owned() } else { format!("https://{url}") };
@@ -240,7 +240,7 @@ fn endpoint(
         pull: can("pull"),
         push: can("push"),
         headers,
-        tls: load_tls(settings.ca.as_ref(), settings.client.as_ref(), settings.skip_verify, folder)?,
+        tls: load_tls(settings.ca.as_ref(), settings.client.as_ref(), settings.skip_verify, config_dir)?,
     })
 }
 
@@ -248,10 +248,10 @@ fn load_tls(
     ca: Option<&OneOrMore>,
     client: Option<&ClientFiles>,
     skip_verify: bool,
-    folder: &Path,
+    config_dir: &Path,
 ) -> Result<TlsSettings, String> {
     let read = |name: &str| {
-        let path = folder.join(name);
+        let path = config_dir.join(name);
         fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))
     };
     let mut ca_pem = String::new();
@@ -311,9 +311,9 @@ mod tests {
     #[test]
     fn parses_containerd_hosts_file() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path().join("docker.io");
-        fs::create_dir(&folder).unwrap();
-        fs::write(folder.join("ca.pem"), "PEM").unwrap();
+        let config_dir = dir.path().join("docker.io");
+        fs::create_dir(&config_dir).unwrap();
+        fs::write(config_dir.join("ca.pem"), "PEM").unwrap();
         let text = r#"
             server = "https://registry-1.docker.io"
             [host."http://mirror:5000"]
@@ -325,7 +325,7 @@ mod tests {
               ca = "ca.pem"
               skip_verify = true
         "#;
-        fs::write(folder.join("hosts.toml"), text).unwrap();
+        fs::write(config_dir.join("hosts.toml"), text).unwrap();
         let found = endpoints(&[dir.path().join("none"), dir.path().to_owned()], "docker.io").unwrap();
         let expected =
             ["http://mirror:5000/v2", "https://cache.example/v2/hub", "https://registry-1.docker.io/v2"];

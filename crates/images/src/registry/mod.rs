@@ -355,10 +355,10 @@ impl Session {
     async fn error_message(&self, response: Response<Incoming>) -> String {
         #[derive(Deserialize)]
         struct Errors {
-            errors: Vec<Complaint>,
+            errors: Vec<ErrorDetail>,
         }
         #[derive(Deserialize)]
-        struct Complaint {
+        struct ErrorDetail {
             #[serde(default)]
             code: String,
             #[serde(default)]

@@ -33,9 +33,9 @@ fn body(bytes: impl Into<Bytes>) -> Body {
 }
 
 fn status(code: StatusCode) -> TestResponse {
-    let mut answer = Response::new(body(""));
-    *answer.status_mut() = code;
-    answer
+    let mut response = Response::new(body(""));
+    *response.status_mut() = code;
+    response
 }
 
 /// Serves a registry with one image, whose responses `intercept` may override. Returns its address and a log
@@ -60,11 +60,11 @@ async fn serve(intercept: fn(&str, &Request<Incoming>) -> Option<TestResponse>) 
                 let (user, range) = (header(AUTHORIZATION), header(RANGE));
                 noted.lock().push(format!("{} {user} {range}", request.uri()));
                 let found = files.get(request.uri().path()).cloned();
-                let answer = intercept(&own, &request).unwrap_or_else(|| match found {
+                let response = intercept(&own, &request).unwrap_or_else(|| match found {
                     Some(bytes) => Response::new(body(bytes)),
                     None => status(StatusCode::NOT_FOUND),
                 });
-                async move { Ok::<_, Infallible>(answer) }
+                async move { Ok::<_, Infallible>(response) }
             });
             let connection = hyper::server::conn::http1::Builder::new();
             tokio::spawn(connection.serve_connection(TokioIo::new(stream), service));
@@ -88,17 +88,20 @@ async fn fetches_bearer_token_once_and_reuses_it() {
         }
         let shown = request.headers().get(AUTHORIZATION).is_some_and(|value| value == "Bearer abc");
         (!shown).then(|| {
-            let mut answer = status(StatusCode::UNAUTHORIZED);
+            let mut response = status(StatusCode::UNAUTHORIZED);
             let challenge = format!("Bearer realm=\"http://{host}/token\",service=\"registry\"");
-            answer.headers_mut().insert(WWW_AUTHENTICATE, challenge.parse().unwrap());
-            answer
+            response.headers_mut().insert(WWW_AUTHENTICATE, challenge.parse().unwrap());
+            response
         })
     })
     .await;
     assert_eq!(pull(&host, &Credentials::basic("me", "secret")).await.unwrap(), MODULE);
     let seen = seen.lock();
-    let asked: Vec<&String> = seen.iter().filter(|line| line.starts_with("/token")).collect();
-    assert_eq!(asked, ["/token?service=registry&scope=repository%3Aapp%3Apull Basic bWU6c2VjcmV0 -"]);
+    let token_requests: Vec<&String> = seen.iter().filter(|line| line.starts_with("/token")).collect();
+    assert_eq!(
+        token_requests,
+        ["/token?service=registry&scope=repository%3Aapp%3Apull Basic bWU6c2VjcmV0 -"]
+    );
 }
 
 #[tokio::test]
@@ -106,10 +109,10 @@ async fn cross_host_redirect_drops_credentials() {
     let (host, seen) = serve(|host, request| {
         let elsewhere = host.replace("127.0.0.1", "localhost");
         if request.uri().path().contains("/blobs/") && request.headers()["host"] != *elsewhere {
-            let mut answer = status(StatusCode::TEMPORARY_REDIRECT);
+            let mut response = status(StatusCode::TEMPORARY_REDIRECT);
             let location = format!("http://{elsewhere}{}", request.uri());
-            answer.headers_mut().insert(LOCATION, location.parse().unwrap());
-            return Some(answer);
+            response.headers_mut().insert(LOCATION, location.parse().unwrap());
+            return Some(response);
         }
         None
     })
@@ -139,11 +142,11 @@ async fn resumes_interrupted_blob_download() {
             let frames = stream::once(begins).chain(stream::once(breaks));
             return Some(Response::new(BodyExt::boxed(StreamBody::new(frames))));
         };
-        let mut answer = Response::new(body(&MODULE[from..]));
-        *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
+        let mut response = Response::new(body(&MODULE[from..]));
+        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         let range = format!("bytes {from}-{}/{}", MODULE.len() - 1, MODULE.len());
-        answer.headers_mut().insert(CONTENT_RANGE, range.parse().unwrap());
-        Some(answer)
+        response.headers_mut().insert(CONTENT_RANGE, range.parse().unwrap());
+        Some(response)
     })
     .await;
     assert_eq!(pull(&host, &Credentials::default()).await.unwrap(), MODULE);

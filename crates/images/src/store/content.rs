@@ -130,7 +130,7 @@ fn root_path(dir: &Path, id: &Digest) -> PathBuf {
 
 fn read_record(dir: &Path, id: &Digest) -> Result<Record, ReadError> {
     let bytes = disk::read(&record_path(dir, id))?.ok_or(ReadError::Absent(*id))?;
-    serde_json::from_slice(&bytes).map_err(|_| ReadError::Damaged(*id))
+    serde_json::from_slice(&bytes).map_err(|_| ReadError::Corrupt(*id))
 }
 
 impl Store {

@@ -104,7 +104,7 @@ fn detects_corruption() {
     let image = store.load(EMPTY, "app").unwrap();
     let blob = dir.path().join("blobs/sha256").join(image.id.to_hex());
     fs::write(blob, CUSTOM).unwrap();
-    assert!(matches!(store.module(&image.id), Err(ReadError::Damaged(_))));
+    assert!(matches!(store.module(&image.id), Err(ReadError::Corrupt(_))));
     fs::write(dir.path().join("index.json"), "{").unwrap();
     assert!(matches!(Store::open(Some(dir.path())), Err(OpenError::Corrupt { .. })));
     fs::write(dir.path().join("VERSION"), r#"{"format":9,"oldest_reader":9}"#).unwrap();

@@ -42,8 +42,8 @@ pub(crate) fn for_each_member(
 ) -> Result<(), UnpackError> {
     let mut archive = Archive::new(source);
     let mut extension = Extension::default();
-    for entry in archive.entries().map_err(damaged)?.raw(true) {
-        let mut entry = entry.map_err(damaged)?;
+    for entry in archive.entries().map_err(corrupt)?.raw(true) {
+        let mut entry = entry.map_err(corrupt)?;
         let kind = entry.header().entry_type();
         match kind {
             EntryType::GNULongName => extension.name = Some(read_name(&mut entry)?),
@@ -75,7 +75,7 @@ fn link_of(header: &Header) -> Option<Vec<u8>> {
     header.link_name_bytes().map(std::borrow::Cow::into_owned)
 }
 
-fn damaged(error: io::Error) -> UnpackError {
+fn corrupt(error: io::Error) -> UnpackError {
     UnpackError::from_read_error(error)
 }
 
@@ -88,7 +88,7 @@ fn read_name(entry: &mut impl Read) -> Result<Vec<u8>, UnpackError> {
 
 fn read_bounded(entry: &mut impl Read) -> Result<Vec<u8>, UnpackError> {
     let mut bytes = Vec::new();
-    entry.take(EXTENSION_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(damaged)?;
+    entry.take(EXTENSION_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(corrupt)?;
     if bytes.len() as u64 > EXTENSION_BYTES_MAX {
         return Err(UnpackError::Archive("tar extended header is too large".to_owned()));
     }

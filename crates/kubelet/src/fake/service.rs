@@ -14,7 +14,7 @@ type Reply<T> = Result<Response<T>, Status>;
 /// unimplemented methods, unimplemented streams, and verbatim items.
 macro_rules! serve {
     (
-        $service:ident for $runtime:ident, $asked:ident
+        $service:ident for $runtime:ident, $req:ident
         { $($method:ident($request:ident) -> $reply:ident = $answer:expr;)* }
         { $($absent:ident($absent_request:ident) -> $absent_reply:ident;)* }
         { $($many:ident($many_request:ident) -> $item:ident as $stream:ident;)* }
@@ -24,7 +24,7 @@ macro_rules! serve {
         impl $service for FakeRuntime {
             $(async fn $method(&self, request: Request<cri::$request>) -> Reply<cri::$reply> {
                 #[allow(unused_variables, reason = "not every handler uses both arguments")]
-                let ($runtime, $asked) = (self, request.into_inner());
+                let ($runtime, $req) = (self, request.into_inner());
                 Ok(Response::new($answer))
             })*
 
@@ -44,7 +44,7 @@ macro_rules! serve {
 }
 
 serve! {
-    RuntimeService for runtime, asked
+    RuntimeService for runtime, req
     {
         version(VersionRequest) -> VersionResponse = cri::VersionResponse {
             runtime_name: "fake".to_owned(),
@@ -54,33 +54,33 @@ serve! {
         status(StatusRequest) -> StatusResponse = ready();
         update_runtime_config(UpdateRuntimeConfigRequest) -> UpdateRuntimeConfigResponse = empty(());
         run_pod_sandbox(RunPodSandboxRequest) -> RunPodSandboxResponse =
-            cri::RunPodSandboxResponse { pod_sandbox_id: runtime.run_sandbox(asked.config.unwrap_or_default())? };
+            cri::RunPodSandboxResponse { pod_sandbox_id: runtime.run_sandbox(req.config.unwrap_or_default())? };
         stop_pod_sandbox(StopPodSandboxRequest) -> StopPodSandboxResponse =
-            { runtime.stop_sandbox(&asked.pod_sandbox_id); empty(()) };
+            { runtime.stop_sandbox(&req.pod_sandbox_id); empty(()) };
         remove_pod_sandbox(RemovePodSandboxRequest) -> RemovePodSandboxResponse =
-            { runtime.remove_sandbox(&asked.pod_sandbox_id); empty(()) };
+            { runtime.remove_sandbox(&req.pod_sandbox_id); empty(()) };
         pod_sandbox_status(PodSandboxStatusRequest) -> PodSandboxStatusResponse = cri::PodSandboxStatusResponse {
-            status: Some(runtime.sandbox_status(&asked.pod_sandbox_id)?),
+            status: Some(runtime.sandbox_status(&req.pod_sandbox_id)?),
             ..Default::default()
         };
         list_pod_sandbox(ListPodSandboxRequest) -> ListPodSandboxResponse =
-            cri::ListPodSandboxResponse { items: runtime.sandboxes(&asked.filter.unwrap_or_default().label_selector) };
+            cri::ListPodSandboxResponse { items: runtime.sandboxes(&req.filter.unwrap_or_default().label_selector) };
         create_container(CreateContainerRequest) -> CreateContainerResponse =
-            cri::CreateContainerResponse { container_id: runtime.create(asked)? };
+            cri::CreateContainerResponse { container_id: runtime.create(req)? };
         start_container(StartContainerRequest) -> StartContainerResponse =
-            runtime.start(&asked.container_id).await.map(empty)?;
+            runtime.start(&req.container_id).await.map(empty)?;
         stop_container(StopContainerRequest) -> StopContainerResponse =
-            runtime.stop(&asked.container_id, asked.timeout).await.map(empty)?;
+            runtime.stop(&req.container_id, req.timeout).await.map(empty)?;
         remove_container(RemoveContainerRequest) -> RemoveContainerResponse =
-            { runtime.remove(&asked.container_id); empty(()) };
+            { runtime.remove(&req.container_id); empty(()) };
         list_containers(ListContainersRequest) -> ListContainersResponse = cri::ListContainersResponse {
-            containers: runtime.containers(&asked.filter.unwrap_or_default().label_selector),
+            containers: runtime.containers(&req.filter.unwrap_or_default().label_selector),
         };
         container_status(ContainerStatusRequest) -> ContainerStatusResponse =
-            cri::ContainerStatusResponse { status: Some(runtime.container(&asked.container_id)?), ..Default::default() };
+            cri::ContainerStatusResponse { status: Some(runtime.container(&req.container_id)?), ..Default::default() };
         update_container_resources(UpdateContainerResourcesRequest) -> UpdateContainerResourcesResponse = empty(());
         exec_sync(ExecSyncRequest) -> ExecSyncResponse =
-            cri::ExecSyncResponse { exit_code: runtime.exec(&asked.container_id, &asked.cmd)?, ..Default::default() };
+            cri::ExecSyncResponse { exit_code: runtime.exec(&req.container_id, &req.cmd)?, ..Default::default() };
     }
     {
         runtime_config(RuntimeConfigRequest) -> RuntimeConfigResponse;
@@ -119,16 +119,16 @@ serve! {
 }
 
 serve! {
-    ImageService for runtime, asked
+    ImageService for runtime, req
     {
         list_images(ListImagesRequest) -> ListImagesResponse = cri::ListImagesResponse { images: runtime.images() };
         image_status(ImageStatusRequest) -> ImageStatusResponse = {
-            let name = asked.image.unwrap_or_default().image;
+            let name = req.image.unwrap_or_default().image;
             cri::ImageStatusResponse { image: runtime.images().into_iter().find(|it| it.id == name), ..Default::default() }
         };
         pull_image(PullImageRequest) -> PullImageResponse = {
-            let image_ref = asked.image.unwrap_or_default().image;
-            runtime.pull(&image_ref, &asked.sandbox_config.and_then(|it| it.metadata).unwrap_or_default())?;
+            let image_ref = req.image.unwrap_or_default().image;
+            runtime.pull(&image_ref, &req.sandbox_config.and_then(|it| it.metadata).unwrap_or_default())?;
             cri::PullImageResponse { image_ref }
         };
     }

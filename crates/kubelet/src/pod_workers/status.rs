@@ -187,7 +187,7 @@ impl StoredMeta {
     /// Parses a pod's JSON, usually stopping after the metadata.
     fn parse(json: &str) -> serde_json::Result<Self> {
         #[derive(Deserialize)]
-        struct Whole {
+        struct PodMetadata {
             metadata: StoredMeta,
         }
         match json.split_once(r#""metadata":"#) {
@@ -195,7 +195,7 @@ impl StoredMeta {
             Some((before, rest)) if before.matches('{').count() == 1 => {
                 Self::deserialize(&mut serde_json::Deserializer::from_str(rest))
             }
-            _ => serde_json::from_str::<Whole>(json).map(|pod| pod.metadata),
+            _ => serde_json::from_str::<PodMetadata>(json).map(|pod| pod.metadata),
         }
     }
 

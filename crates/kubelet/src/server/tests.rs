@@ -3,7 +3,7 @@
 use super::*;
 use axum::body::Body;
 
-async fn answer(peer: Peer) -> StatusCode {
+async fn status_for(peer: Peer) -> StatusCode {
     let router: Router = Router::new()
         .route("/healthz", get(|| async { "ok" }))
         .layer(middleware::from_fn(authorize))
@@ -19,8 +19,8 @@ fn known(name: &str, group: &str) -> Peer {
 
 #[tokio::test]
 async fn allows_only_api_server_and_administrators() {
-    assert_eq!(answer(Peer::Anonymous).await, StatusCode::UNAUTHORIZED);
-    assert_eq!(answer(known("system:node:n1", "system:nodes")).await, StatusCode::FORBIDDEN);
-    assert_eq!(answer(known("system:apiserver", MASTERS)).await, StatusCode::OK);
-    assert_eq!(answer(known(API_SERVERS[0], "any")).await, StatusCode::OK);
+    assert_eq!(status_for(Peer::Anonymous).await, StatusCode::UNAUTHORIZED);
+    assert_eq!(status_for(known("system:node:n1", "system:nodes")).await, StatusCode::FORBIDDEN);
+    assert_eq!(status_for(known("system:apiserver", MASTERS)).await, StatusCode::OK);
+    assert_eq!(status_for(known(API_SERVERS[0], "any")).await, StatusCode::OK);
 }

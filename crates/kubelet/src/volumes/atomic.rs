@@ -84,8 +84,8 @@ fn write_payload(dir: &Path, payload: &Payload) -> io::Result<String> {
 }
 
 fn write_file(dir: &Path, path: &str, file: &File) -> io::Result<()> {
-    if let Some((folder, _)) = path.rsplit_once('/') {
-        fs::create_dir_all(dir.join(folder))?;
+    if let Some((parent_dir, _)) = path.rsplit_once('/') {
+        fs::create_dir_all(dir.join(parent_dir))?;
     }
     let mut out = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(dir.join(path))?;
     out.write_all(&file.data)?;

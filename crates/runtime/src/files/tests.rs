@@ -24,11 +24,11 @@ impl Host {
     }
 
     fn container(&self, bytes_max: u64, writable: bool, mounts: Vec<MountPoint>) -> Guest {
-        let folder = self.path("own");
+        let upper = self.path("own");
         let directories = &["/srv/app"];
         let layout = Layout {
             image: None,
-            upper_dir: &folder,
+            upper_dir: &upper,
             bytes_max,
             writable,
             directories,

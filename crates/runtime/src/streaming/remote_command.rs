@@ -359,9 +359,9 @@ mod tests {
         let (good, bad) = (Ok(Exit::with_code(0)), Ok(Exit::with_code(3)));
         assert_eq!(outcome_message(1, &good), "");
         assert_eq!(outcome_message(3, &bad), "command terminated with non-zero exit code: exit status 3");
-        let told = |outcome| serde_json::from_str::<Value>(&outcome_message(5, outcome)).unwrap();
-        assert_eq!(told(&good)["status"], "Success");
-        assert_eq!(told(&bad)["details"]["causes"][0], json!({"reason": "ExitCode", "message": "3"}));
-        assert_eq!(told(&Err("no".into()))["message"], "Internal error occurred: no");
+        let status_of = |outcome| serde_json::from_str::<Value>(&outcome_message(5, outcome)).unwrap();
+        assert_eq!(status_of(&good)["status"], "Success");
+        assert_eq!(status_of(&bad)["details"]["causes"][0], json!({"reason": "ExitCode", "message": "3"}));
+        assert_eq!(status_of(&Err("no".into()))["message"], "Internal error occurred: no");
     }
 }

@@ -211,15 +211,15 @@ impl Embedded {
                     let timeout = deadline.saturating_duration_since(Instant::now());
                     Box::pin(self.forward(id, *kind, payload.clone(), timeout, call.is_idempotent())).await
                 }
-                None => Err(LeaderError::Elsewhere),
+                None => Err(LeaderError::Retryable),
             };
             match attempt {
                 Ok(response) => return Ok(response),
                 Err(LeaderError::Failed(e)) => return Err(e),
-                Err(LeaderError::Elsewhere) if started_at.elapsed() >= LEADER_WAIT => {
+                Err(LeaderError::Retryable) if started_at.elapsed() >= LEADER_WAIT => {
                     return Err(Error::NoLeader);
                 }
-                Err(LeaderError::Elsewhere) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(LeaderError::Retryable) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
@@ -311,11 +311,11 @@ impl Embedded {
         timeout: Duration,
         is_idempotent: bool,
     ) -> Result<CallResponse, LeaderError> {
-        let Some(peers) = &self.peers else { return Err(LeaderError::Elsewhere) };
+        let Some(peers) = &self.peers else { return Err(LeaderError::Retryable) };
         match peers.request(leader, kind, payload, timeout).await {
             Ok(response) => decode_response(response),
-            Err(CallError::NotSent(_)) => Err(LeaderError::Elsewhere),
-            Err(CallError::Lost) if is_idempotent => Err(LeaderError::Elsewhere),
+            Err(CallError::NotSent(_)) => Err(LeaderError::Retryable),
+            Err(CallError::Lost) if is_idempotent => Err(LeaderError::Retryable),
             Err(CallError::Lost) => Err(LeaderError::Failed(Error::LeaderChanged)),
             Err(CallError::Timeout) => Err(LeaderError::Failed(Error::Timeout)),
         }
@@ -324,16 +324,16 @@ impl Embedded {
 
 /// Makes the lessor's `NoLeader` retryable: the lessor learns of leadership after Raft does.
 fn lessor_error(e: Error) -> LeaderError {
-    if e == Error::NoLeader { LeaderError::Elsewhere } else { LeaderError::Failed(e) }
+    if e == Error::NoLeader { LeaderError::Retryable } else { LeaderError::Failed(e) }
 }
 
 fn decode_response(payload: Bytes) -> Result<CallResponse, LeaderError> {
-    let damaged = |e: DecodeError| LeaderError::Failed(Error::Io(e.to_string()));
+    let decode_failed = |e: DecodeError| LeaderError::Failed(Error::Io(e.to_string()));
     let mut reader = Reader::new("answer", payload);
-    match reader.u8().map_err(damaged)? {
-        DONE => CallResponse::decode(&mut reader).map_err(damaged),
-        FAILED => Err(LeaderError::Failed(reply::decode_error(&mut reader).map_err(damaged)?)),
-        _ => Err(LeaderError::Elsewhere),
+    match reader.u8().map_err(decode_failed)? {
+        DONE => CallResponse::decode(&mut reader).map_err(decode_failed),
+        FAILED => Err(LeaderError::Failed(reply::decode_error(&mut reader).map_err(decode_failed)?)),
+        _ => Err(LeaderError::Retryable),
     }
 }
 
@@ -373,6 +373,6 @@ mod tests {
             let Ok(decoded) = decode_response(out.into()) else { panic!("failed to decode response") };
             assert_eq!(format!("{decoded:?}"), format!("{response:?}"));
         }
-        assert!(matches!(decode_response(vec![NOT_LEADER].into()), Err(LeaderError::Elsewhere)));
+        assert!(matches!(decode_response(vec![NOT_LEADER].into()), Err(LeaderError::Retryable)));
     }
 }

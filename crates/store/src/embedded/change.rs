@@ -234,7 +234,7 @@ impl Embedded {
             // Transfer leadership first; the retry makes the new leader remove this member.
             let to = self.best_transferee().ok_or(Error::NotEnoughStarted)?;
             self.transfer_leadership(to).await?;
-            return Err(LeaderError::Elsewhere);
+            return Err(LeaderError::Retryable);
         }
         self.reconfigure(Changes::RemoveVoters(BTreeSet::from([id])), false).await?;
         self.notify_removed(id);
@@ -310,7 +310,7 @@ fn membership_error(e: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> L
         RaftError::APIError(ClientWriteError::ChangeMembershipError(e)) => match e {
             // Retry until the other change has completed.
             ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {
-                LeaderError::Elsewhere
+                LeaderError::Retryable
             }
             ChangeMembershipError::LearnerNotFound(_) => Error::MemberNotFound.into(),
             ChangeMembershipError::EmptyMembership(_) => Error::NotEnoughStarted.into(),

@@ -88,7 +88,7 @@ impl Embedded {
         let is_new = log.is_new();
         if is_new && store.meta().applied.is_some() {
             let path = dir.as_deref().unwrap_or("".as_ref()).join(LOG_FILE);
-            return Err(OpenError::Damaged { path, reason: LOG_MISSING.into() });
+            return Err(OpenError::Corrupt { path, reason: LOG_MISSING.into() });
         }
         let peers = config.peers.as_ref().map(|to| Peers::new(config.node_id, to.net.clone()));
         let network = Network { peers: peers.clone(), inline: settings.inline };
@@ -342,7 +342,7 @@ fn open_error(path: PathBuf, fault: Fault) -> OpenError {
             OpenError::NotWritable { path, source }
         }
         redb::Error::DatabaseAlreadyOpen => OpenError::Locked { path, holder: "another process".into() },
-        other => OpenError::Damaged { path, reason: other.to_string() },
+        other => OpenError::Corrupt { path, reason: other.to_string() },
     }
 }
 

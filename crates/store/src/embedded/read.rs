@@ -21,7 +21,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) enum LeaderError {
     /// Not executed, usually because this member is not the leader. Safe to retry.
-    Elsewhere,
+    Retryable,
     /// The call failed and is not retried.
     Failed(Error),
 }
@@ -36,7 +36,7 @@ impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for LeaderError {
     fn from(e: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Self {
         match e {
             RaftError::Fatal(fatal) => Self::Failed(fatal_error(fatal)),
-            RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => Self::Elsewhere,
+            RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => Self::Retryable,
             RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => Self::Failed(Error::LeaderChanged),
             RaftError::APIError(other) => Self::Failed(Error::Io(other.to_string())),
         }
@@ -47,7 +47,7 @@ impl From<RaftError<TypeConfig, LinearizableReadError<TypeConfig>>> for LeaderEr
     fn from(e: RaftError<TypeConfig, LinearizableReadError<TypeConfig>>) -> Self {
         match e {
             RaftError::Fatal(fatal) => Self::Failed(fatal_error(fatal)),
-            RaftError::APIError(_) => Self::Elsewhere,
+            RaftError::APIError(_) => Self::Retryable,
         }
     }
 }
@@ -132,7 +132,7 @@ pub(super) async fn propose(raft: &RaftHandle, command: Command) -> Result<Reply
     let written = tokio::time::timeout(REQUEST_TIMEOUT, raft.client_write(Proposal::new(command))).await;
     match written.map_err(|_| Error::Timeout)?.map_err(LeaderError::from) {
         Ok(written) => Ok(written.data),
-        Err(LeaderError::Elsewhere) => Err(Error::NoLeader),
+        Err(LeaderError::Retryable) => Err(Error::NoLeader),
         Err(LeaderError::Failed(e)) => Err(e),
     }
 }

@@ -68,7 +68,7 @@ impl RaftNode for Embedded {
             }
             Ok(_) => encode_error(&Error::RequestTooLarge),
             Err(LeaderError::Failed(e)) => encode_error(&e),
-            Err(LeaderError::Elsewhere) => vec![NOT_LEADER],
+            Err(LeaderError::Retryable) => vec![NOT_LEADER],
         }
     }
 
@@ -84,7 +84,7 @@ impl Embedded {
     async fn handle_call(&self, kind: u8, payload: Bytes) -> Result<Vec<u8>, LeaderError> {
         let call = Call::decode(kind, payload).map_err(|e| Error::Io(e.to_string()))?;
         if self.check_open().is_err() {
-            return Err(LeaderError::Elsewhere);
+            return Err(LeaderError::Retryable);
         }
         let mut out = Vec::new();
         self.call_as_leader(&call, Instant::now() + super::REQUEST_TIMEOUT).await?.encode(&mut out);
@@ -92,13 +92,13 @@ impl Embedded {
     }
 
     async fn handle_raft(&self, from: u64, kind: u8, payload: Bytes) -> Result<Vec<u8>, LeaderError> {
-        let damaged = |e: crate::codec::DecodeError| LeaderError::Failed(Error::Io(e.to_string()));
+        let decode_failed = |e: crate::codec::DecodeError| LeaderError::Failed(Error::Io(e.to_string()));
         match kind {
             wire::VOTE | wire::PRE_VOTE => {
                 if self.is_non_member(from) {
                     return Err(Error::MemberRemoved.into());
                 }
-                let request = wire::decode_vote_request(payload).map_err(damaged)?;
+                let request = wire::decode_vote_request(payload).map_err(decode_failed)?;
                 let response = match kind {
                     wire::VOTE => self.raft.vote(request).await,
                     _ => self.raft.pre_vote(request).await,
@@ -106,7 +106,7 @@ impl Embedded {
                 Ok(wire::encode_vote_response(&map_fatal(response)?))
             }
             wire::APPEND => {
-                let request = wire::decode_append(payload).map_err(damaged)?;
+                let request = wire::decode_append(payload).map_err(decode_failed)?;
                 let (prev, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
                 let response = map_fatal(self.raft.append_entries(request).await)?;
                 let result = match response {
@@ -116,7 +116,7 @@ impl Embedded {
                 Ok(wire::encode_append_result(&result))
             }
             _ => {
-                let request = wire::decode_transfer(payload).map_err(damaged)?;
+                let request = wire::decode_transfer(payload).map_err(decode_failed)?;
                 let handled = self.raft.handle_transfer_leader(request).await;
                 if let Err(e) = handled.map_err(|e| LeaderError::Failed(fatal_error(e)))? {
                     tracing::warn!(error = %e, "failed to accept leadership transfer");

@@ -211,8 +211,8 @@ mod tests {
             ),
         ];
         for (config, expected) in cases {
-            let said = refused(config);
-            assert!(said.contains(expected), "{expected:?} is not in {said:?}");
+            let error_text = refused(config);
+            assert!(error_text.contains(expected), "{expected:?} is not in {error_text:?}");
         }
         assert!(channels(&endpoint("http://[::1]:2379")).is_ok());
     }

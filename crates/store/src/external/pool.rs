@@ -181,15 +181,15 @@ mod tests {
         retry: RetryPolicy,
         responses: &[Result<(), (Code, &str)>],
     ) -> (Result<(), Error>, Vec<usize>) {
-        let asked = RefCell::new(Vec::new());
+        let tried = RefCell::new(Vec::new());
         let result = pool.call(retry, |_| {
-            let mut asked = asked.borrow_mut();
-            let answer = responses[asked.len().min(responses.len() - 1)];
-            asked.push(pool.current().0);
+            let mut tried = tried.borrow_mut();
+            let answer = responses[tried.len().min(responses.len() - 1)];
+            tried.push(pool.current().0);
             std::future::ready(answer.map(Response::new).map_err(|(code, text)| Status::new(code, text)))
         });
         let result = result.await;
-        (result, asked.into_inner())
+        (result, tried.into_inner())
     }
 
     const LOST: (Code, &str) = (Code::Unavailable, "connection reset");
@@ -216,10 +216,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn retries_are_bounded() {
         let began = Instant::now();
-        let (result, asked) = outcome(&pool(2), RetryPolicy::IfNotExecuted, &[Err(NO_LEADER)]).await;
+        let (result, tried) = outcome(&pool(2), RetryPolicy::IfNotExecuted, &[Err(NO_LEADER)]).await;
         assert_eq!(result, Err(Error::NoLeader));
-        assert!(began.elapsed() <= Duration::from_secs(10) && asked.len() > 10, "{asked:?}");
-        assert_eq!((asked[0], asked[1], asked[2]), (0, 1, 0), "members are tried in turn");
+        assert!(began.elapsed() <= Duration::from_secs(10) && tried.len() > 10, "{tried:?}");
+        assert_eq!((tried[0], tried[1], tried[2]), (0, 1, 0), "members are tried in turn");
     }
 
     #[tokio::test(start_paused = true)]

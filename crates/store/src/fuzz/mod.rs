@@ -164,6 +164,6 @@ pub fn record(data: &[u8]) {
             let _ = snapshot::read(record, record.len() as u64, each);
         }
         // Any result is fine.
-        _ => drop(raft::damaged_log(record)),
+        _ => drop(raft::corrupt_log(record)),
     }
 }

@@ -153,23 +153,23 @@ impl Restorer {
 
     /// Adds a row. Of the old cluster's metadata, only the revisions are kept.
     pub(crate) fn add_row(&mut self, section: Section, key: &[u8], value: &[u8]) -> Result<(), ReadError> {
-        let damaged = || ReadError::Damaged("invalid key size");
+        let corrupt = || ReadError::Corrupt("invalid key size");
         let done = match section {
             Section::Revs => {
-                let (revision, sub) = key.split_at_checked(8).ok_or_else(damaged)?;
-                let revision = u64::from_be_bytes(revision.try_into().map_err(|_| damaged())?);
-                let sub = u32::from_be_bytes(sub.try_into().map_err(|_| damaged())?);
+                let (revision, sub) = key.split_at_checked(8).ok_or_else(corrupt)?;
+                let revision = u64::from_be_bytes(revision.try_into().map_err(|_| corrupt())?);
+                let sub = u32::from_be_bytes(sub.try_into().map_err(|_| corrupt())?);
                 let mut table = self.txn.open_table(REVS).map_err(Fault::from)?;
                 table.insert((revision, sub), value).map(drop)
             }
             Section::Keys => self.txn.open_table(KEYS).map_err(Fault::from)?.insert(key, value).map(drop),
             Section::Leases => {
-                let id = i64::from_be_bytes(key.try_into().map_err(|_| damaged())?);
+                let id = i64::from_be_bytes(key.try_into().map_err(|_| corrupt())?);
                 self.txn.open_table(LEASES).map_err(Fault::from)?.insert(id, value).map(drop)
             }
             Section::LeaseKeys => {
-                let (id, key) = key.split_at_checked(8).ok_or_else(damaged)?;
-                let id = i64::from_be_bytes(id.try_into().map_err(|_| damaged())?);
+                let (id, key) = key.split_at_checked(8).ok_or_else(corrupt)?;
+                let id = i64::from_be_bytes(id.try_into().map_err(|_| corrupt())?);
                 self.txn.open_table(LEASE_KEYS).map_err(Fault::from)?.insert((id, key), ()).map(drop)
             }
             Section::Meta => {
@@ -185,7 +185,7 @@ impl Restorer {
     /// Commits the file and returns its revision, advanced by `bump`. A non-zero `bump` also marks all
     /// earlier revisions compacted, so that clients that saw a later state notice the restore.
     pub(crate) fn finish(self, bump: i64) -> Result<i64, ReadError> {
-        let old = self.meta.ok_or(ReadError::Damaged("missing state record"))?;
+        let old = self.meta.ok_or(ReadError::Corrupt("missing state record"))?;
         let revision = old.revision.saturating_add(bump.max(0));
         let compact_revision = if bump > 0 { revision } else { old.compact_revision };
         let meta = Meta { revision, compact_revision, compacted: old.compacted, ..Meta::default() };

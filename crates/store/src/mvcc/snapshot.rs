@@ -117,7 +117,7 @@ pub(crate) enum ReadError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("{0}")]
-    Damaged(&'static str),
+    Corrupt(&'static str),
     #[error(transparent)]
     Row(#[from] DecodeError),
     #[error(transparent)]
@@ -132,17 +132,17 @@ pub(crate) fn read(
     mut each: impl FnMut(Section, &[u8], &[u8]) -> Result<(), ReadError>,
 ) -> Result<[u8; 32], ReadError> {
     if size % BLOCK != CHECKSUM_BYTES {
-        return Err(ReadError::Damaged("missing checksum: the file is truncated or not a snapshot"));
+        return Err(ReadError::Corrupt("missing checksum: the file is truncated or not a snapshot"));
     }
     let body = BufReader::with_capacity(1 << 20, source);
     let mut body = HashingReader { source: body.take(size), left: size - CHECKSUM_BYTES, sha: Sha256::new() };
     let mut head = [0; 17];
     body.read_exact(&mut head)?;
     if &head[..16] != MAGIC {
-        return Err(ReadError::Damaged("not a Coracle snapshot"));
+        return Err(ReadError::Corrupt("not a Coracle snapshot"));
     }
     if head[16] != FORMAT {
-        return Err(ReadError::Damaged("written by a newer version"));
+        return Err(ReadError::Corrupt("written by a newer version"));
     }
     let (mut key, mut value) = (Vec::new(), Vec::new());
     loop {
@@ -150,13 +150,13 @@ pub(crate) fn read(
         if byte == 0 {
             break;
         }
-        let section = Section::from_byte(byte).ok_or(ReadError::Damaged("unknown table"))?;
+        let section = Section::from_byte(byte).ok_or(ReadError::Corrupt("unknown table"))?;
         body.field(&mut key)?;
         body.field(&mut value)?;
         each(section, &key, &value)?;
     }
     if body.left >= BLOCK {
-        return Err(ReadError::Damaged("unexpected trailing data"));
+        return Err(ReadError::Corrupt("unexpected trailing data"));
     }
     let mut padding = Vec::new();
     let left = body.left;
@@ -165,7 +165,7 @@ pub(crate) fn read(
     let mut checksum = [0; 32];
     source.read_exact(&mut checksum)?;
     if sha.finalize().as_slice() != checksum {
-        return Err(ReadError::Damaged("checksum mismatch"));
+        return Err(ReadError::Corrupt("checksum mismatch"));
     }
     Ok(checksum)
 }
@@ -198,7 +198,7 @@ impl<R: Read> HashingReader<R> {
         let mut n = 0u64;
         for shift in (0..).step_by(7) {
             if shift >= 64 {
-                return Err(ReadError::Damaged("invalid length prefix"));
+                return Err(ReadError::Corrupt("invalid length prefix"));
             }
             let byte = self.byte()?;
             n |= u64::from(byte & 0x7f) << shift;
@@ -207,12 +207,12 @@ impl<R: Read> HashingReader<R> {
             }
         }
         if n > FIELD_BYTES_MAX {
-            return Err(ReadError::Damaged("field too long"));
+            return Err(ReadError::Corrupt("field too long"));
         }
         into.clear();
         let read = self.take(n).read_to_end(into)?;
         if read as u64 != n {
-            return Err(ReadError::Damaged("the file is truncated"));
+            return Err(ReadError::Corrupt("the file is truncated"));
         }
         Ok(())
     }
@@ -261,9 +261,9 @@ mod tests {
     fn detects_corruption() {
         let (bytes, _) = written(512);
         for at in (0..bytes.len()).step_by(97).chain([bytes.len() - 1, 16, 17]) {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 0x40;
-            assert!(read_all(&damaged).is_err(), "bit flipped at {at}");
+            let mut corrupt = bytes.clone();
+            corrupt[at] ^= 0x40;
+            assert!(read_all(&corrupt).is_err(), "bit flipped at {at}");
         }
         for cut in [0, 10, 32, 512, 544, bytes.len() - 512] {
             assert!(read_all(&bytes[..cut]).is_err(), "truncated at {cut}");

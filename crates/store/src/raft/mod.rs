@@ -9,7 +9,7 @@ pub(crate) mod legacy;
 pub(crate) mod log;
 mod replay;
 #[cfg(any(test, feature = "fuzz"))]
-pub(crate) use replay::damaged_log;
+pub(crate) use replay::corrupt_log;
 pub(crate) mod runtime;
 mod wal;
 #[cfg(test)]

@@ -233,7 +233,7 @@ fn shrink(wal: &mut Wal, ring: Ring, new_ring_bytes: u64) -> Result<(), Fault> {
 /// Fuzzes recovery by corrupting a valid log. Each three bytes of `damage` are an offset and a new value.
 /// Opening and reading may fail, but must not panic.
 #[cfg(any(test, feature = "fuzz"))]
-pub(crate) fn damaged_log(damage: &[u8]) -> Result<(), Fault> {
+pub(crate) fn corrupt_log(damage: &[u8]) -> Result<(), Fault> {
     use super::{LogId, Payload, Vote};
     use crate::db::DatabaseSource;
 

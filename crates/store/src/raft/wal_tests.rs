@@ -310,14 +310,14 @@ fn distinguishes_corruption_from_torn_commit() {
     // Corruption of any earlier commit is detected.
     let second = 8_192 + (last + 1 - 8_192) / 10;
     for at in [second + 10, second + 60, last - 200] {
-        let mut damaged = whole.clone();
-        damaged[at] ^= 1;
-        assert!(open(damaged).unwrap_err().to_string().contains("missing committed data"), "at {at}");
+        let mut corrupt = whole.clone();
+        corrupt[at] ^= 1;
+        assert!(open(corrupt).unwrap_err().to_string().contains("missing committed data"), "at {at}");
     }
     // Both headers.
-    let mut damaged = whole.clone();
-    damaged[4_096 + 20] ^= 1;
-    assert!(open(damaged).unwrap_err().to_string().contains("header"));
+    let mut corrupt = whole.clone();
+    corrupt[4_096 + 20] ^= 1;
+    assert!(open(corrupt).unwrap_err().to_string().contains("header"));
     assert!(open(whole[..9_000].to_vec()).unwrap_err().to_string().contains("shorter"));
     assert_eq!(open(vec![0; 5_000]).unwrap(), 0, "a partially created log opens as empty");
 }

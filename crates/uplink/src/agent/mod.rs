@@ -1,9 +1,9 @@
 //! The client side of an uplink: a handle that opens and accepts streams over the current connection.
 //!
-//! `session` is one connection, and `keeper` decides when it is replaced. The futures that open streams are
-//! boxed, so that they are compiled here and not in each crate that awaits them.
+//! `session` is one connection, and `connection_manager` decides when to replace it.
+//! The futures that open streams are boxed, so that they are compiled here and not in each crate that awaits them.
 
-mod keeper;
+mod connection_manager;
 mod session;
 
 use std::collections::HashMap;
@@ -108,7 +108,7 @@ impl Uplink {
         let uplink = Self::from_state(State::Connecting, Listeners::default());
         let endpoint = Arc::clone(&uplink.0);
         tokio::spawn(async move {
-            stop.run_until_cancelled(keeper::maintain_connection(config, &endpoint)).await;
+            stop.run_until_cancelled(connection_manager::maintain_connection(config, &endpoint)).await;
             endpoint.state.send_replace(State::Offline("shutting down".to_owned()));
         });
         uplink

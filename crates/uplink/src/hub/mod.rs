@@ -117,7 +117,7 @@ impl Hub {
     /// A stream to a port of a node, whichever server has its uplink.
     ///
     /// # Errors
-    /// [`Error::NotConnected`], [`Error::NoAnswer`]; [`Error::Refused`] if a server is at its relay limit.
+    /// [`Error::NotConnected`], [`Error::Unresponsive`]; [`Error::Refused`] if a server is at its relay limit.
     pub fn open<'a>(&'a self, node: &'a str, port: Port) -> BoxFuture<'a, Result<BoxIo, Error>> {
         Box::pin(self.open_anywhere(node, port))
     }
@@ -137,7 +137,7 @@ impl Hub {
         while let Some(attempt) = attempts.next().await {
             match attempt {
                 Ok(stream) => return Ok(stream),
-                Err(error @ (Error::NoAnswer { .. } | Error::Refused { .. })) => failure = error,
+                Err(error @ (Error::Unresponsive { .. } | Error::Refused { .. })) => failure = error,
                 // The node is not connected to that server, or the server is down.
                 Err(_) => {}
             }
@@ -147,13 +147,15 @@ impl Hub {
 
     async fn open_here(&self, node: &str, port: Port) -> Result<BoxIo, Error> {
         let attached = self.0.nodes.borrow().get(&(node.to_owned(), port)).cloned();
-        let no_answer = || Error::NoAnswer { node: node.to_owned() };
+        let unresponsive = || Error::Unresponsive { node: node.to_owned() };
         match attached {
             None => Err(Error::NotConnected { node: node.to_owned() }),
-            Some(Attached::Remote(attachment)) => attachment.request_stream(port).await.ok_or_else(no_answer),
+            Some(Attached::Remote(attachment)) => {
+                attachment.request_stream(port).await.ok_or_else(unresponsive)
+            }
             Some(Attached::Local(listeners)) => {
                 let (near, far) = tokio::io::duplex(LOCAL_BUFFER_BYTES);
-                if listeners.deliver(port, Box::new(far)) { Ok(Box::new(near)) } else { Err(no_answer()) }
+                if listeners.deliver(port, Box::new(far)) { Ok(Box::new(near)) } else { Err(unresponsive()) }
             }
         }
     }

@@ -29,8 +29,12 @@ async fn rejects_ambiguous_requests() {
         "GET / HTTP/1.1".to_owned(),
         "GET /public/..%2fadmin HTTP/1.1\r\nhost: a".to_owned(),
     ] {
-        let answer = gateway.send(&format!("{head}\r\n\r\n0\r\n\r\n{SMUGGLED}")).await;
-        assert_eq!((status(&answer), answer.matches("HTTP/1.").count()), (400, 1), "{head:?}: {answer}");
+        let response = gateway.send(&format!("{head}\r\n\r\n0\r\n\r\n{SMUGGLED}")).await;
+        assert_eq!(
+            (status(&response), response.matches("HTTP/1.").count()),
+            (400, 1),
+            "{head:?}: {response}"
+        );
     }
     let bad_chunk = gateway.send(&format!("{post}transfer-encoding: chunked\r\n\r\nzz\r\n{SMUGGLED}")).await;
     assert_eq!(status(&bad_chunk), 400);
@@ -46,10 +50,10 @@ async fn http2_requests_cannot_inject_http1_framing() {
     let gateway = Gateway::with_rule(rule("web")).await;
     let sender = gateway.http2().await;
     let send = async |request: http::request::Builder| {
-        let (answer, mut body) = sender.clone().send_request(request.body(()).unwrap(), false).unwrap();
+        let (response, mut body) = sender.clone().send_request(request.body(()).unwrap(), false).unwrap();
         // The stream may already have been reset.
         let _ = body.send_data(Bytes::from(SMUGGLED), true);
-        answer.await.map(|answer| answer.status().as_u16()).ok()
+        response.await.map(|response| response.status().as_u16()).ok()
     };
     assert_eq!(send(Request::post("http://a/").header("host", "b")).await, Some(400));
     assert!(matches!(
@@ -63,12 +67,15 @@ async fn http2_requests_cannot_inject_http1_framing() {
 #[tokio::test]
 async fn clients_cannot_spoof_forwarding_headers() {
     let gateway = Gateway::with_rule(rule("web")).await;
-    let lies = "x-forwarded-for: 6.6.6.6\r\nx_forwarded_for: 6.6.6.6\r\nforwarded: for=6.6.6.6\r\nx-real-ip: 6.6.6.6\r\n";
+    let spoofed = "x-forwarded-for: 6.6.6.6\r\nx_forwarded_for: 6.6.6.6\r\nforwarded: for=6.6.6.6\r\nx-real-ip: 6.6.6.6\r\n";
     let tricks = "connection: x-forwarded-for, host, x-hop, upgrade\r\nx-hop: 1\r\nupgrade: h2c\r\n";
-    let answer = gateway.get("a", "/", &format!("{lies}{tricks}")).await;
-    assert!(!answer.contains("6.6.6.6") && !answer.contains("x-hop") && !answer.contains("h2c"), "{answer}");
+    let response = gateway.get("a", "/", &format!("{spoofed}{tricks}")).await;
+    assert!(
+        !response.contains("6.6.6.6") && !response.contains("x-hop") && !response.contains("h2c"),
+        "{response}"
+    );
     assert_eq!(
-        (field(&answer, "> x-forwarded-for"), field(&answer, "> host")),
+        (field(&response, "> x-forwarded-for"), field(&response, "> host")),
         (Some("127.0.0.1"), Some("a"))
     );
 }
@@ -86,14 +93,14 @@ async fn rewrites_cannot_inject_headers_or_traverse_paths() {
     let routes =
         vec![at("^/static(.*)", vec![rewrite, headers]), at("^/go/(.*)", vec![Filter::Redirect(redirect)])];
     let gateway = Gateway::start(routes, Settings::default()).await;
-    let answer = gateway.get("a", "/statica%20HTTP/1.1%0d%0ax-injected:1", "").await;
-    assert_eq!(field(&answer, "request"), Some("GET /files/a%20HTTP/1.1%0d%0ax-injected:1 HTTP/1.1"));
-    assert!(!answer.contains("> x-injected") && !answer.contains("> content-length"), "{answer}");
+    let response = gateway.get("a", "/statica%20HTTP/1.1%0d%0ax-injected:1", "").await;
+    assert_eq!(field(&response, "request"), Some("GET /files/a%20HTTP/1.1%0d%0ax-injected:1 HTTP/1.1"));
+    assert!(!response.contains("> x-injected") && !response.contains("> content-length"), "{response}");
     for path in ["/static../secret", "/static..%2fsecret", "/static..;/secret"] {
         assert_eq!(status(&gateway.get("a", path, "").await), 400);
     }
-    let answer = gateway.get("a", "/go//evil.test%0d%0aset-cookie:a", "").await;
-    assert_eq!(field(&answer, "location"), Some("http://a//evil.test%0d%0aset-cookie:a"));
+    let response = gateway.get("a", "/go//evil.test%0d%0aset-cookie:a", "").await;
+    assert_eq!(field(&response, "location"), Some("http://a//evil.test%0d%0aset-cookie:a"));
 }
 
 #[tokio::test]
@@ -106,8 +113,8 @@ async fn limits_header_and_body_sizes() {
     let chunks = format!("{post}transfer-encoding: chunked\r\n\r\n3\r\n123\r\n3\r\n456\r\n0\r\n\r\n");
     assert_eq!(status(&gateway.send(&chunks).await), 413);
     let large = Request::get("http://a/").header("x", "a".repeat(70_000)).body(()).unwrap();
-    let answer = gateway.http2().await.send_request(large, true).unwrap().0.await;
-    assert_eq!(answer.unwrap().status(), 431);
+    let response = gateway.http2().await.send_request(large, true).unwrap().0.await;
+    assert_eq!(response.unwrap().status(), 431);
     assert_eq!(gateway.paths_seen(), [""; 0]);
 }
 

@@ -179,13 +179,13 @@ async fn accepts_client_address_from_trusted_proxies() {
     };
     let trusting = Settings { trusted_proxies: vec!["127.0.0.0/8".parse().unwrap()], ..Settings::default() };
     let gateway = Gateway::start(routes(), trusting.clone()).await;
-    let answer = gateway.get("a", "/", "x-forwarded-for: 192.0.2.7\r\nx-forwarded-proto: https\r\n").await;
-    assert_eq!(field(&answer, "> x-forwarded-for"), Some("192.0.2.7, 127.0.0.1"));
+    let response = gateway.get("a", "/", "x-forwarded-for: 192.0.2.7\r\nx-forwarded-proto: https\r\n").await;
+    assert_eq!(field(&response, "> x-forwarded-for"), Some("192.0.2.7, 127.0.0.1"));
     let plain = vec![route(Host::Any, PathMatch::default(), rule("web"))];
     let gateway = Gateway::start(plain, Settings { expects_proxy_protocol: true, ..trusting }).await;
     let request = "GET / HTTP/1.1\r\nhost: a\r\nx-forwarded-for: 6.6.6.6\r\nconnection: close\r\n\r\n";
-    let answer = gateway.send(&format!("PROXY TCP4 192.0.2.7 192.0.2.1 5000 80\r\n{request}")).await;
-    assert_eq!(field(&answer, "> x-forwarded-for"), Some("192.0.2.7"));
+    let response = gateway.send(&format!("PROXY TCP4 192.0.2.7 192.0.2.1 5000 80\r\n{request}")).await;
+    assert_eq!(field(&response, "> x-forwarded-for"), Some("192.0.2.7"));
     assert_eq!(gateway.send(request).await, "");
 }
 
@@ -215,7 +215,7 @@ async fn requests_are_counted_logged_and_traced() {
     )
     .await;
     let (trace, parent) = ("ab".repeat(16), "cd".repeat(8));
-    let answer =
+    let response =
         gateway.get("a", "/p?token=secret", &format!("traceparent: 00-{trace}-{parent}-01\r\n")).await;
 
     let line: Value = soon(|| serde_json::from_slice(&std::fs::read(&log).ok()?).ok()).await;
@@ -232,7 +232,7 @@ async fn requests_are_counted_logged_and_traced() {
         ("/v1/traces", &trace.clone().into(), &parent.into())
     );
     assert_eq!(
-        field(&answer, "> traceparent").unwrap(),
+        field(&response, "> traceparent").unwrap(),
         format!("00-{trace}-{}-01", span["spanId"].as_str().unwrap())
     );
     let mut metrics = String::new();

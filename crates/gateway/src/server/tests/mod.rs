@@ -174,30 +174,33 @@ fn endpoints(service: &str) -> Endpoints {
     )
 }
 
-fn status(answer: &str) -> u16 {
-    answer.get(9..12).and_then(|code| code.parse().ok()).unwrap_or_else(|| panic!("no status in {answer:?}"))
+fn status(response: &str) -> u16 {
+    response
+        .get(9..12)
+        .and_then(|code| code.parse().ok())
+        .unwrap_or_else(|| panic!("no status in {response:?}"))
 }
 
 /// The first value of the header `name`, in the response head or the echoed request.
-fn field<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
-    answer.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+fn field<'a>(response: &'a str, name: &str) -> Option<&'a str> {
+    response.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
 }
 
 async fn read_to_end(stream: &mut dyn Io) -> String {
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // Treat a reset as EOF.
-    let _ = stream.read_to_end(&mut answer).await;
-    String::from_utf8_lossy(&answer).into_owned()
+    let _ = stream.read_to_end(&mut response).await;
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 async fn read_until(stream: &mut dyn Io, end: &str) -> String {
-    let mut answer = Vec::new();
-    while !answer.ends_with(end.as_bytes()) {
-        answer.push(
-            stream.read_u8().await.unwrap_or_else(|_| panic!("no {end:?} in {}", answer.escape_ascii())),
+    let mut response = Vec::new();
+    while !response.ends_with(end.as_bytes()) {
+        response.push(
+            stream.read_u8().await.unwrap_or_else(|_| panic!("no {end:?} in {}", response.escape_ascii())),
         );
     }
-    String::from_utf8(answer).unwrap()
+    String::from_utf8(response).unwrap()
 }
 
 /// Serves HTTP/1.1 and HTTP/2.
@@ -210,7 +213,7 @@ async fn backend() -> (SocketAddr, Arc<Seen>) {
             all.connections.fetch_add(1, Ordering::Relaxed);
             let seen = Arc::clone(&all);
             tokio::spawn(async move {
-                let service = hyper::service::service_fn(move |request| answer(request, Arc::clone(&seen)));
+                let service = hyper::service::service_fn(move |request| respond(request, Arc::clone(&seen)));
                 let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
                 builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await
             });
@@ -222,7 +225,7 @@ async fn backend() -> (SocketAddr, Arc<Seen>) {
 type TestBody = UnsyncBoxBody<Bytes, String>;
 
 /// Most paths echo the request as text, followed by `end`.
-async fn answer(mut request: Request<Incoming>, seen: Arc<Seen>) -> Result<Response<TestBody>, String> {
+async fn respond(mut request: Request<Incoming>, seen: Arc<Seen>) -> Result<Response<TestBody>, String> {
     let data = |text: String| stream::iter([Ok(Frame::data(Bytes::from(text)))]);
     let frames =
         |frames: stream::BoxStream<'static, _>| Response::new(StreamBody::new(frames).boxed_unsync());

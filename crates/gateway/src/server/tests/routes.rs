@@ -47,9 +47,9 @@ async fn prefixes_are_replaced_by_whole_segments() {
         }];
         let routes =
             vec![route(Host::Any, PathMatch::Prefix(prefix.into()), Rule { filters, ..rule("web") })];
-        let answer = Gateway::start(routes, Settings::default()).await.get("a", path, "").await;
+        let response = Gateway::start(routes, Settings::default()).await.get("a", path, "").await;
         assert_eq!(
-            (field(&answer, "request"), field(&answer, "> host")),
+            (field(&response, "request"), field(&response, "> host")),
             (Some(&*format!("GET {expected} HTTP/1.1")), Some("b"))
         );
     }
@@ -87,12 +87,15 @@ async fn cors_allows_only_configured_origins() {
         ("https://xa.test", false),
     ] {
         let allowed = is_allowed.then_some(origin);
-        let answer = gateway.get("a", "/", &format!("origin: {origin}\r\n")).await;
-        assert_eq!(field(&answer, "access-control-allow-origin"), allowed);
-        let asks = format!("origin: {origin}\r\naccess-control-request-method: PUT\r\nconnection: close");
-        let answer = gateway.send(&format!("OPTIONS /preflight HTTP/1.1\r\nhost: a\r\n{asks}\r\n\r\n")).await;
+        let response = gateway.get("a", "/", &format!("origin: {origin}\r\n")).await;
+        assert_eq!(field(&response, "access-control-allow-origin"), allowed);
+        let preflight_headers =
+            format!("origin: {origin}\r\naccess-control-request-method: PUT\r\nconnection: close");
+        let response = gateway
+            .send(&format!("OPTIONS /preflight HTTP/1.1\r\nhost: a\r\n{preflight_headers}\r\n\r\n"))
+            .await;
         assert_eq!(
-            (status(&answer), field(&answer, "access-control-allow-methods")),
+            (status(&response), field(&response, "access-control-allow-methods")),
             (204, allowed.map(|_| "PUT"))
         );
     }

@@ -85,8 +85,8 @@ pub(crate) async fn check(
             Requirement::InsecureAcceptAnything => {}
             Requirement::Reject => return Err(SignatureError::Rejected(name.to_string()).into()),
             Requirement::SigstoreSigned(required) => {
-                let folder = path.parent().unwrap_or(path);
-                let keys = required.keys(folder).map_err(unusable)?;
+                let dir = path.parent().unwrap_or(path);
+                let keys = required.keys(dir).map_err(unusable)?;
                 if signatures.is_none() {
                     signatures = Some(fetch(session, digest).await?);
                 }

@@ -124,11 +124,11 @@ fn scopes_of(name: &Reference) -> Vec<String> {
 }
 
 impl SigstoreSigned {
-    /// Loads the keys. Paths are relative to `folder`, the policy's directory.
-    pub(super) fn keys(&self, folder: &Path) -> Result<Vec<PublicKey>, String> {
+    /// Loads the keys. Paths are relative to `dir`, the policy's directory.
+    pub(super) fn keys(&self, dir: &Path) -> Result<Vec<PublicKey>, String> {
         let mut keys = Vec::new();
         for path in self.key_path.iter().chain(&self.key_paths) {
-            let path = folder.join(path);
+            let path = dir.join(path);
             let pem = std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
             keys.extend(PublicKey::from_pem(&pem).map_err(|error| format!("{}: {error}", path.display()))?);
         }

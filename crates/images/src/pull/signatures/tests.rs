@@ -42,16 +42,16 @@ fn requires_signature_for_the_image_from_a_trusted_key() {
     let keys = PublicKey::from_pem(signer.pem().as_bytes()).unwrap();
     let (image, else_) = (Digest::of(b"image"), Digest::of(b"another"));
     let name: Reference = "a.io/x:1".parse().unwrap();
-    let judge =
+    let check_signatures =
         |found: &[SignedPayload]| verify(found, &keys, Some(&Identity::MatchRepository), &name, image);
-    assert!(judge(&[]).unwrap_err().contains("no cosign signature"));
-    assert!(judge(&[other.sign("a.io/x", image)]).unwrap_err().contains("trusted key"));
-    assert!(judge(&[signer.sign("a.io/x", else_)]).unwrap_err().contains(&else_.to_string()));
-    assert!(judge(&[signer.sign("a.io/y", image)]).unwrap_err().contains("a.io/y"));
+    assert!(check_signatures(&[]).unwrap_err().contains("no cosign signature"));
+    assert!(check_signatures(&[other.sign("a.io/x", image)]).unwrap_err().contains("trusted key"));
+    assert!(check_signatures(&[signer.sign("a.io/x", else_)]).unwrap_err().contains(&else_.to_string()));
+    assert!(check_signatures(&[signer.sign("a.io/y", image)]).unwrap_err().contains("a.io/y"));
     let mut changed = signer.sign("a.io/x", image);
     changed.payload.push(b' ');
-    assert!(judge(&[changed]).is_err());
-    assert_eq!(judge(&[other.sign("a.io/x", image), signer.sign("a.io/x", image)]), Ok(()));
+    assert!(check_signatures(&[changed]).is_err());
+    assert_eq!(check_signatures(&[other.sign("a.io/x", image), signer.sign("a.io/x", image)]), Ok(()));
 }
 
 #[test]

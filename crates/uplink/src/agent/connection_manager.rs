@@ -42,7 +42,7 @@ const REBALANCE_MAX: Duration = Duration::from_secs(3600);
 /// How often to retry servers that do not support uplinks, in case they were upgraded.
 const UNSUPPORTED_RETRY: Duration = Duration::from_secs(30);
 
-struct Keeper<'a> {
+struct ConnectionManager<'a> {
     config: Config,
     tls: TlsConnector,
     endpoint: &'a NodeEndpoint,
@@ -57,20 +57,25 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
     // Also offer HTTP/1.1: with no common protocol the server aborts the handshake, which would look like any
     // other failure.
     tls.alpn_protocols = vec![ALPN.to_vec(), b"http/1.1".to_vec()];
-    let keeper = Keeper { config, tls: Arc::new(tls).into(), endpoint, is_committed: AtomicBool::new(false) };
-    let mut session = keeper.connect().await;
+    let manager = ConnectionManager {
+        config,
+        tls: Arc::new(tls).into(),
+        endpoint,
+        is_committed: AtomicBool::new(false),
+    };
+    let mut session = manager.connect().await;
     loop {
         let (opener, uplinks) = (session.opener.clone(), session.uplinks);
         tracing::info!(server = %opener.server, "connected to server");
         endpoint.state.send_replace(State::Connected(opener.clone()));
         let (health, health_rx) = watch::channel(Health::Good);
-        let mut replacement = Box::pin(keeper.replacement(&opener, health_rx));
+        let mut replacement = Box::pin(manager.replacement(&opener, health_rx));
         let next = tokio::select! {
-            reason = session.run(keeper.config.heartbeat, &endpoint.listeners, &health) => Err(reason),
+            reason = session.run(manager.config.heartbeat, &endpoint.listeners, &health) => Err(reason),
             next = &mut replacement => Ok(next),
         };
         let next = match next {
-            Err(reason) if keeper.is_committed() => {
+            Err(reason) if manager.is_committed() => {
                 timeout(HANDSHAKE_TIMEOUT, &mut replacement).await.map_err(|_| reason)
             }
             other => other,
@@ -86,11 +91,11 @@ pub(super) async fn maintain_connection(config: Config, endpoint: &NodeEndpoint)
         tracing::info!(server = %opener.server, why = reason, "lost connection to server");
         endpoint.state.send_replace(State::Connecting);
         sleep((SPREAD_PER_UPLINK * uplinks).min(SPREAD_MAX).mul_f32(rand::random())).await;
-        session = keeper.connect().await;
+        session = manager.connect().await;
     }
 }
 
-impl Keeper<'_> {
+impl ConnectionManager<'_> {
     /// Retries until some server is connected. Consecutive identical errors are logged once.
     async fn connect(&self) -> Session {
         let (mut backoff, mut logged) = (RETRY_MIN, None);
