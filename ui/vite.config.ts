@@ -7,7 +7,7 @@ import type { Plugin } from "vite";
 import { defineConfig } from "vitest/config";
 
 /** Budget for the total gzipped size. The build fails if it is exceeded. */
-const WIRE_BYTES_MAX = 700_000;
+const MAX_COMPRESSED_BYTES = 700_000;
 const LICENSES = "licenses.txt";
 
 export default defineConfig({
@@ -49,8 +49,8 @@ function precompress(): Plugin {
         }
         total += bytes.length;
       }
-      if (total > WIRE_BYTES_MAX)
-        this.error(`compressed size of ${total} bytes exceeds the budget of ${WIRE_BYTES_MAX} bytes`);
+      if (total > MAX_COMPRESSED_BYTES)
+        this.error(`compressed size of ${total} bytes exceeds the budget of ${MAX_COMPRESSED_BYTES} bytes`);
       this.info(`compressed size: ${total} bytes`);
     },
   };

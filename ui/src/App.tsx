@@ -1,18 +1,18 @@
 /** Application root: renders the sign-in page, or the shell and the current route. */
 import { Router } from "wouter";
-import { deferred, Loading } from "./components";
+import { Loading, lazyComponent } from "./components";
 import { Routes } from "./routes";
-import { attempt } from "./session/session";
+import { signInState } from "./session/session";
 import { token } from "./session/token";
 import { Shell } from "./shell/Shell";
 import { useStore } from "./store";
 
-const SignIn = deferred(() => import("./session/SignIn"));
+const SignIn = lazyComponent(() => import("./session/SignIn"));
 
 /** The root component. */
 export function App() {
   const bearer = useStore(token);
-  if (useStore(attempt).pending) return <Loading />;
+  if (useStore(signInState).pending) return <Loading />;
   if (!bearer) return <SignIn />;
   return (
     <Router base="/ui" key={bearer}>

@@ -7,22 +7,22 @@ import "./preact";
 import { createRoot } from "react-dom/client";
 import { App } from "./App";
 import { prefetch } from "./api/hooks";
-import { listed } from "./api/priority";
-import { surveyedLists } from "./applications/lists";
+import { waitForLists } from "./api/priority";
+import { inventoryWatchSpecs } from "./applications/watchSpecs";
 import { namespace } from "./session/namespace";
-import { attempt, signInFromAddress } from "./session/session";
+import { signInFromUrl, signInState } from "./session/session";
 import { token } from "./session/token";
 
 /** How long the first render waits for prefetched lists, to avoid rerendering as each one arrives. */
 const LISTS_WAIT_MS = 80;
 
-signInFromAddress();
+signInFromUrl();
 // Pasting a sign-in URL into an open tab changes only the fragment and does not reload the page.
-window.addEventListener("hashchange", signInFromAddress);
+window.addEventListener("hashchange", signInFromUrl);
 
-if (token.get() && !attempt.get().pending && location.pathname === "/ui/") {
-  Object.values(surveyedLists(namespace.get())).forEach(prefetch);
+if (token.get() && !signInState.get().pending && location.pathname === "/ui/") {
+  Object.values(inventoryWatchSpecs(namespace.get())).forEach(prefetch);
 }
 
 const root = document.getElementById("root");
-if (root) void listed(LISTS_WAIT_MS).then(() => createRoot(root).render(<App />));
+if (root) void waitForLists(LISTS_WAIT_MS).then(() => createRoot(root).render(<App />));

@@ -2,14 +2,14 @@
 import { Compass } from "lucide-react";
 import { Route, Switch } from "wouter";
 import { Overview } from "./applications/Overview";
-import { deferred, Empty, Page } from "./components";
-import { KindsPage } from "./lists/KindsPage";
+import { EmptyState, lazyComponent, Page } from "./components";
+import { ApiResourcesPage } from "./lists/ApiResourcesPage";
 import { ListPage } from "./lists/ListPage";
 
-const ObjectPage = deferred(() => import("./objects/ObjectPage"));
-const CreatePage = deferred(() => import("./editor/CreatePage"));
-const LogsPage = deferred(() => import("./logs/LogsPage"));
-const ApplicationPage = deferred(() => import("./applications/ApplicationPage"));
+const ObjectPage = lazyComponent(() => import("./objects/ObjectPage"));
+const CreatePage = lazyComponent(() => import("./editor/CreatePage"));
+const LogsPage = lazyComponent(() => import("./logs/LogsPage"));
+const ApplicationPage = lazyComponent(() => import("./applications/ApplicationPage"));
 
 /** Renders the view for the current URL. */
 export function Routes() {
@@ -17,14 +17,14 @@ export function Routes() {
     <Switch>
       <Route path="/" component={Overview} />
       <Route path="/applications/:namespace/:kind/:name" component={ApplicationPage} />
-      <Route path="/r" component={KindsPage} />
+      <Route path="/r" component={ApiResourcesPage} />
       <Route path="/r/:id" component={ListPage} />
       <Route path="/r/:id/:namespace/:name/:tab?">{(params) => <ObjectPage params={params} />}</Route>
       <Route path="/create" component={CreatePage} />
       <Route path="/logs" component={LogsPage} />
       <Route>
         <Page title="Not found">
-          <Empty icon={Compass} title="This page does not exist." />
+          <EmptyState icon={Compass} title="This page does not exist." />
         </Page>
       </Route>
     </Switch>

@@ -27,7 +27,7 @@ export function useStore<T>(store: Store<T>): T {
 }
 
 /** Creates a string store backed by browser storage. Setting an empty string removes the entry. */
-export function persisted(area: "sessionStorage" | "localStorage", key: string): Store<string> {
+export function persistedStore(area: "sessionStorage" | "localStorage", key: string): Store<string> {
   // Unit tests have no window.
   const storage = typeof window === "undefined" ? undefined : window[area];
   const store = new Store(storage?.getItem(key) ?? "");

@@ -1,5 +1,5 @@
 /** Tests for module deployment, traffic metrics, scale to zero and namespace-scoped users. */
-import { NEEDY_MODULE } from "./faults";
+import { MISSING_IMPORT_MODULE } from "./faults";
 import { expect, expectAccessible, test } from "./fixtures";
 import { drop, HELLO, visit } from "./modules";
 
@@ -67,7 +67,7 @@ test("a namespace-scoped user deploys the same objects as `coracle run` by drag 
 
 test("reports deployment errors before creating any objects", async ({ page, open, cluster, namespace }) => {
   await cluster.api("POST", `/api/v1/namespaces/${namespace}/services`, {
-    metadata: { name: "needy" },
+    metadata: { name: "missing-import" },
     spec: { ports: [{ port: 80 }] },
   });
   await open("/");
@@ -75,10 +75,10 @@ test("reports deployment errors before creating any objects", async ({ page, ope
     "notes.wasm is not a WebAssembly module.",
   );
   await page.getByRole("button", { name: "Close" }).click();
-  const dialog = await drop(page, "needy.wasm", NEEDY_MODULE);
+  const dialog = await drop(page, "missing-import.wasm", MISSING_IMPORT_MODULE);
   await expect(dialog).toContainText(/does not provide.*env\.missing/);
   await dialog.getByRole("button", { name: "Deploy" }).click();
-  await expect(dialog.getByRole("alert")).toContainText("Service needy already exists");
+  await expect(dialog.getByRole("alert")).toContainText("Service missing-import already exists");
   expect((await cluster.api("GET", `/apis/apps/v1/namespaces/${namespace}/deployments`)).items).toEqual([]);
 });
 

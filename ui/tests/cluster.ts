@@ -31,19 +31,20 @@ export class Cluster {
     readonly report: Report,
     readonly tokens: { admin: string; alice: string },
     private readonly child: ChildProcess,
-    private readonly folder: string,
+    private readonly directory: string,
   ) {}
 
   /** Starts a cluster, passing `flags` to `coracle up`. */
   static async start(flags: string[] = []): Promise<Cluster> {
-    const folder = mkdtempSync(join(tmpdir(), "coracle-ui-"));
+    const directory = mkdtempSync(join(tmpdir(), "coracle-ui-"));
     const tokens = { admin: randomUUID(), alice: randomUUID() };
-    writeFileSync(join(folder, "tokens"), `${tokens.admin},admin,1,"system:masters"\n${tokens.alice},alice,2\n`);
+    writeFileSync(join(directory, "tokens"), `${tokens.admin},admin,1,"system:masters"\n${tokens.alice},alice,2\n`);
     const consoleDir = process.env.CORACLE_CONSOLE_DIR ?? join(import.meta.dirname, "../dist");
     const args = "up --ephemeral --port 0 --node-ip auto --exit-with-stdin -o json".split(" ");
-    args.push("--token-auth-file", join(folder, "tokens"), "--console-dir", consoleDir, ...flags);
-    const child = spawn(program(), args, { stdio: ["pipe", "pipe", "inherit"] });
-    for await (const line of createInterface(child.stdout)) return new Cluster(JSON.parse(line), tokens, child, folder);
+    args.push("--token-auth-file", join(directory, "tokens"), "--console-dir", consoleDir, ...flags);
+    const child = spawn(binaryPath(), args, { stdio: ["pipe", "pipe", "inherit"] });
+    for await (const line of createInterface(child.stdout))
+      return new Cluster(JSON.parse(line), tokens, child, directory);
     throw new Error("the cluster exited before it was ready");
   }
 
@@ -57,9 +58,9 @@ export class Cluster {
     const headers = { Authorization: `Bearer ${this.tokens.admin}`, "Content-Type": contentType };
     return new Promise((resolve, reject) => {
       const sent = request(this.report.server + path, { method, headers, agent: this.agent }, async (response) => {
-        const answer = await text(response);
-        if ((response.statusCode ?? 500) >= 300) reject(new Error(`${method} ${path}: ${answer}`));
-        else resolve(response.headers["content-type"]?.includes("json") ? JSON.parse(answer) : answer);
+        const responseBody = await text(response);
+        if ((response.statusCode ?? 500) >= 300) reject(new Error(`${method} ${path}: ${responseBody}`));
+        else resolve(response.headers["content-type"]?.includes("json") ? JSON.parse(responseBody) : responseBody);
       });
       sent.on("error", reject).end(body === undefined ? undefined : JSON.stringify(body));
     });
@@ -81,23 +82,23 @@ export class Cluster {
   /** Runs a `coracle` command against this cluster and returns its stdout. */
   async run(...args: string[]): Promise<string> {
     const env = { ...process.env, KUBECONFIG: this.report.kubeconfig, CORACLE_DATA_DIR: this.report.dataDir };
-    return (await promisify(execFile)(program(), args, { env })).stdout;
+    return (await promisify(execFile)(binaryPath(), args, { env })).stdout;
   }
 
   async stop(): Promise<void> {
     this.agent.destroy();
     this.child.stdin?.end();
     if (this.child.exitCode === null && this.child.signalCode === null) await once(this.child, "exit");
-    rmSync(this.folder, { recursive: true });
+    rmSync(this.directory, { recursive: true });
   }
 }
 
 /** Finds the system Chromium binary. */
 export function chromiumPath(): string | undefined {
-  const folders = ["/usr/bin", ...(process.env.PATH ?? "").split(delimiter)];
-  return folders.map((folder) => join(folder, "chromium")).find(existsSync);
+  const directories = ["/usr/bin", ...(process.env.PATH ?? "").split(delimiter)];
+  return directories.map((directory) => join(directory, "chromium")).find(existsSync);
 }
 
-function program(): string {
+function binaryPath(): string {
   return process.env.CORACLE_BIN ?? join(import.meta.dirname, "../../target/debug/coracle");
 }

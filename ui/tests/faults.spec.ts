@@ -1,10 +1,10 @@
 /** Checks that the overview shows the cause and the field to fix for twelve common faults. */
-import { putFaults } from "./faults";
+import { injectFaults } from "./faults";
 import { expect, expectAccessible, test } from "./fixtures";
 
 const CONTAINER = "spec.template.spec.containers[0]";
 
-const FAULTS: [sufferer: string, title: string, cause: RegExp, object: string, field: string][] = [
+const FAULTS: [affected: string, title: string, cause: RegExp, object: string, field: string][] = [
   [
     "typo",
     "Image not found",
@@ -13,10 +13,10 @@ const FAULTS: [sufferer: string, title: string, cause: RegExp, object: string, f
     `${CONTAINER}.image`,
   ],
   [
-    "needy",
+    "missing-import",
     "Missing import",
     /imports env#missing, which the runtime does not provide/,
-    "Deployment needy",
+    "Deployment missing-import",
     `${CONTAINER}.image`,
   ],
   [
@@ -27,10 +27,10 @@ const FAULTS: [sufferer: string, title: string, cause: RegExp, object: string, f
     `${CONTAINER}.image`,
   ],
   [
-    "glutton",
+    "out-of-memory",
     "Out of memory",
     /more than its limit of 16Mi/,
-    "Deployment glutton",
+    "Deployment out-of-memory",
     `${CONTAINER}.resources.limits.memory`,
   ],
   [
@@ -41,29 +41,35 @@ const FAULTS: [sufferer: string, title: string, cause: RegExp, object: string, f
     `${CONTAINER}.readinessProbe.httpGet.port`,
   ],
   [
-    "giant",
+    "unschedulable",
     "Pod unschedulable",
     /requests 5000 CPU, but the largest node has/,
-    "Deployment giant",
+    "Deployment unschedulable",
     `${CONTAINER}.resources.requests.cpu`,
   ],
   [
-    "greedy",
+    "over-quota",
     "Quota exceeded",
     /needs 64Mi of requests.memory, but quota small allows 10Mi/,
-    "Deployment greedy",
+    "Deployment over-quota",
     `${CONTAINER}.resources.requests.memory`,
   ],
-  ["lonely", "Service matches no pods", /labels app=shpo.*Did you mean app=shop\?/, "Service lonely", "spec.selector"],
   [
-    "secretive",
+    "bad-selector",
+    "Service matches no pods",
+    /labels app=shpo.*Did you mean app=shop\?/,
+    "Service bad-selector",
+    "spec.selector",
+  ],
+  [
+    "missing-secret",
     "Missing Secret",
     /PASSWORD references Secret db, which does not exist/,
-    "Deployment secretive",
+    "Deployment missing-secret",
     `${CONTAINER}.env[0].valueFrom.secretKeyRef.name`,
   ],
   [
-    "keeper",
+    "unbound-claim",
     "Unbound PersistentVolumeClaim",
     /storage class fast, which does not exist/,
     "PersistentVolumeClaim data",
@@ -86,14 +92,14 @@ const FAULTS: [sufferer: string, title: string, cause: RegExp, object: string, f
 ];
 
 test("diagnoses twelve common faults", async ({ page, open, cluster, namespace }) => {
-  const stopWebhook = await putFaults(cluster, namespace);
+  const stopWebhook = await injectFaults(cluster, namespace);
   await open("/");
   const problems = page.getByRole("region", { name: "Needs attention" }).getByRole("listitem");
-  for (const [sufferer, title, cause, object, field] of FAULTS) {
+  for (const [affected, title, cause, object, field] of FAULTS) {
     await test.step(title, async () => {
       const problem = problems.filter({ has: page.getByRole("heading", { name: title }) });
       await expect(problem).toContainText(cause);
-      await expect(problem.getByRole("link").first()).toHaveText(sufferer);
+      await expect(problem.getByRole("link").first()).toHaveText(affected);
       await expect(problem.getByRole("link").last()).toHaveText(object + field);
     });
   }

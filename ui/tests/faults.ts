@@ -11,7 +11,7 @@ const SAMPLES = "coracle.local/samples";
 const DAY_MS = 86_400_000;
 
 /** A module whose `_start` does nothing, and which imports `env.missing`. */
-export const NEEDY_MODULE = Buffer.from(
+export const MISSING_IMPORT_MODULE = Buffer.from(
   "\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x02\x0f\x01\x03env\x07missing\0\0\x03\x02\x01\0\x07\x0a\x01\x06_start\0\x01\x0a\x04\x01\x02\0\x0b",
   "latin1",
 );
@@ -26,7 +26,7 @@ function deployment(name: string, container: object = {}, pod: object = {}) {
 }
 
 /** Injects all faults. Returns a function that stops the webhook. */
-export async function putFaults(cluster: Cluster, namespace: string): Promise<() => Promise<void>> {
+export async function injectFaults(cluster: Cluster, namespace: string): Promise<() => Promise<void>> {
   const apply = (...objects: object[]) =>
     cluster.apply(objects.map((object) => JSON.stringify(object)).join("\n---\n"), namespace);
   const stopWebhook = await startWebhook(cluster, namespace);
@@ -36,44 +36,44 @@ export async function putFaults(cluster: Cluster, namespace: string): Promise<()
     manifest("scheduling.k8s.io/v1", "PriorityClass", "counted", { value: 0 }),
     manifest("v1", "ResourceQuota", "small", { spec: { hard: { "requests.memory": "10Mi" }, scopeSelector } }),
   );
-  const greedy = deployment(
-    "greedy",
+  const overQuota = deployment(
+    "over-quota",
     { resources: { requests: { memory: "64Mi" } } },
     { priorityClassName: "counted" },
   );
-  await untilRefused(cluster, namespace, greedy, "exceeded quota");
-  const pushed = await fetch(`${cluster.origin}/ui/api/namespaces/${namespace}/modules/needy`, {
+  await waitUntilRejected(cluster, namespace, overQuota, "exceeded quota");
+  const pushed = await fetch(`${cluster.origin}/ui/api/namespaces/${namespace}/modules/missing-import`, {
     method: "PUT",
     headers: { Authorization: `Bearer ${cluster.tokens.admin}` },
-    body: NEEDY_MODULE,
+    body: MISSING_IMPORT_MODULE,
   });
-  const ended = selfSigned(new Date("2020-01-01"), new Date("2021-02-03"));
+  const expired = selfSigned(new Date("2020-01-01"), new Date("2021-02-03"));
   const backend = { service: { name: "shop", port: { number: 80 } } };
   await apply(
     deployment("typo", { image: `coracle.local/${namespace}/nothing:v1` }),
-    deployment("needy", { image: (await pushed.json()).image }),
+    deployment("missing-import", { image: (await pushed.json()).image }),
     deployment("crasher", { image: `${SAMPLES}/crash` }),
-    deployment("glutton", { image: `${SAMPLES}/memhog`, resources: { limits: { memory: "16Mi" } } }),
+    deployment("out-of-memory", { image: `${SAMPLES}/memhog`, resources: { limits: { memory: "16Mi" } } }),
     deployment("unready", {
       ports: [{ containerPort: 8080 }],
       readinessProbe: { httpGet: { port: 9090 }, periodSeconds: 1 },
     }),
-    deployment("giant", { resources: { requests: { cpu: "5000" } } }),
-    greedy,
-    manifest("v1", "Service", "lonely", { spec: { selector: { app: "shpo" }, ports: [{ port: 80 }] } }),
-    deployment("secretive", {
+    deployment("unschedulable", { resources: { requests: { cpu: "5000" } } }),
+    overQuota,
+    manifest("v1", "Service", "bad-selector", { spec: { selector: { app: "shpo" }, ports: [{ port: 80 }] } }),
+    deployment("missing-secret", {
       env: [{ name: "PASSWORD", valueFrom: { secretKeyRef: { name: "db", key: "password" } } }],
     }),
     manifest("v1", "PersistentVolumeClaim", "data", {
       spec: { storageClassName: "fast", accessModes: ["ReadWriteOnce"], resources: { requests: { storage: "1Mi" } } },
     }),
-    deployment("keeper", {}, { volumes: [{ name: "data", persistentVolumeClaim: { claimName: "data" } }] }),
+    deployment("unbound-claim", {}, { volumes: [{ name: "data", persistentVolumeClaim: { claimName: "data" } }] }),
     deployment("unowned"),
     deployment("shop"),
     manifest("v1", "Service", "shop", { spec: { selector: { app: "shop" }, ports: [{ port: 80, targetPort: 8080 }] } }),
     manifest("v1", "Secret", "shop-tls", {
       type: "kubernetes.io/tls",
-      stringData: { "tls.crt": ended.cert, "tls.key": ended.key },
+      stringData: { "tls.crt": expired.cert, "tls.key": expired.key },
     }),
     manifest("networking.k8s.io/v1", "Ingress", "shop", {
       spec: {
@@ -90,16 +90,16 @@ function manifest<T extends object>(apiVersion: string, kind: string, name: stri
 }
 
 /** Waits until admission rejects the workload's pods. New admission rules take effect asynchronously. */
-async function untilRefused(
+async function waitUntilRejected(
   cluster: Cluster,
   namespace: string,
   workload: ReturnType<typeof deployment>,
-  words: string,
+  message: string,
 ) {
   const { metadata, spec } = workload.spec.template;
   const pod = { metadata: { name: "trial", ...metadata }, spec };
   const trial = () => cluster.api("POST", `/api/v1/namespaces/${namespace}/pods?dryRun=All`, pod).catch(String);
-  await expect.poll(trial).toEqual(expect.stringContaining(words));
+  await expect.poll(trial).toEqual(expect.stringContaining(message));
 }
 
 /** Starts a webhook that denies pods of the `unowned` application, and waits until it takes effect. */
@@ -109,9 +109,13 @@ async function startWebhook(cluster: Cluster, namespace: string): Promise<() => 
     const {
       apiVersion,
       kind,
-      request: asked,
+      request: admissionRequest,
     } = (await json(request)) as { apiVersion: string; kind: string; request: { uid: string } };
-    const verdict = { uid: asked.uid, allowed: false, status: { message: "every pod needs the label owner" } };
+    const verdict = {
+      uid: admissionRequest.uid,
+      allowed: false,
+      status: { message: "every pod needs the label owner" },
+    };
     response.setHeader("Content-Type", "application/json").end(JSON.stringify({ apiVersion, kind, response: verdict }));
   });
   await once(server.listen(0, "127.0.0.1").unref(), "listening");
@@ -126,7 +130,7 @@ async function startWebhook(cluster: Cluster, namespace: string): Promise<() => 
     rules: [{ apiGroups: [""], apiVersions: ["v1"], operations: ["CREATE"], resources: ["pods"] }],
   };
   await cluster.api("POST", path, { metadata: { name: namespace }, webhooks: [webhook] });
-  await untilRefused(cluster, namespace, deployment("unowned"), "denied the request");
+  await waitUntilRejected(cluster, namespace, deployment("unowned"), "denied the request");
   return async () => {
     await cluster.api("DELETE", `${path}/${namespace}`);
     server.close().closeAllConnections();

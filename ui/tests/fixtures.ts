@@ -10,7 +10,7 @@ import { Cluster } from "./cluster";
 export { expect };
 
 /** A pod can be deleted while a request for its module statistics is in flight. */
-const POD_HAS_GONE = /status of 404 .*\/pods\/[^/]+\/modules\)$/;
+const POD_DELETED = /status of 404 .*\/pods\/[^/]+\/modules\)$/;
 
 interface Fixtures {
   /** A new, empty namespace. */
@@ -40,7 +40,7 @@ export const test = base.extend<Fixtures, { clusterFlags: string[]; cluster: Clu
     await cluster.api("DELETE", `/api/v1/namespaces/${name}`);
   },
   // biome-ignore lint/correctness/noEmptyPattern: Playwright infers fixture dependencies from this pattern
-  expectedErrors: async ({}, use) => use([POD_HAS_GONE]),
+  expectedErrors: async ({}, use) => use([POD_DELETED]),
   // Depend on the namespace so that the page closes before the namespace is deleted.
   page: async ({ page, cluster, expectedErrors, namespace: _ }, use) => {
     const errors: string[] = [];

@@ -6,9 +6,9 @@ test("sign in, deploy a module, break it, fix it, roll back, exec, delete", asyn
   const button = (name: string) => page.getByRole("main").getByRole("button", { name, exact: true });
   const state = page.getByRole("status", { name: "Status" });
   const problems = page.getByRole("region", { name: "Needs attention" });
-  const firstView = () => page.getByRole("navigation").getByRole("link", { name: "Applications" }).click();
+  const openOverview = () => page.getByRole("navigation").getByRole("link", { name: "Applications" }).click();
   const openApplication = async () => {
-    await firstView();
+    await openOverview();
     await page.getByRole("table", { name: "Applications" }).getByRole("link", { name: "greeter", exact: true }).click();
   };
   const path = `/apis/apps/v1/namespaces/${namespace}/deployments/greeter`;
@@ -44,7 +44,7 @@ test("sign in, deploy a module, break it, fix it, roll back, exec, delete", asyn
   await test.step("break the application and check the diagnosis", async () => {
     await change({ image: `${image}-typo`, env: [{ name: "HOSTNAME", value: "the second version" }] });
     await expect(state).toHaveText("Degraded");
-    await firstView();
+    await openOverview();
     await expect(problems).toContainText(`Image ${image}-typo was not found in the registry.`);
   });
 
@@ -56,7 +56,7 @@ test("sign in, deploy a module, break it, fix it, roll back, exec, delete", asyn
     await button("Review changes").click();
     await confirm(page, "Apply");
     await openApplication();
-    await expectAnswer("the second version");
+    await expectResponse("the second version");
     await expect(problems).toHaveCount(0);
   });
 
@@ -65,7 +65,7 @@ test("sign in, deploy a module, break it, fix it, roll back, exec, delete", asyn
     await page.getByLabel("To revision").selectOption("1");
     await confirm(page, "Roll back");
     await expect.poll(async () => (await container()).env[0].value).toBe("the first version");
-    await expectAnswer("the first version");
+    await expectResponse("the first version");
   });
 
   await test.step("exec", async () => {
@@ -96,7 +96,7 @@ test("sign in, deploy a module, break it, fix it, roll back, exec, delete", asyn
   });
 
   /** Waits until the only remaining pod runs this version, then checks its response. */
-  async function expectAnswer(version: string) {
+  async function expectResponse(version: string) {
     const pods = () => cluster.api("GET", `/api/v1/namespaces/${namespace}/pods`);
     const versions = async () => JSON.stringify(await pods()).match(/the \w+ version/g);
     await expect.poll(versions).toEqual([version]);

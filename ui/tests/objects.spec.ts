@@ -22,14 +22,14 @@ spec:
      schema: {openAPIV3Schema: {type: object, properties: {oars: {type: integer}}}}}`);
   const path = `/apis/${group}/v1/namespaces/${namespace}/boats`;
   await expect(() => cluster.api("GET", path)).toPass();
-  const make = (n: number) =>
+  const create = (n: number) =>
     cluster.api("POST", path, {
       apiVersion: `${group}/v1`,
       kind: "Boat",
       metadata: { name: `boat-${n}` },
       oars: 1000 - n,
     });
-  for (let n = 1; n <= 120; n += 1) await make(n);
+  for (let n = 1; n <= 120; n += 1) await create(n);
   await expect(async () => expect(JSON.stringify(await cluster.api("GET", "/apis"))).toContain(group)).toPass();
   await open(`/r/boats.${group}`);
   const table = page.getByRole("table", { name: "Boats" });
@@ -41,7 +41,7 @@ spec:
   await expect(table.getByRole("link", { name: "boat-120" })).toBeFocused();
   await page.keyboard.press("/");
   await page.keyboard.insertText("boat-12");
-  await make(121);
+  await create(121);
   await cluster.api("DELETE", `${path}/boat-120`);
   await expect(table.getByRole("link")).toHaveText(["boat-12", "boat-121"]);
   await table.getByRole("button", { name: "Oars" }).click();

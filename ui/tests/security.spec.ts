@@ -99,7 +99,7 @@ test("another site can neither act for a signed-in user nor frame the console", 
   try {
     await other.goto(`http://127.0.0.1:${(site.address() as AddressInfo).port}/`);
     const path = `/api/v1/namespaces/${namespace}/configmaps`;
-    const answers = await other.evaluate(async (url) => {
+    const results = await other.evaluate(async (url) => {
       const body = '{"metadata": {"name": "forged"}}';
       await fetch(url, { method: "POST", mode: "no-cors", credentials: "include", body }).catch(() => {});
       const read = await fetch(url, { credentials: "include" }).then(
@@ -113,12 +113,12 @@ test("another site can neither act for a signed-in user nor frame the console", 
       });
       return [read, watched];
     }, cluster.origin + path);
-    expect(answers).toEqual(["refused", "refused"]);
+    expect(results).toEqual(["refused", "refused"]);
     expect(JSON.stringify(await cluster.api("GET", path))).not.toContain("forged");
 
-    const refusal = other.waitForEvent("console", (message) => message.text().includes("frame-ancestors"));
+    const violation = other.waitForEvent("console", (message) => message.text().includes("frame-ancestors"));
     await other.setContent(`<iframe src="${cluster.origin}/ui/"></iframe>`);
-    await refusal;
+    await violation;
     expect(await other.frameLocator("iframe").locator("#root").count()).toBe(0);
   } finally {
     await other.close();

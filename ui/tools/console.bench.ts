@@ -58,15 +58,15 @@ test("the browser under load", async ({ browser }) => {
 test("the server under load", async ({ browser }) => {
   await underLoad(async (cluster) => {
     for (const view of VIEWS) {
-      const more = [];
+      const overhead = [];
       for (let round = 0; round < 5; round += 1) {
         const page = await open(browser, cluster, view);
         const watched = await serverLoad(cluster);
         await page.close();
-        more.push(watched - (await serverLoad(cluster)));
+        overhead.push(watched - (await serverLoad(cluster)));
       }
-      const all = more.map((percent) => percent.toFixed(1)).join(", ");
-      console.log(`${view.route}: additional server CPU: ${percentile(more, 0.5).toFixed(1)}% of a core (${all})`);
+      const all = overhead.map((percent) => percent.toFixed(1)).join(", ");
+      console.log(`${view.route}: additional server CPU: ${percentile(overhead, 0.5).toFixed(1)}% of a core (${all})`);
     }
   });
 });
@@ -74,9 +74,9 @@ test("the server under load", async ({ browser }) => {
 async function underLoad(measure: (cluster: Cluster) => Promise<void>): Promise<void> {
   const cluster = await Cluster.start(["--fake-nodes", String(Math.ceil(PODS / 100))]);
   const names = await createPods(cluster);
-  const stopChanging = keepChanging(cluster, names);
+  const stopUpdates = startUpdates(cluster, names);
   await measure(cluster);
-  console.log(`${names.length} pods, ${(await stopChanging()).toFixed(0)} updates per second`);
+  console.log(`${names.length} pods, ${(await stopUpdates()).toFixed(0)} updates per second`);
   await cluster.stop();
 }
 
@@ -118,20 +118,20 @@ async function createPods(cluster: Cluster): Promise<string[]> {
 }
 
 /** Continuously annotates pods. Returns a function that stops the updates and reports the achieved rate. */
-function keepChanging(cluster: Cluster, names: string[]): () => Promise<number> {
+function startUpdates(cluster: Cluster, names: string[]): () => Promise<number> {
   const start = performance.now();
   const seconds = () => (performance.now() - start) / 1000;
   let count = 0;
   let stopped = false;
   const writer = async () => {
     while (!stopped) {
-      const own = count++;
-      await sleep(Math.max(0, (own / CHANGES_PER_SECOND - seconds()) * 1000));
-      const path = `/api/v1/namespaces/default/pods/${names[(own * 37) % names.length]}`;
+      const index = count++;
+      await sleep(Math.max(0, (index / CHANGES_PER_SECOND - seconds()) * 1000));
+      const path = `/api/v1/namespaces/default/pods/${names[(index * 37) % names.length]}`;
       await cluster.api(
         "PATCH",
         path,
-        { metadata: { annotations: { count: String(own) } } },
+        { metadata: { annotations: { count: String(index) } } },
         "application/merge-patch+json",
       );
     }
@@ -197,6 +197,6 @@ async function serverLoad(cluster: Cluster): Promise<number> {
   return ((ticks() - before) * 1000) / (performance.now() - start);
 }
 
-function percentile(values: number[], share: number): number {
-  return values.toSorted((a, b) => a - b)[Math.floor(values.length * share)] ?? Number.NaN;
+function percentile(values: number[], ratio: number): number {
+  return values.toSorted((a, b) => a - b)[Math.floor(values.length * ratio)] ?? Number.NaN;
 }

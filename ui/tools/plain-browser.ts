@@ -11,13 +11,13 @@ const FLAGS = `--headless --disable-gpu --no-first-run --disable-background-netw
   --disable-sync --disable-extensions --remote-debugging-pipe --window-size=1360,850`.split(/\s+/);
 
 // biome-ignore lint/suspicious/noExplicitAny: each DevTools command has a different result type
-type Answer = any;
+type CommandResult = any;
 
 /** A browser controlled through the DevTools protocol on file descriptors 3 and 4. */
 export class PlainBrowser {
   private readonly profile = mkdtempSync(join(tmpdir(), "coracle-chromium-"));
   private readonly child: ChildProcess;
-  private readonly waiting: ((answer: Answer) => void)[] = [];
+  private readonly waiting: ((result: CommandResult) => void)[] = [];
 
   constructor() {
     const flags = [...FLAGS, `--user-data-dir=${this.profile}`, ...(process.getuid?.() === 0 ? ["--no-sandbox"] : [])];
@@ -52,7 +52,7 @@ export class PlainBrowser {
     rmSync(this.profile, { recursive: true, maxRetries: 5 });
   }
 
-  private send(method: string, params: object = {}, sessionId?: string): Promise<Answer> {
+  private send(method: string, params: object = {}, sessionId?: string): Promise<CommandResult> {
     return new Promise((resolve) => {
       const id = this.waiting.push(resolve) - 1;
       (this.child.stdio[3] as Writable).write(`${JSON.stringify({ id, method, params, sessionId })}\0`);

@@ -8,11 +8,11 @@ import { resourceId } from "../api/resources";
 import { Button } from "../components";
 import type { ObjectProps } from "../objects/tabs";
 import { useViewCommands } from "../shell/commands";
-import type { ActionProps } from "./Confirm";
-import { Delete } from "./Delete";
-import { Cordon, Drain, isCordoned } from "./nodes";
-import { RollBack } from "./RollBack";
-import { Restart, Scale } from "./workloads";
+import type { ActionProps } from "./ConfirmDialog";
+import { DeleteDialog } from "./DeleteDialog";
+import { CordonDialog, DrainDialog, isCordoned } from "./nodes";
+import { RollbackDialog } from "./RollbackDialog";
+import { RestartDialog, ScaleDialog } from "./workloads";
 
 interface Action {
   label: string;
@@ -24,7 +24,7 @@ interface Action {
   subresource?: string;
 }
 
-const rollsOut = ({ resource }: ObjectProps) =>
+const supportsRollout = ({ resource }: ObjectProps) =>
   /^(deployment|statefulset|daemonset)s\.apps$/.test(resourceId(resource));
 const isNode = ({ resource }: ObjectProps) => resourceId(resource) === "nodes";
 
@@ -32,32 +32,32 @@ const ACTIONS: Action[] = [
   {
     label: "Scale",
     icon: Scaling,
-    dialog: Scale,
+    dialog: ScaleDialog,
     verb: "patch",
     subresource: "scale",
     applies: ({ resource }) => resource.subresources.includes("scale"),
   },
-  { label: "Restart", icon: RotateCw, dialog: Restart, verb: "patch", applies: rollsOut },
-  { label: "Roll back", icon: History, dialog: RollBack, verb: "patch", applies: rollsOut },
+  { label: "Restart", icon: RotateCw, dialog: RestartDialog, verb: "patch", applies: supportsRollout },
+  { label: "Roll back", icon: History, dialog: RollbackDialog, verb: "patch", applies: supportsRollout },
   {
     label: "Cordon",
     icon: Ban,
-    dialog: Cordon,
+    dialog: CordonDialog,
     verb: "patch",
     applies: (props) => isNode(props) && !isCordoned(props.object),
   },
   {
     label: "Uncordon",
     icon: CircleCheck,
-    dialog: Cordon,
+    dialog: CordonDialog,
     verb: "patch",
     applies: (props) => isNode(props) && isCordoned(props.object),
   },
-  { label: "Drain", icon: Truck, dialog: Drain, verb: "patch", applies: isNode },
+  { label: "Drain", icon: Truck, dialog: DrainDialog, verb: "patch", applies: isNode },
   {
     label: "Delete",
     icon: Trash2,
-    dialog: Delete,
+    dialog: DeleteDialog,
     verb: "delete",
     applies: ({ resource }) => resource.verbs.includes("delete"),
   },
@@ -92,7 +92,11 @@ export function Actions({
         </Button>
       ))}
       {open &&
-        (open.dialog === Delete && renderDelete ? renderDelete(close) : <open.dialog {...props} onClose={close} />)}
+        (open.dialog === DeleteDialog && renderDelete ? (
+          renderDelete(close)
+        ) : (
+          <open.dialog {...props} onClose={close} />
+        ))}
     </div>
   );
 }

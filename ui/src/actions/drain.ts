@@ -8,20 +8,24 @@ import type { Stored } from "../api/types";
 const RETRY_MS = 2000;
 
 /** Whether a drain skips the pod. DaemonSet pods and static pods would be recreated immediately. */
-export function stays({ metadata }: Stored<Pod>): boolean {
+export function isSkippedByDrain({ metadata }: Stored<Pod>): boolean {
   const isDaemon = metadata.ownerReferences?.some(({ controller, kind }) => controller && kind === "DaemonSet");
   return isDaemon === true || metadata.annotations?.["kubernetes.io/config.mirror"] !== undefined;
 }
 
 /** Returns a warning if eviction loses the pod or its data. kubectl requires an extra flag in these cases. */
-export function loss({ metadata, spec, status }: Stored<Pod>): string | undefined {
+export function evictionWarning({ metadata, spec, status }: Stored<Pod>): string | undefined {
   if (status?.phase === "Succeeded" || status?.phase === "Failed") return undefined;
   if (!metadata.ownerReferences?.some(({ controller }) => controller)) return "Will not be recreated";
   return spec?.volumes?.some(({ emptyDir }) => emptyDir) ? "emptyDir data will be lost" : undefined;
 }
 
 /** Evicts a pod. While a disruption budget blocks the eviction, retries and passes the reason to `onBlocked`. */
-export async function evict(pod: Stored<Pod>, signal: AbortSignal, onBlocked: (why: string) => void): Promise<void> {
+export async function evict(
+  pod: Stored<Pod>,
+  signal: AbortSignal,
+  onBlocked: (details: string) => void,
+): Promise<void> {
   const { name, namespace, uid } = pod.metadata;
   const eviction = {
     apiVersion: "policy/v1",

@@ -4,12 +4,12 @@ import { useEffect, useState } from "react";
 import { patch } from "../api/client";
 import { useAction, useList } from "../api/hooks";
 import { NODES, objectPath, PODS } from "../api/resources";
-import { podsOf } from "../api/selectors";
+import { podListOptions } from "../api/selectors";
 import type { KubeObject, Stored } from "../api/types";
 import { Button, Checkbox, Dialog, ErrorNotice, Loading, Notice } from "../components";
-import { Affected } from "./Affected";
-import { type ActionProps, Confirm } from "./Confirm";
-import { evict, loss, stays } from "./drain";
+import { AffectedObjects } from "./AffectedObjects";
+import { type ActionProps, ConfirmDialog } from "./ConfirmDialog";
+import { evict, evictionWarning, isSkippedByDrain } from "./drain";
 
 /** Whether a node is marked unschedulable. */
 export function isCordoned(node: KubeObject): boolean {
@@ -17,7 +17,7 @@ export function isCordoned(node: KubeObject): boolean {
 }
 
 /** Cordons a node, or uncordons one that was cordoned when the dialog opened. */
-export function Cordon({ object, onClose }: ActionProps) {
+export function CordonDialog({ object, onClose }: ActionProps) {
   const [cordon] = useState(!isCordoned(object));
   const { name } = object.metadata;
   const run = async () => {
@@ -25,21 +25,21 @@ export function Cordon({ object, onClose }: ActionProps) {
     return cordon ? `Cordoned ${name}.` : `Uncordoned ${name}.`;
   };
   return (
-    <Confirm verb={cordon ? "Cordon" : "Uncordon"} name={name} run={run} onClose={onClose}>
+    <ConfirmDialog verb={cordon ? "Cordon" : "Uncordon"} name={name} run={run} onClose={onClose}>
       <p>
         {cordon
           ? "No new pods will be scheduled on this node. Existing pods keep running."
           : "New pods can be scheduled on this node again."}
       </p>
-    </Confirm>
+    </ConfirmDialog>
   );
 }
 
 /** Cordons a node and evicts its pods. The drain runs in the browser, so closing the dialog cancels it. */
-export function Drain({ object, onClose }: ActionProps) {
+export function DrainDialog({ object, onClose }: ActionProps) {
   const { name } = object.metadata;
-  const pods = useList<Pod>(PODS, podsOf(NODES, object));
-  const leaving = pods.items.filter((pod) => !stays(pod));
+  const pods = useList<Pod>(PODS, podListOptions(NODES, object));
+  const podsToEvict = pods.items.filter((pod) => !isSkippedByDrain(pod));
   const [accepted, setAccepted] = useState(false);
   const [blocked, setBlocked] = useState<Record<string, string>>({});
   const [evicted, setEvicted] = useState(false);
@@ -48,12 +48,13 @@ export function Drain({ object, onClose }: ActionProps) {
   const action = useAction();
   const drain = async () => {
     await setCordoned(object, true);
-    const block = (pod: Stored<Pod>) => (why: string) => setBlocked((all) => ({ ...all, [pod.metadata.uid]: why }));
-    await Promise.all(leaving.map((pod) => evict(pod, abort.signal, block(pod))));
+    const block = (pod: Stored<Pod>) => (details: string) =>
+      setBlocked((all) => ({ ...all, [pod.metadata.uid]: details }));
+    await Promise.all(podsToEvict.map((pod) => evict(pod, abort.signal, block(pod))));
     setEvicted(true);
   };
-  const isDrained = evicted && leaving.length === 0;
-  const needsConsent = leaving.some(loss);
+  const isDrained = evicted && podsToEvict.length === 0;
+  const needsForce = podsToEvict.some(evictionWarning);
   return (
     <Dialog title={`Drain ${name}`} onClose={onClose}>
       <p>
@@ -61,16 +62,19 @@ export function Drain({ object, onClose }: ActionProps) {
         are not evicted.
       </p>
       {pods.loading && <Loading />}
-      {leaving.length > 0 && (
-        <Affected
+      {podsToEvict.length > 0 && (
+        <AffectedObjects
           label="Pods to evict"
-          entries={leaving.map((pod) => {
+          entries={podsToEvict.map((pod) => {
             const { namespace, name, uid, deletionTimestamp } = pod.metadata;
-            return [`${namespace}/${name}`, deletionTimestamp ? "Terminating" : (blocked[uid] ?? loss(pod) ?? "")];
+            return [
+              `${namespace}/${name}`,
+              deletionTimestamp ? "Terminating" : (blocked[uid] ?? evictionWarning(pod) ?? ""),
+            ];
           })}
         />
       )}
-      {needsConsent && (
+      {needsForce && (
         <Checkbox isSelected={accepted} onChange={setAccepted}>
           Evict pods even if they have no controller or use emptyDir volumes
         </Checkbox>
@@ -87,7 +91,7 @@ export function Drain({ object, onClose }: ActionProps) {
             variant="danger"
             isPending={action.pending}
             onPress={() => action.run(drain)}
-            isDisabled={pods.loading || pods.error !== undefined || (needsConsent && !accepted)}
+            isDisabled={pods.loading || pods.error !== undefined || (needsForce && !accepted)}
           >
             Drain
           </Button>

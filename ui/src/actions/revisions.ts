@@ -12,11 +12,11 @@ export interface Revision {
 }
 
 /** A ReplicaSet or ControllerRevision. */
-export type RevisionHolder = Stored<Partial<Pick<ReplicaSet, "spec"> & Pick<ControllerRevision, "data" | "revision">>>;
+export type RevisionSource = Stored<Partial<Pick<ReplicaSet, "spec"> & Pick<ControllerRevision, "data" | "revision">>>;
 
 /** Returns the revisions of the workload with this UID, newest first. */
-export function revisionsOf(uid: string, holders: readonly RevisionHolder[]): Revision[] {
-  return holders
+export function getRevisions(uid: string, sources: readonly RevisionSource[]): Revision[] {
+  return sources
     .filter(({ metadata }) => metadata.ownerReferences?.some((owner) => owner.uid === uid))
     .map(({ metadata: { annotations, creationTimestamp }, spec, data, revision }) => {
       const stored = spec?.template ?? (data as Pick<ReplicaSet, "spec"> | undefined)?.spec?.template;

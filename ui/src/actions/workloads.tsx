@@ -6,16 +6,16 @@ import { useAsync } from "../api/hooks";
 import { objectPath } from "../api/resources";
 import type { KubeObject } from "../api/types";
 import { ErrorNotice, Notice, TextField } from "../components";
-import { type ActionProps, Confirm } from "./Confirm";
+import { type ActionProps, ConfirmDialog } from "./ConfirmDialog";
 
 /** Sets the replica count of any object with a `scale` subresource. */
-export function Scale({ resource, object, onClose }: ActionProps) {
+export function ScaleDialog({ resource, object, onClose }: ActionProps) {
   const path = `${objectPath(resource, object)}/scale`;
   const scale = useAsync(path, (signal) => json<ScaleObject>(path, { signal }));
-  const [typed, setTyped] = useState<string>();
+  const [input, setInput] = useState<string>();
   const current = scale.value && (scale.value.spec?.replicas ?? 0);
-  const replicas = typed ?? String(current ?? "");
-  const isWhole = /^\d+$/.test(replicas);
+  const replicas = input ?? String(current ?? "");
+  const isValid = /^\d+$/.test(replicas);
   const { name, ownerReferences } = object.metadata;
   const controller = ownerReferences?.find((owner) => owner.controller);
   const run = async () => {
@@ -23,14 +23,14 @@ export function Scale({ resource, object, onClose }: ActionProps) {
     return `Scaled ${name} to ${Number(replicas)}.`;
   };
   return (
-    <Confirm verb="Scale" name={name} isDisabled={!isWhole} run={run} onClose={onClose}>
+    <ConfirmDialog verb="Scale" name={name} isDisabled={!isValid} run={run} onClose={onClose}>
       <TextField
         label="Replicas"
         type="number"
         autoFocus
         value={replicas}
-        onChange={setTyped}
-        validate={() => (isWhole || typed === undefined ? undefined : "Must be a non-negative integer.")}
+        onChange={setInput}
+        validate={() => (isValid || input === undefined ? undefined : "Must be a non-negative integer.")}
         description={current === undefined ? "…" : `Currently set to ${current}.`}
       />
       {controller && (
@@ -39,12 +39,12 @@ export function Scale({ resource, object, onClose }: ActionProps) {
         </Notice>
       )}
       <ErrorNotice error={scale.error} />
-    </Confirm>
+    </ConfirmDialog>
   );
 }
 
 /** Triggers a rollout by updating an annotation on the pod template. */
-export function Restart({ resource, object, onClose }: ActionProps) {
+export function RestartDialog({ resource, object, onClose }: ActionProps) {
   const { name } = object.metadata;
   const run = async () => {
     const annotations = { "kubectl.kubernetes.io/restartedAt": new Date().toISOString() };
@@ -52,10 +52,10 @@ export function Restart({ resource, object, onClose }: ActionProps) {
     return `${name} is restarting.`;
   };
   return (
-    <Confirm verb="Restart" name={name} isDisabled={isPaused(object)} run={run} onClose={onClose}>
+    <ConfirmDialog verb="Restart" name={name} isDisabled={isPaused(object)} run={run} onClose={onClose}>
       <p>All pods will be replaced according to the workload's update strategy.</p>
-      <Paused object={object} />
-    </Confirm>
+      <PausedNotice object={object} />
+    </ConfirmDialog>
   );
 }
 
@@ -65,7 +65,7 @@ export function isPaused(object: KubeObject & { spec?: { paused?: boolean } }): 
 }
 
 /** Shows a warning if rollouts are paused. */
-export function Paused({ object }: { object: KubeObject }) {
+export function PausedNotice({ object }: { object: KubeObject }) {
   return (
     isPaused(object) && (
       <Notice tone="warn">Rollouts are paused. Remove spec.paused in the YAML tab to resume them.</Notice>

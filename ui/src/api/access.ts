@@ -5,9 +5,9 @@ import { useAsync } from "./hooks";
 import { builtIn, type Resource } from "./resources";
 
 /** How long an access review result is cached. */
-const ANSWER_MS = 30_000;
-const answers = new Map<string, Promise<boolean>>();
-token.subscribe(() => answers.clear());
+const CACHE_TTL_MS = 30_000;
+const cache = new Map<string, Promise<boolean>>();
+token.subscribe(() => cache.clear());
 
 /** The target of a permission check. */
 export interface Scope {
@@ -21,8 +21,8 @@ export function can(verb: string, resource: Resource, scope: Scope = {}): Promis
   const namespace = resource.namespaced ? scope.namespace : undefined;
   const resourceAttributes = { verb, group: resource.group, resource: resource.plural, ...scope, namespace };
   const key = JSON.stringify(resourceAttributes);
-  let answer = answers.get(key);
-  if (!answer) {
+  let result = cache.get(key);
+  if (!result) {
     const body = {
       apiVersion: "authorization.k8s.io/v1",
       kind: "SelfSubjectAccessReview",
@@ -30,14 +30,14 @@ export function can(verb: string, resource: Resource, scope: Scope = {}): Promis
     };
     const path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     // If the review fails, show the action anyway. The actual request reports any denial.
-    answer = json<{ status: { allowed: boolean } }>(path, { method: "POST", body, isMinor: true }).then(
+    result = json<{ status: { allowed: boolean } }>(path, { method: "POST", body, lowPriority: true }).then(
       (review) => review.status.allowed,
       () => true,
     );
-    answers.set(key, answer);
-    setTimeout(() => answers.delete(key), ANSWER_MS);
+    cache.set(key, result);
+    setTimeout(() => cache.delete(key), CACHE_TTL_MS);
   }
-  return answer;
+  return result;
 }
 
 /** Hook version of `can`. Returns undefined while loading. */
@@ -46,7 +46,7 @@ export function useCan(verb: string, resource: Resource, scope: Scope = {}): boo
 }
 
 /** Filters `resources` to those the user can list in `namespace`. */
-export async function listable<R extends Resource>(resources: R[], namespace: string | undefined): Promise<R[]> {
+export async function filterListable<R extends Resource>(resources: R[], namespace: string | undefined): Promise<R[]> {
   // A single wildcard check is enough for administrators.
   if (await can("list", builtIn("*", "*", "*"), { namespace })) return resources;
   const allowed = await Promise.all(resources.map((resource) => can("list", resource, { namespace })));

@@ -2,7 +2,7 @@
  * API client that authenticates with the user's bearer token and never sends cookies. No other module calls `fetch`.
  */
 import { token } from "../session/token";
-import { later } from "./priority";
+import { waitForListsPainted } from "./priority";
 import type { StatusCause } from "./types";
 
 /** An error response from the server. Code 0 means that no response was received. */
@@ -28,11 +28,11 @@ export interface RequestOptions {
   headers?: Record<string, string>;
   signal?: AbortSignal;
   /** For requests proxied to a pod: return any status, do not sign out on 401, and do not follow redirects. */
-  foreign?: boolean;
+  proxied?: boolean;
   /** Overrides the session token. An empty string sends no token. */
   bearer?: string;
   /** Delays the request until in-flight list requests have rendered. */
-  isMinor?: boolean;
+  lowPriority?: boolean;
 }
 
 /** The field manager name for writes made by the console. */
@@ -47,9 +47,9 @@ const PATCH_TYPES = {
 
 /** Sends a request. Throws an `ApiError` on a non-2xx response; a 401 also signs the user out. */
 export async function request(path: string, options: RequestOptions = {}): Promise<Response> {
-  const { method, query, body, signal, foreign } = options;
+  const { method, query, body, signal, proxied } = options;
   const bearer = options.bearer ?? token.get();
-  if (options.isMinor) await later();
+  if (options.lowPriority) await waitForListsPainted();
   const isJson = body !== undefined && !(body instanceof Blob);
   const headers = {
     ...(bearer && { Authorization: `Bearer ${bearer}` }),
@@ -59,7 +59,7 @@ export async function request(path: string, options: RequestOptions = {}): Promi
   let response: Response;
   try {
     const payload = isJson ? JSON.stringify(body) : body;
-    const redirect = foreign ? "manual" : "follow";
+    const redirect = proxied ? "manual" : "follow";
     response = await fetch(withQuery(path, query), {
       method,
       headers,
@@ -72,9 +72,9 @@ export async function request(path: string, options: RequestOptions = {}): Promi
   } catch (error) {
     throw signal?.aborted ? error : new ApiError(0, "Failed to connect to the API server.");
   }
-  if (response.ok || foreign) return response;
+  if (response.ok || proxied) return response;
   if (response.status === 401 && bearer && bearer === token.get()) token.set("");
-  throw await refusal(response);
+  throw await parseErrorResponse(response);
 }
 
 /** Sends a request and parses the JSON response. */
@@ -116,7 +116,7 @@ export function withQuery(path: string, query: Query = {}): string {
   return parameters.size > 0 ? `${path}?${parameters}` : path;
 }
 
-async function refusal(response: Response): Promise<ApiError> {
+async function parseErrorResponse(response: Response): Promise<ApiError> {
   const text = await response.text();
   try {
     const status = JSON.parse(text);

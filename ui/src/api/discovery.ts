@@ -45,7 +45,7 @@ export async function refreshDiscovery(): Promise<DiscoveredResource[]> {
   const before = discovery.get();
   try {
     const lists = await Promise.all(
-      ["/api", "/apis"].map((path) => json<{ items: ApiGroup[] }>(path, { headers, isMinor: true })),
+      ["/api", "/apis"].map((path) => json<{ items: ApiGroup[] }>(path, { headers, lowPriority: true })),
     );
     const resources = lists.flatMap((list) => list.items).flatMap(groupResources);
     if (before.error || JSON.stringify(resources) !== JSON.stringify(before.resources)) {

@@ -4,27 +4,30 @@ import { token } from "../session/token";
 import { type ApiError, toApiError } from "./client";
 import { apiPath, type Resource } from "./resources";
 import type { KubeObject, Row, Stored } from "./types";
-import { type Collection, type Form, LOADING, Watch, type WatchSpec } from "./watch";
+import { type Collection, type ListFormat, LOADING, Watch, type WatchSpec } from "./watch";
 
 /** Filters for a list or watch. An unset or empty namespace selects all namespaces. */
-export interface Selection {
+export interface ListOptions {
   namespace?: string;
   labelSelector?: string;
   fieldSelector?: string;
 }
 
 /** Watches a resource's objects. If `resource` is undefined, sends no request and returns an empty collection. */
-export function useList<T = KubeObject>(resource: Resource | undefined, selection?: Selection): Collection<Stored<T>> {
+export function useList<T = KubeObject>(
+  resource: Resource | undefined,
+  selection?: ListOptions,
+): Collection<Stored<T>> {
   return useWatch(resource && watchSpec(resource, "objects", selection));
 }
 
 /** Watches a resource as a server-side Table. */
-export function useTable(resource: Resource | undefined, selection?: Selection): Collection<Row> {
+export function useTable(resource: Resource | undefined, selection?: ListOptions): Collection<Row> {
   return useWatch(resource && watchSpec(resource, "table", selection));
 }
 
 /** Watches only the metadata of a resource's objects. */
-export function useMetadata(resource: Resource | undefined, selection?: Selection): Collection<KubeObject> {
+export function useMetadata(resource: Resource | undefined, selection?: ListOptions): Collection<KubeObject> {
   return useWatch(resource && watchSpec(resource, "metadata", selection));
 }
 
@@ -72,12 +75,12 @@ export function useAction() {
 }
 
 /** How long a watch stays open without subscribers, so that navigating back renders immediately. */
-const LINGER_MS = 10_000;
+const KEEP_ALIVE_MS = 10_000;
 const EMPTY: Collection<never> = { ...LOADING, loading: false };
 
 interface SharedWatch {
   watch: Watch;
-  readers: number;
+  subscribers: number;
   timer?: ReturnType<typeof setTimeout>;
 }
 
@@ -115,10 +118,14 @@ export function useWatches<T = KubeObject>(specs: WatchSpec[]): Collection<T>[] 
 }
 
 /** Builds the `WatchSpec` for a resource. */
-export function watchSpec(resource: Resource & { verbs?: string[] }, form: Form, selection: Selection = {}): WatchSpec {
+export function watchSpec(
+  resource: Resource & { verbs?: string[] },
+  format: ListFormat,
+  selection: ListOptions = {},
+): WatchSpec {
   return {
     path: apiPath(resource, selection.namespace),
-    form,
+    format,
     labelSelector: selection.labelSelector || undefined,
     fieldSelector: selection.fieldSelector || undefined,
     listOnly: resource.verbs?.includes("watch") === false || undefined,
@@ -139,9 +146,9 @@ export function prefetch(spec: WatchSpec): void {
 function entryFor(key: string): SharedWatch {
   let entry = shared.get(key);
   if (!entry) {
-    entry = { watch: new Watch(JSON.parse(key)), readers: 0 };
+    entry = { watch: new Watch(JSON.parse(key)), subscribers: 0 };
     shared.set(key, entry);
-    linger(key, entry);
+    scheduleStop(key, entry);
   }
   return entry;
 }
@@ -149,18 +156,18 @@ function entryFor(key: string): SharedWatch {
 function acquire(key: string, listener: () => void): () => void {
   const entry = entryFor(key);
   clearTimeout(entry.timer);
-  entry.readers += 1;
+  entry.subscribers += 1;
   const unsubscribe = entry.watch.store.subscribe(listener);
   return () => {
     unsubscribe();
-    entry.readers -= 1;
-    if (entry.readers === 0) linger(key, entry);
+    entry.subscribers -= 1;
+    if (entry.subscribers === 0) scheduleStop(key, entry);
   };
 }
 
-function linger(key: string, entry: SharedWatch): void {
+function scheduleStop(key: string, entry: SharedWatch): void {
   entry.timer = setTimeout(() => {
     entry.watch.stop();
     if (shared.get(key) === entry) shared.delete(key);
-  }, LINGER_MS);
+  }, KEEP_ALIVE_MS);
 }

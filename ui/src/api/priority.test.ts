@@ -1,14 +1,14 @@
 import { afterEach, expect, test, vi } from "vitest";
-import { first, later } from "./priority";
+import { prioritize, waitForListsPainted } from "./priority";
 
 vi.stubGlobal("requestAnimationFrame", (callback: () => void) => setTimeout(callback, 16));
 afterEach(() => vi.useRealTimers());
 
 async function waitedMs(listMs: number): Promise<number> {
   vi.useFakeTimers();
-  void first(new Promise((resolve) => setTimeout(resolve, listMs)));
-  const began = Date.now();
-  const waited = later().then(() => Date.now() - began);
+  void prioritize(new Promise((resolve) => setTimeout(resolve, listMs)));
+  const startedAt = Date.now();
+  const waited = waitForListsPainted().then(() => Date.now() - startedAt);
   await vi.runAllTimersAsync();
   return waited;
 }

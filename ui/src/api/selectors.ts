@@ -1,6 +1,6 @@
 /** Selectors for the pods that belong to an object. */
 import type { LabelSelector } from "kubernetes-types/meta/v1";
-import type { Selection } from "./hooks";
+import type { ListOptions } from "./hooks";
 import { type Resource, resourceId } from "./resources";
 import type { KubeObject } from "./types";
 
@@ -14,10 +14,10 @@ const BY_LABEL_SELECTOR = [
 const BY_LABELS = ["services", "replicationcontrollers"];
 
 /** Returns list options for the pods of a workload, Service or node, or undefined for other objects. */
-export function podsOf(
+export function podListOptions(
   resource: Resource,
   object: KubeObject & { spec?: { selector?: unknown } },
-): Selection | undefined {
+): ListOptions | undefined {
   const id = resourceId(resource);
   if (id === "nodes") return { fieldSelector: `spec.nodeName=${object.metadata.name}` };
   const selector = object.spec?.selector;

@@ -16,7 +16,7 @@ export interface StreamOptions {
 }
 
 /** Maximum buffered line length, in characters. Longer lines are delivered in chunks. */
-const LINE_CHARS_MAX = 1 << 16;
+const MAX_LINE_CHARS = 1 << 16;
 
 /** Streams a watch, log or metrics history until it closes. Throws an `ApiError` if the server rejects the request. */
 export async function streamLines(path: string, options: StreamOptions): Promise<void> {
@@ -52,7 +52,7 @@ function receive(socket: WebSocket, { signal, onOpen, onLine }: StreamOptions): 
   const deliver = (data: string | ArrayBuffer) => {
     if (typeof data === "string") return onLine(data.trimEnd());
     const lines = (rest + decoder.decode(data, { stream: true })).split("\n");
-    rest = (lines.at(-1)?.length ?? 0) < LINE_CHARS_MAX ? (lines.pop() ?? "") : "";
+    rest = (lines.at(-1)?.length ?? 0) < MAX_LINE_CHARS ? (lines.pop() ?? "") : "";
     for (const line of lines) onLine(line);
   };
   let abort = () => {};

@@ -40,7 +40,7 @@ beforeEach(async () => {
         onOpen?.();
       }),
   );
-  watch = new Watch({ path: "/pods", form: "objects" });
+  watch = new Watch({ path: "/pods", format: "objects" });
   await settle();
 });
 

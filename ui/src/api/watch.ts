@@ -4,18 +4,18 @@
  */
 import { Store } from "../store";
 import { ApiError, json, type Query, toApiError } from "./client";
-import { first } from "./priority";
-import { share } from "./share";
+import { prioritize } from "./priority";
 import { streamLines } from "./socket";
+import { shareStructure } from "./structuralSharing";
 import type { Column, KubeObject } from "./types";
 
 /** Response format: full objects, metadata only, or Table rows. */
-export type Form = "objects" | "metadata" | "table";
+export type ListFormat = "objects" | "metadata" | "table";
 
 /** Describes the collection to watch. */
 export interface WatchSpec {
   path: string;
-  form: Form;
+  format: ListFormat;
   labelSelector?: string;
   fieldSelector?: string;
   /** List without watching. Used for one-off queries and resources that do not support watch. */
@@ -46,14 +46,14 @@ const PAGE_ITEMS = 500;
  * Delays the watch until the list has been painted. It starts from the list's resource version, so no events are lost.
  */
 const CONNECT_DELAY_MS = 150;
-const RETRY_MS_MIN = 250;
-const RETRY_MS_MAX = 8000;
+const MIN_RETRY_MS = 250;
+const MAX_RETRY_MS = 8000;
 /** Bounds for the batching interval, which grows with the collection size. */
-const PUBLISH_MS_MIN = 30;
-const PUBLISH_MS_MAX = 500;
+const MIN_PUBLISH_MS = 30;
+const MAX_PUBLISH_MS = 500;
 
 /** Lists select a format with the `Accept` header; watches use the `as` query parameter. */
-const FORMS: Record<Form, { accept: string; as?: string }> = {
+const FORMATS: Record<ListFormat, { accept: string; as?: string }> = {
   objects: { accept: "application/json" },
   table: { accept: "application/json;as=Table;g=meta.k8s.io;v=v1", as: "Table" },
   metadata: {
@@ -93,38 +93,42 @@ export class Watch {
   }
 
   private async run(): Promise<void> {
-    let retryMs = RETRY_MS_MIN;
+    let retryMs = MIN_RETRY_MS;
     while (!this.abort.signal.aborted) {
       try {
-        if (!this.resourceVersion) await first(this.list());
+        if (!this.resourceVersion) await prioritize(this.list());
         if (this.spec.listOnly) return;
-        await pause(CONNECT_DELAY_MS);
+        await sleep(CONNECT_DELAY_MS);
         if (!this.abort.signal.aborted) await this.watch();
-        retryMs = RETRY_MS_MIN;
+        retryMs = MIN_RETRY_MS;
       } catch (thrown) {
         if (this.abort.signal.aborted) return;
         const error = toApiError(thrown);
-        const isFinal = [400, 401, 403, 404, 405, 406].includes(error.code);
+        const isFatal = [400, 401, 403, 404, 405, 406].includes(error.code);
         if (error.code === 410) this.resourceVersion = "";
         else this.settle(error);
-        this.setDisconnected(!isFinal && error.code !== 410);
-        if (isFinal) return;
-        retryMs = Math.min(retryMs * 2, RETRY_MS_MAX);
+        this.setDisconnected(!isFatal && error.code !== 410);
+        if (isFatal) return;
+        retryMs = Math.min(retryMs * 2, MAX_RETRY_MS);
       }
-      await pause(retryMs * (0.5 + Math.random() / 2));
+      await sleep(retryMs * (0.5 + Math.random() / 2));
     }
   }
 
   private async list(): Promise<void> {
-    const { path, form, labelSelector, fieldSelector } = this.spec;
+    const { path, format, labelSelector, fieldSelector } = this.spec;
     const listed = new Map<string, KubeObject>();
     let page: Payload | undefined;
     let previous: KubeObject | undefined;
     do {
       const query: Query = { labelSelector, fieldSelector, limit: PAGE_ITEMS, continue: page?.metadata.continue };
-      page = await json<Payload>(path, { query, headers: { Accept: FORMS[form].accept }, signal: this.abort.signal });
+      page = await json<Payload>(path, {
+        query,
+        headers: { Accept: FORMATS[format].accept },
+        signal: this.abort.signal,
+      });
       for (const object of this.decode(page, page.items ?? [])) {
-        previous = share(object, previous);
+        previous = shareStructure(object, previous);
         listed.set(key(object), previous);
       }
       // Only the initial list publishes partial results. A relist replaces the items once it is complete.
@@ -139,10 +143,10 @@ export class Watch {
   }
 
   private watch(): Promise<void> {
-    const { path, form, labelSelector, fieldSelector } = this.spec;
+    const { path, format, labelSelector, fieldSelector } = this.spec;
     const from = { watch: true, allowWatchBookmarks: true, resourceVersion: this.resourceVersion };
     return streamLines(path, {
-      query: { labelSelector, fieldSelector, ...from, as: FORMS[form].as },
+      query: { labelSelector, fieldSelector, ...from, as: FORMATS[format].as },
       signal: this.abort.signal,
       onOpen: () => {
         this.setDisconnected(false);
@@ -158,7 +162,7 @@ export class Watch {
     if (type === "BOOKMARK") return;
     for (const changed of this.decode(object, [object])) {
       if (type === "DELETED") this.objects.delete(key(changed));
-      else this.objects.set(key(changed), share(changed, this.objects.get(key(changed))));
+      else this.objects.set(key(changed), shareStructure(changed, this.objects.get(key(changed))));
     }
     this.publishSoon();
   }
@@ -180,7 +184,7 @@ export class Watch {
   }
 
   private publishSoon(): void {
-    const delayMs = Math.min(PUBLISH_MS_MIN + this.objects.size / 10, PUBLISH_MS_MAX);
+    const delayMs = Math.min(MIN_PUBLISH_MS + this.objects.size / 10, MAX_PUBLISH_MS);
     this.timer ??= setTimeout(() => this.publish(), delayMs);
   }
 
@@ -214,6 +218,6 @@ function key({ metadata }: KubeObject): string {
   return `${metadata.namespace ?? ""}/${metadata.name}`;
 }
 
-function pause(ms: number): Promise<void> {
+function sleep(ms: number): Promise<void> {
   return new Promise((resolve) => setTimeout(resolve, ms));
 }

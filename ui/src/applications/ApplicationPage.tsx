@@ -4,36 +4,36 @@ import { PackageOpen } from "lucide-react";
 import { memo } from "react";
 import { Link } from "wouter";
 import { Chart } from "../charts/Chart";
-import { NumbersNotice, RangeSelect, TrafficCharts, UsageCharts } from "../charts/panels";
+import { MetricsNotice, RangeSelect, TrafficCharts, UsageCharts } from "../charts/panels";
 import { COUNT } from "../charts/units";
-import { type Numbers, useHistory } from "../charts/useHistory";
-import { Age, Badge, Card, Empty, ErrorNotice, Facts, Loading, Page } from "../components";
+import { type Metrics, useMetrics } from "../charts/useMetrics";
+import { Age, Badge, Card, DescriptionList, EmptyState, ErrorNotice, Loading, Page } from "../components";
 import { justDeployed } from "../wasm/DropTarget";
 import { Modules } from "../wasm/Modules";
 import { ScaleToZero } from "../wasm/ScaleToZero";
-import { Answer } from "./Answer";
 import { ApplicationActions } from "./ApplicationActions";
 import {
   type Application,
+  type ApplicationState,
   applicationKey,
-  companionsOf,
-  IDLE_TIME,
+  applicationState,
+  IDLE_TIME_ANNOTATION,
+  networkResources,
   podNameMatcher,
-  type State,
-  stateOf,
 } from "./application";
 import { AddressLink, ReferenceLink } from "./links";
 import { Pods } from "./Pods";
 import { Problems } from "./Problems";
+import { RequestForm } from "./RequestForm";
 import { routeSeries } from "./traffic";
-import { useSurvey } from "./useSurvey";
+import { useAnalysis } from "./useAnalysis";
 
 /** The route `/applications/NAMESPACE/KIND/NAME`. */
 export default function ApplicationPage({ params }: { params: { namespace: string; kind: string; name: string } }) {
   const { namespace, name } = params;
   const key = applicationKey(params);
-  const { applications, problems, loading, error } = useSurvey(namespace);
-  const numbers = useHistory(["route", "pod"], namespace);
+  const { applications, problems, loading, error } = useAnalysis(namespace);
+  const metrics = useMetrics(["route", "pod"], namespace);
   const application = applications.find(({ object }) => applicationKey(object) === key);
   const parent = (
     <>
@@ -47,18 +47,18 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
         {loading || justDeployed.get()?.key === key ? (
           <Loading />
         ) : (
-          !error && <Empty icon={PackageOpen} title="Application not found" />
+          !error && <EmptyState icon={PackageOpen} title="Application not found" />
         )}
       </Page>
     );
   }
   const { object, workload, pods, routes, services } = application;
-  const state = stateOf(application);
-  const idleTime = workload?.metadata.annotations?.[IDLE_TIME];
+  const state = applicationState(application);
+  const idleTime = workload?.metadata.annotations?.[IDLE_TIME_ANNOTATION];
   const actions = (
     <>
       <RangeSelect />
-      <ApplicationActions application={application} neighbors={applications} />
+      <ApplicationActions application={application} siblings={applications} />
     </>
   );
   const status = (
@@ -75,7 +75,7 @@ export default function ApplicationPage({ params }: { params: { namespace: strin
         <Details application={application} state={state} />
       </div>
       <Pods pods={pods} />
-      <Charts application={application} numbers={numbers} hasRoutes={routes.length > 0} />
+      <Charts application={application} metrics={metrics} hasRoutes={routes.length > 0} />
       <Modules pods={pods} />
     </Page>
   );
@@ -95,14 +95,14 @@ function Addresses({ application }: { application: Application }) {
           </li>
         ))}
       </ul>
-      {service && <Answer application={application} service={service} />}
+      {service && <RequestForm application={application} service={service} />}
     </Card>
   );
 }
 
-function Details({ application, state }: { application: Application; state: State }) {
+function Details({ application, state }: { application: Application; state: ApplicationState }) {
   const { object, workload, template, pods } = application;
-  const objects = [object, ...companionsOf(application)];
+  const objects = [object, ...networkResources(application)];
   const images = template.spec.containers.map(({ name, image }) => (
     <div key={name} className="mono">
       {image}
@@ -111,8 +111,8 @@ function Details({ application, state }: { application: Application; state: Stat
   const links = objects.map((reference) => <ReferenceLink key={applicationKey(reference)} to={reference} />);
   return (
     <Card title="Details">
-      <Facts
-        facts={[
+      <DescriptionList
+        entries={[
           ["Pods", `${state.ready} of ${state.desired} ready`],
           ["Image", images],
           ["Schedule", workload?.spec.schedule],
@@ -132,15 +132,15 @@ function Details({ application, state }: { application: Application; state: Stat
 const Charts = memo(
   function Charts({
     application,
-    numbers,
+    metrics,
     hasRoutes,
   }: {
     application: Application;
-    numbers: Numbers;
+    metrics: Metrics;
     hasRoutes: boolean;
   }) {
-    if (numbers.denied || numbers.error) return <NumbersNotice numbers={numbers} />;
-    const { history } = numbers;
+    if (metrics.denied || metrics.error) return <MetricsNotice metrics={metrics} />;
+    const { history } = metrics;
     const isOwn = podNameMatcher(application);
     const pods = history.select("pod", ({ name }) => isOwn(name));
     return (
@@ -151,12 +151,12 @@ const Charts = memo(
             title="Running pods"
             unit={COUNT}
             history={history}
-            curves={[{ color: "ok", values: history.count(pods) }]}
+            lines={[{ color: "ok", values: history.count(pods) }]}
           />
         </UsageCharts>
       </>
     );
   },
   // Rerender only for new metrics; pods change much more often.
-  (before, after) => before.numbers === after.numbers && before.hasRoutes === after.hasRoutes,
+  (before, after) => before.metrics === after.metrics && before.hasRoutes === after.hasRoutes,
 );

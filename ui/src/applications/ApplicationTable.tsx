@@ -3,10 +3,16 @@ import { memo, useMemo, useState } from "react";
 import { Link } from "wouter";
 import { Sparkline } from "../charts/Chart";
 import { type Series, TRAFFIC } from "../charts/history";
-import { RATE, SECONDS, SHARE, show } from "../charts/units";
-import type { Numbers } from "../charts/useHistory";
-import { Card, Empty, SearchField, Status, type Tone } from "../components";
-import { type Application, applicationKey, applicationRoute, type State, stateOf } from "./application";
+import { formatValue, PERCENT, RATE, SECONDS } from "../charts/units";
+import type { Metrics } from "../charts/useMetrics";
+import { Card, EmptyState, SearchField, Status, type Tone } from "../components";
+import {
+  type Application,
+  type ApplicationState,
+  applicationKey,
+  applicationRoute,
+  applicationState,
+} from "./application";
 import { AddressLink } from "./links";
 import { useShowMore } from "./ShowMore";
 import { routeSeries } from "./traffic";
@@ -17,21 +23,21 @@ const RANKS: Partial<Record<Tone, number>> = { error: 0, warn: 1 };
 
 interface Props {
   applications: readonly Application[];
-  numbers: Numbers;
+  metrics: Metrics;
   showNamespace: boolean;
 }
 
 /** The application list on the overview page. */
-export function ApplicationTable({ applications, numbers, showNamespace }: Props) {
+export function ApplicationTable({ applications, metrics, showNamespace }: Props) {
   const [filter, setFilter] = useState("");
   const rows = useMemo(() => {
-    const wanted = filter.trim().toLowerCase();
+    const query = filter.trim().toLowerCase();
     const matches = ({ object, addresses }: Application) =>
-      object.name.includes(wanted) ||
-      object.namespace?.includes(wanted) ||
-      addresses.some(({ text }) => text.includes(wanted));
+      object.name.includes(query) ||
+      object.namespace?.includes(query) ||
+      addresses.some(({ text }) => text.includes(query));
     const found = applications.filter(matches).map((application) => {
-      const state = stateOf(application);
+      const state = applicationState(application);
       return {
         application,
         state,
@@ -40,8 +46,8 @@ export function ApplicationTable({ applications, numbers, showNamespace }: Props
     });
     return found.sort((a, b) => (a.order < b.order ? -1 : 1));
   }, [applications, filter]);
-  const [shown, more] = useShowMore(rows, ROWS_STEP);
-  const seriesOf = useMemo(() => routeSeries(numbers.history), [numbers]);
+  const [visible, more] = useShowMore(rows, ROWS_STEP);
+  const seriesOf = useMemo(() => routeSeries(metrics.history), [metrics]);
   return (
     <Card
       title="Workloads"
@@ -57,29 +63,31 @@ export function ApplicationTable({ applications, numbers, showNamespace }: Props
           </tr>
         </thead>
         <tbody>
-          {shown.map(({ application, state }) => (
+          {visible.map(({ application, state }) => (
             <tr key={applicationKey(application.object)}>
-              <Identity
+              <SummaryCells
                 object={application.object}
                 addresses={application.addresses}
                 state={state}
                 showNamespace={showNamespace}
               />
-              <Traffic numbers={numbers} series={seriesOf(application)} />
+              <Traffic metrics={metrics} series={seriesOf(application)} />
             </tr>
           ))}
         </tbody>
       </table>
-      {rows.length === 0 && <Empty title="No matching applications" />}
+      {rows.length === 0 && <EmptyState title="No matching applications" />}
       {more}
     </Card>
   );
 }
 
-const Identity = memo(
-  function Identity(props: Pick<Application, "object" | "addresses"> & { state: State; showNamespace: boolean }) {
+const SummaryCells = memo(
+  function SummaryCells(
+    props: Pick<Application, "object" | "addresses"> & { state: ApplicationState; showNamespace: boolean },
+  ) {
     const { object, addresses, state, showNamespace } = props;
-    const further = addresses.filter(({ url }) => url).length - 1;
+    const extraCount = addresses.filter(({ url }) => url).length - 1;
     return (
       <>
         <td>
@@ -97,7 +105,7 @@ const Identity = memo(
         <td>
           <div className="application-address">
             {addresses[0] && <AddressLink address={addresses[0]} />}
-            {further > 0 && <span className="muted">+{further}</span>}
+            {extraCount > 0 && <span className="muted">+{extraCount}</span>}
           </div>
         </td>
       </>
@@ -107,7 +115,7 @@ const Identity = memo(
 );
 
 const Traffic = memo(
-  function Traffic({ numbers: { history }, series }: { numbers: Numbers; series: Series[] }) {
+  function Traffic({ metrics: { history }, series }: { metrics: Metrics; series: Series[] }) {
     if (series.length === 0) return <td colSpan={3} />;
     const requests = history.sum(series, TRAFFIC.requests);
     const [rate, errors] = [requests.at(-1), history.sum(series, TRAFFIC.errors).at(-1)];
@@ -116,13 +124,13 @@ const Traffic = memo(
         <td>
           <div className="application-requests">
             <Sparkline history={history} values={requests} />
-            {show(RATE, rate)}
+            {formatValue(RATE, rate)}
           </div>
         </td>
-        <td className={errors ? "failing" : undefined}>{show(SHARE, rate ? (errors ?? 0) / rate : null)}</td>
-        <td>{show(SECONDS, history.max(series, TRAFFIC.p95).at(-1))}</td>
+        <td className={errors ? "failing" : undefined}>{formatValue(PERCENT, rate ? (errors ?? 0) / rate : null)}</td>
+        <td>{formatValue(SECONDS, history.max(series, TRAFFIC.p95).at(-1))}</td>
       </>
     );
   },
-  (before, after) => before.numbers === after.numbers && before.series.length === after.series.length,
+  (before, after) => before.metrics === after.metrics && before.series.length === after.series.length,
 );

@@ -5,13 +5,13 @@ import { listRoute, NODES, objectRoute } from "../api/resources";
 import { Meter } from "../charts/Chart";
 import { USAGE } from "../charts/history";
 import { BYTES, CORES, COUNT } from "../charts/units";
-import type { Numbers } from "../charts/useHistory";
+import type { Metrics } from "../charts/useMetrics";
 import { Badge, Card } from "../components";
 import type { Node, Pod } from "../diagnosis/objects";
-import { type Amounts, capacityOf, type NodeCapacity, totalOf } from "./capacity";
+import { type NodeCapacity, nodeCapacities, type ResourceAmounts, totalCapacity } from "./capacity";
 
 const NODES_SHOWN = 5;
-const MEASURES = [
+const RESOURCES = [
   ["cpu", "CPU", CORES],
   ["memory", "Memory", BYTES],
   ["pods", "Pods", COUNT],
@@ -21,18 +21,18 @@ interface Props {
   nodes: readonly Node[];
   /** Pods in all namespaces. If omitted, capacity is based on usage only and ignores requests. */
   pods?: readonly Pod[];
-  numbers: Numbers;
+  metrics: Metrics;
 }
 
 /** Shows the cluster total and the most utilized nodes. */
-export function Nodes({ nodes, pods, numbers }: Props) {
+export function Nodes({ nodes, pods, metrics }: Props) {
   const capacities = useMemo(() => {
-    const usage = new Map<string, Omit<Amounts, "pods">>();
-    for (const { name, points } of numbers.history.select("node")) {
+    const usage = new Map<string, Omit<ResourceAmounts, "pods">>();
+    for (const { name, points } of metrics.history.select("node")) {
       usage.set(name, { cpu: points.at(-1)?.[USAGE.cores] ?? 0, memory: points.at(-1)?.[USAGE.bytes] ?? 0 });
     }
-    return capacityOf(nodes, pods ?? [], usage);
-  }, [nodes, pods, numbers]);
+    return nodeCapacities(nodes, pods ?? [], usage);
+  }, [nodes, pods, metrics]);
   const ready = capacities.filter(({ state }) => state === "Ready").length;
   const note = pods ? "Based on requests or usage, whichever is higher" : "Based on current usage";
   return (
@@ -44,7 +44,7 @@ export function Nodes({ nodes, pods, numbers }: Props) {
               <Link href={listRoute(NODES)}>{`All ${COUNT.format(capacities.length)} nodes`}</Link>{" "}
               {ready < capacities.length && <Badge tone="warn">{`${capacities.length - ready} unavailable`}</Badge>}
             </div>
-            <Room {...totalOf(capacities)} showPods={pods !== undefined} />
+            <CapacityMeters {...totalCapacity(capacities)} showPods={pods !== undefined} />
           </li>
         )}
         {capacities.slice(0, NODES_SHOWN).map((node) => (
@@ -55,7 +55,7 @@ export function Nodes({ nodes, pods, numbers }: Props) {
                 <Badge tone={node.state === "Cordoned" ? "warn" : "error"}>{node.state}</Badge>
               )}
             </div>
-            <Room {...node} showPods={pods !== undefined} />
+            <CapacityMeters {...node} showPods={pods !== undefined} />
           </li>
         ))}
       </ul>
@@ -63,15 +63,19 @@ export function Nodes({ nodes, pods, numbers }: Props) {
   );
 }
 
-function Room({ allocatable, taken, showPods }: Pick<NodeCapacity, "allocatable" | "taken"> & { showPods: boolean }) {
-  return MEASURES.slice(0, showPods ? 3 : 2).map(([measure, title, unit]) => (
-    <div key={measure} className="capacity">
+function CapacityMeters({
+  allocatable,
+  used,
+  showPods,
+}: Pick<NodeCapacity, "allocatable" | "used"> & { showPods: boolean }) {
+  return RESOURCES.slice(0, showPods ? 3 : 2).map(([resource, title, unit]) => (
+    <div key={resource} className="capacity">
       <span className="muted">{title}</span>
       <span>
-        {unit.format(Math.max(0, allocatable[measure] - taken[measure]))}{" "}
-        <span className="muted">free of {unit.format(allocatable[measure])}</span>
+        {unit.format(Math.max(0, allocatable[resource] - used[resource]))}{" "}
+        <span className="muted">free of {unit.format(allocatable[resource])}</span>
       </span>
-      <Meter share={taken[measure] / allocatable[measure]} />
+      <Meter ratio={used[resource] / allocatable[resource]} />
     </div>
   ));
 }

@@ -7,16 +7,19 @@ import { isPodReady } from "../diagnosis/workloads";
 import { useShowMore } from "./ShowMore";
 
 const PODS_STEP = 10;
-const ON_ITS_WAY = /^(Pending|Running|ContainerCreating|PodInitializing|Compiling)$/;
+const STARTING_STATES = /^(Pending|Running|ContainerCreating|PodInitializing|Compiling)$/;
 
 /** Lists pods, with unready pods first. */
 export function Pods({ pods }: { pods: readonly Pod[] }) {
-  const [shown, more] = useShowMore([...pods.filter((pod) => !isPodReady(pod)), ...pods.filter(isPodReady)], PODS_STEP);
+  const [visible, more] = useShowMore(
+    [...pods.filter((pod) => !isPodReady(pod)), ...pods.filter(isPodReady)],
+    PODS_STEP,
+  );
   if (pods.length === 0) return null;
   return (
     <Card title="Pods" flush>
       <SimpleTable label="Pods" head={["Name", "Status", "Restarts", "Node", "Age", "Open"]}>
-        {shown.map((pod) => {
+        {visible.map((pod) => {
           const { metadata, spec, status } = pod;
           const [tone, state] = podState(pod);
           return (
@@ -54,5 +57,5 @@ function podState(pod: Pod): [Tone, string] {
     state?.terminated?.exitCode ? state.terminated.reason : state?.waiting?.reason,
   );
   const state = reason ?? reasons.find(Boolean) ?? phase;
-  return [ON_ITS_WAY.test(state) ? "info" : "error", state === "Running" ? "Not ready" : state];
+  return [STARTING_STATES.test(state) ? "info" : "error", state === "Running" ? "Not ready" : state];
 }

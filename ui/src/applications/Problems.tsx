@@ -4,10 +4,10 @@ import { createElement, Fragment, memo } from "react";
 import { Link } from "wouter";
 import { objectRoute, PODS } from "../api/resources";
 import { Card } from "../components";
+import { type Problem, problemKey } from "./analysis";
 import { applicationRoute } from "./application";
 import { ReferenceLink } from "./links";
 import { useShowMore } from "./ShowMore";
-import { type Problem, problemKey } from "./survey";
 
 const PROBLEMS_STEP = 15;
 
@@ -20,12 +20,12 @@ interface Props {
 
 /** Renders nothing if there are no problems. */
 export function Problems({ problems, ...options }: Props) {
-  const [shown, more] = useShowMore(problems, PROBLEMS_STEP);
+  const [visible, more] = useShowMore(problems, PROBLEMS_STEP);
   if (problems.length === 0) return null;
   return (
     <Card title="Needs attention" flush>
       <ul className="problems">
-        {shown.map((problem) => (
+        {visible.map((problem) => (
           <Item key={problemKey(problem)} problem={problem} {...options} />
         ))}
       </ul>

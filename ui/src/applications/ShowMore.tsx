@@ -4,7 +4,7 @@ import { COUNT } from "../charts/units";
 import { Button } from "../components";
 
 /** Returns the visible items and a footer that reveals `step` more. */
-export function useShowMore<T>(items: readonly T[], step: number): [shown: T[], footer: ReactNode] {
+export function useShowMore<T>(items: readonly T[], step: number): [visible: T[], footer: ReactNode] {
   const [limit, setLimit] = useState(step);
   const footer = items.length > limit && (
     <div className="show-more">

@@ -1,25 +1,25 @@
 /** Computes the addresses of Ingresses, HTTPRoutes and Services. */
 import { type Reference, referenceTo } from "../diagnosis/finding";
 import type { Gateway, HttpRoute, Ingress, Service } from "../diagnosis/objects";
-import { backendsOf } from "../diagnosis/routes";
+import { ingressBackends } from "../diagnosis/routes";
 import type { Address } from "./application";
 
 /** A route's backend Service, as `namespace/name`. `address` is unset until a gateway serves the route. */
-export interface Way {
+export interface RouteTarget {
   service: string;
   via: Reference;
   address?: Address;
 }
 
 /** Returns one target per Ingress backend. */
-export function waysOfIngress(ingress: Ingress): Way[] {
+export function ingressTargets(ingress: Ingress): RouteTarget[] {
   const via = referenceTo("networking.k8s.io/v1", "Ingress", ingress);
   const gateways = ingress.status?.loadBalancer?.ingress ?? [];
   const gateway = gateways.find(({ ports = [] }) => ports.every((port) => !port.error)) ?? gateways[0];
   // Coracle gateways report the HTTP port first, then the HTTPS port.
   const [http = 80, https = 443] = gateway?.ports?.map(({ port }) => port) ?? [];
-  return backendsOf(ingress).map(({ host, path, backend }) => {
-    const isSecure = ingress.spec.tls?.some(({ hosts }) => hosts?.some((pattern) => covers(pattern, host)));
+  return ingressBackends(ingress).map(({ host, path, backend }) => {
+    const isSecure = ingress.spec.tls?.some(({ hosts }) => hosts?.some((pattern) => matchesHost(pattern, host)));
     const name = host ?? gateway?.hostname ?? gateway?.ip;
     const address =
       gateway && name ? webAddress(isSecure ? "https" : "http", name, isSecure ? https : http, path, via) : undefined;
@@ -28,45 +28,45 @@ export function waysOfIngress(ingress: Ingress): Way[] {
 }
 
 /** Returns one target per backend and served host. `gateways` is keyed by `namespace/name`. */
-export function waysOfHttpRoute(route: HttpRoute, gateways: ReadonlyMap<string, Gateway>): Way[] {
+export function httpRouteTargets(route: HttpRoute, gateways: ReadonlyMap<string, Gateway>): RouteTarget[] {
   const via = referenceTo("gateway.networking.k8s.io/v1", "HTTPRoute", route);
-  const doors = (route.spec.parentRefs ?? []).flatMap(({ name, namespace = via.namespace, sectionName }) => {
+  const endpoints = (route.spec.parentRefs ?? []).flatMap(({ name, namespace = via.namespace, sectionName }) => {
     const gateway = gateways.get(`${namespace}/${name}`);
     const listeners = gateway?.spec.listeners.filter(
       (it) => /^HTTPS?$/.test(it.protocol) && (sectionName ?? it.name) === it.name,
     );
     return (listeners ?? []).flatMap(({ hostname, port, protocol }) => {
-      const own = route.spec.hostnames?.filter((host) => !hostname || covers(hostname, host));
+      const own = route.spec.hostnames?.filter((host) => !hostname || matchesHost(hostname, host));
       const hosts = own ?? [hostname ?? gateway?.status?.addresses?.[0]?.value];
       return hosts.flatMap((host) => (host ? [{ scheme: protocol.toLowerCase(), host, port }] : []));
     });
   });
   return (route.spec.rules ?? []).flatMap(({ matches, backendRefs = [] }) =>
-    backendRefs.flatMap(({ name, namespace = via.namespace }): Way[] => {
-      const way = { service: `${namespace}/${name}`, via };
+    backendRefs.flatMap(({ name, namespace = via.namespace }): RouteTarget[] => {
+      const target = { service: `${namespace}/${name}`, via };
       const path = matches?.[0]?.path?.value ?? "/";
-      const ways = doors.map(({ scheme, host, port }) => ({
-        ...way,
+      const targets = endpoints.map(({ scheme, host, port }) => ({
+        ...target,
         address: webAddress(scheme, host, port, path, via),
       }));
-      return ways.length > 0 ? ways : [way];
+      return targets.length > 0 ? targets : [target];
     }),
   );
 }
 
 /** Returns any load balancer or node port addresses, followed by the cluster DNS addresses. */
-export function addressesOfService(service: Service, nodeAddress: string | undefined): Address[] {
+export function serviceAddresses(service: Service, nodeAddress: string | undefined): Address[] {
   const via = referenceTo("v1", "Service", service);
   const balancer = service.status?.loadBalancer?.ingress?.[0];
   const ports = service.spec.ports ?? [];
-  const outside = ports.flatMap(({ name, port, nodePort, protocol = "TCP", appProtocol }) => {
+  const external = ports.flatMap(({ name, port, nodePort, protocol = "TCP", appProtocol }) => {
     const host = balancer?.hostname ?? balancer?.ip ?? (nodePort ? nodeAddress : undefined);
     if (!host) return [];
     const scheme = port === 443 || /^https/.test(appProtocol ?? name ?? "") ? "https" : "http";
     const address = webAddress(scheme, host, balancer ? port : (nodePort ?? port), "/", via);
     return [protocol === "TCP" ? address : { text: `${address.text}/${protocol}`, via }];
   });
-  return [...outside, ...ports.map(({ port }) => ({ text: `${via.name}.${via.namespace}.svc:${port}`, via }))];
+  return [...external, ...ports.map(({ port }) => ({ text: `${via.name}.${via.namespace}.svc:${port}`, via }))];
 }
 
 function webAddress(scheme: string, host: string, port: number, path: string, via: Reference): Address {
@@ -78,6 +78,6 @@ function webAddress(scheme: string, host: string, port: number, path: string, vi
   return /^[\w.:[\]-]+$/.test(authority) ? { text, url: `${scheme}://${authority}${plain}`, via } : { text, via };
 }
 
-function covers(pattern: string, host = ""): boolean {
+function matchesHost(pattern: string, host = ""): boolean {
   return pattern === host || (pattern.startsWith("*.") && host.endsWith(pattern.slice(1)));
 }

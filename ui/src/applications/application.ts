@@ -1,12 +1,12 @@
 /** The application model: a top-level workload with its pods, Services and routes. */
 
 import type { Tone } from "../components";
-import { type Finding, type Origin, type Reference, referenceTo } from "../diagnosis/finding";
-import { conditionOf, type Pod, type PodTemplate, type Service, type Workload } from "../diagnosis/objects";
+import { type Finding, type PodSpecOrigin, type Reference, referenceTo } from "../diagnosis/finding";
+import { findCondition, type Pod, type PodTemplate, type Service, type Workload } from "../diagnosis/objects";
 import { isPodFinished, isPodReady } from "../diagnosis/workloads";
 
 /** The annotation that enables scale to zero. */
-export const IDLE_TIME = "scale.coracle.dev/idle-time";
+export const IDLE_TIME_ANNOTATION = "scale.coracle.dev/idle-time";
 
 /** An address at which an application is reachable. */
 export interface Address {
@@ -24,7 +24,7 @@ export interface Application {
   workload?: Workload;
   template: PodTemplate;
   /** Where the pod template is defined. */
-  origin: Origin;
+  origin: PodSpecOrigin;
   pods: Pod[];
   services: Service[];
   /** The Ingresses and HTTPRoutes that route to the application. */
@@ -34,7 +34,7 @@ export interface Application {
 }
 
 /** An application's status summary. */
-export interface State {
+export interface ApplicationState {
   tone: Tone;
   label: string;
   ready: number;
@@ -56,7 +56,7 @@ export function applicationRoute({
 }
 
 /** Returns references to the application's Services, followed by its routes. */
-export function companionsOf({ services, routes }: Application): Reference[] {
+export function networkResources({ services, routes }: Application): Reference[] {
   return [...services.map((service) => referenceTo("v1", "Service", service)), ...routes];
 }
 
@@ -66,8 +66,8 @@ export function desiredPods({ object, workload, pods }: Application): number {
   if (!workload || object.kind === "CronJob") return live();
   if (object.kind === "DaemonSet") return workload.status?.desiredNumberScheduled ?? 0;
   if (object.kind !== "Job") return workload.spec.replicas ?? 1;
-  const isOver = ["Complete", "Failed"].some((type) => conditionOf(workload.status?.conditions, type, "True"));
-  return isOver || workload.spec.suspend ? 0 : Math.max(1, live());
+  const isFinished = ["Complete", "Failed"].some((type) => findCondition(workload.status?.conditions, type, "True"));
+  return isFinished || workload.spec.suspend ? 0 : Math.max(1, live());
 }
 
 /** Whether all pods use the latest template, as in `kubectl rollout status`. */
@@ -90,13 +90,13 @@ export function updatedPod({ template, pods }: Application): Pod | undefined {
 }
 
 /** Computes an application's status. */
-export function stateOf(application: Application): State {
+export function applicationState(application: Application): ApplicationState {
   const { object, workload, pods, findings } = application;
   let ready = 0;
   for (const pod of pods) if (isPodReady(pod)) ready++;
   const desired = desiredPods(application);
   const state = (tone: Tone, label: string) => ({ tone, label, ready, desired });
-  const sleeps = workload?.metadata.annotations?.[IDLE_TIME] !== undefined;
+  const scalesToZero = workload?.metadata.annotations?.[IDLE_TIME_ANNOTATION] !== undefined;
   if (findings.some((finding) => finding.severity === "error"))
     return ready > 0 ? state("warn", "Degraded") : state("error", "Failing");
   if (workload?.spec.suspend) return state("neutral", "Suspended");
@@ -105,11 +105,11 @@ export function stateOf(application: Application): State {
     if (object.kind === "CronJob") return state("neutral", "Scheduled");
     if (object.kind === "Job" || !workload)
       return state("neutral", pods.every(isPodFinished) ? "Completed" : "Terminating");
-    return state("neutral", sleeps ? "Idle" : "Stopped");
+    return state("neutral", scalesToZero ? "Idle" : "Stopped");
   }
   if (ready < desired && pods.some(isCompiling)) return state("info", "Compiling");
   if (ready === 0)
-    return state("info", sleeps && pods.length < 2 && isRolledOut(application) ? "Activating" : "Starting");
+    return state("info", scalesToZero && pods.length < 2 && isRolledOut(application) ? "Activating" : "Starting");
   if (!isRolledOut(application)) return state("info", "Rolling out");
   if (ready < desired) return state("info", "Starting");
   return findings.length > 0 ? state("warn", "Warning") : state("ok", "Running");

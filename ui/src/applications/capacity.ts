@@ -3,10 +3,10 @@ import { isNodeReady } from "../diagnosis/nodes";
 import type { Node, Pod } from "../diagnosis/objects";
 import { parseQuantity, podRequest } from "../diagnosis/quantity";
 import { isPodFinished } from "../diagnosis/workloads";
-import { memoized } from "./memoized";
+import { memoize } from "./memoize";
 
 /** CPU in cores, memory in bytes, and pod count. */
-export interface Amounts {
+export interface ResourceAmounts {
   cpu: number;
   memory: number;
   pods: number;
@@ -16,34 +16,34 @@ export interface Amounts {
 export interface NodeCapacity {
   name: string;
   state: "Ready" | "Cordoned" | "Not ready";
-  allocatable: Amounts;
+  allocatable: ResourceAmounts;
   /** The greater of requests and actual usage, because few WebAssembly pods set requests. */
-  taken: Amounts;
+  used: ResourceAmounts;
 }
 
 /** Returns node capacities: unavailable nodes first, then by descending utilization. */
-export function capacityOf(
+export function nodeCapacities(
   nodes: readonly Node[],
   pods: readonly Pod[],
-  usage: ReadonlyMap<string, Omit<Amounts, "pods">>,
+  usage: ReadonlyMap<string, Omit<ResourceAmounts, "pods">>,
 ): NodeCapacity[] {
   const byName = new Map<string, NodeCapacity>();
   for (const node of nodes) {
     const state = !isNodeReady(node) ? "Not ready" : node.spec?.unschedulable ? "Cordoned" : "Ready";
     const { name } = node.metadata;
-    byName.set(name, { name, state, allocatable: allocatableOf(node), taken: { cpu: 0, memory: 0, pods: 0 } });
+    byName.set(name, { name, state, allocatable: allocatableOf(node), used: { cpu: 0, memory: 0, pods: 0 } });
   }
   for (const pod of pods) {
     const node = byName.get(pod.spec.nodeName ?? "");
-    if (node && !isPodFinished(pod)) add(node.taken, requestsOf(pod));
+    if (node && !isPodFinished(pod)) add(node.used, requestsOf(pod));
   }
-  for (const { name, taken } of byName.values()) {
-    for (const measure of ["cpu", "memory"] as const)
-      taken[measure] = Math.max(taken[measure], usage.get(name)?.[measure] ?? 0);
+  for (const { name, used } of byName.values()) {
+    for (const resource of ["cpu", "memory"] as const)
+      used[resource] = Math.max(used[resource], usage.get(name)?.[resource] ?? 0);
   }
-  const rank = ({ state, taken, allocatable }: NodeCapacity) =>
+  const rank = ({ state, used, allocatable }: NodeCapacity) =>
     state === "Ready"
-      ? Math.max(...(["cpu", "memory", "pods"] as const).map((it) => taken[it] / allocatable[it] || 0))
+      ? Math.max(...(["cpu", "memory", "pods"] as const).map((it) => used[it] / allocatable[it] || 0))
       : 2;
   // Sort in 10% buckets so that small changes do not reorder rows.
   const ranked = [...byName.values()].map((node) => ({ node, step: Math.floor(rank(node) * 10) }));
@@ -51,26 +51,26 @@ export function capacityOf(
 }
 
 /** Sums the capacity of ready, schedulable nodes. */
-export function totalOf(nodes: readonly NodeCapacity[]): Pick<NodeCapacity, "allocatable" | "taken"> {
-  const total = { allocatable: { cpu: 0, memory: 0, pods: 0 }, taken: { cpu: 0, memory: 0, pods: 0 } };
+export function totalCapacity(nodes: readonly NodeCapacity[]): Pick<NodeCapacity, "allocatable" | "used"> {
+  const total = { allocatable: { cpu: 0, memory: 0, pods: 0 }, used: { cpu: 0, memory: 0, pods: 0 } };
   for (const node of nodes) {
     if (node.state !== "Ready") continue;
     add(total.allocatable, node.allocatable);
-    add(total.taken, node.taken);
+    add(total.used, node.used);
   }
   return total;
 }
 
-const allocatableOf = memoized(({ status }: Node): Amounts => {
+const allocatableOf = memoize(({ status }: Node): ResourceAmounts => {
   const { cpu, memory, pods } = status?.allocatable ?? {};
   return { cpu: parseQuantity(cpu), memory: parseQuantity(memory), pods: parseQuantity(pods) };
 });
 
-const requestsOf = memoized(
-  ({ spec }: Pod): Amounts => ({ cpu: podRequest(spec, "cpu"), memory: podRequest(spec, "memory"), pods: 1 }),
+const requestsOf = memoize(
+  ({ spec }: Pod): ResourceAmounts => ({ cpu: podRequest(spec, "cpu"), memory: podRequest(spec, "memory"), pods: 1 }),
 );
 
-function add(sum: Amounts, more: Amounts): void {
+function add(sum: ResourceAmounts, more: ResourceAmounts): void {
   sum.cpu += more.cpu;
   sum.memory += more.memory;
   sum.pods += more.pods;

@@ -2,8 +2,8 @@
 import { type Resource, resourceId } from "../api/resources";
 import type { KubeObject } from "../api/types";
 import type { SeriesKind } from "./history";
-import { NumbersNotice, RangeSelect, TrafficCharts, UsageCharts } from "./panels";
-import { useHistory } from "./useHistory";
+import { MetricsNotice, RangeSelect, TrafficCharts, UsageCharts } from "./panels";
+import { useMetrics } from "./useMetrics";
 
 const SERIES_KINDS: Record<string, SeriesKind> = {
   pods: "pod",
@@ -27,15 +27,15 @@ export function ObjectCharts(props: Props) {
 
 function Charts({ kind, resource, object }: Props & { kind: SeriesKind }) {
   const { name, namespace } = object.metadata;
-  const numbers = useHistory([kind], kind === "namespace" ? name : namespace, name);
-  const { history } = numbers;
+  const metrics = useMetrics([kind], kind === "namespace" ? name : namespace, name);
+  const { history } = metrics;
   const series = history.select(kind, ({ routeKind = resource.kind }) => routeKind === resource.kind);
   const Panel = kind === "route" ? TrafficCharts : UsageCharts;
   return (
     <>
       <RangeSelect />
-      <NumbersNotice numbers={numbers} />
-      {!numbers.denied && <Panel history={history} series={series} />}
+      <MetricsNotice metrics={metrics} />
+      {!metrics.denied && <Panel history={history} series={series} />}
     </>
   );
 }

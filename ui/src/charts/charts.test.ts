@@ -1,8 +1,8 @@
 /** Tests for metrics history, chart geometry and units. */
 import { expect, test } from "vitest";
-import { pathsOf, spanOf } from "./geometry";
+import { buildPaths, timeSpan } from "./geometry";
 import { History, USAGE } from "./history";
-import { axisEnd, BYTES, CORES, RATE, SECONDS, SHARE } from "./units";
+import { axisMax, BYTES, CORES, PERCENT, RATE, SECONDS } from "./units";
 
 const pod = (id: number, name: string) => ({ id, kind: "pod" as const, name });
 
@@ -35,11 +35,11 @@ test("continues series across streams with new IDs and drops old samples", () =>
 });
 
 test("a line breaks where a value is missing", () => {
-  expect(pathsOf([0, 1, 2, 4], [0, 2, null, 1], { from: 0, to: 4 }, 2).line).toBe("M0,1000L250,0h0M1000,500h0");
+  expect(buildPaths([0, 1, 2, 4], [0, 2, null, 1], { from: 0, to: 4 }, 2).line).toBe("M0,1000L250,0h0M1000,500h0");
 });
 
 test("the span grows with the history", () => {
-  expect([5, 400, 3000].map((known) => 5000 - spanOf([5000 - known, 5000], 3600).from)).toEqual([120, 900, 3600]);
+  expect([5, 400, 3000].map((known) => 5000 - timeSpan([5000 - known, 5000], 3600).from)).toEqual([120, 900, 3600]);
 });
 
 test.each([
@@ -50,7 +50,7 @@ test.each([
   [RATE, 0, "0/s", "1/s"],
   [RATE, 12345.6, "12,346/s", "20,000/s"],
   [SECONDS, 0.00421, "4.21 ms", "6 ms"],
-  [SHARE, 0.00001, "<0.01%", "1%"],
+  [PERCENT, 0.00001, "<0.01%", "1%"],
 ])("units %#", (unit, value, text, end) => {
-  expect([unit.format(value), unit.format(axisEnd(unit, value))]).toEqual([text, end]);
+  expect([unit.format(value), unit.format(axisMax(unit, value))]).toEqual([text, end]);
 });

@@ -12,25 +12,25 @@ export interface Span {
 }
 
 /** The span that ends with the last sample, and is at most `seconds` long. */
-export function spanOf(times: readonly number[], seconds: number): Span {
+export function timeSpan(times: readonly number[], seconds: number): Span {
   const to = times.at(-1) ?? 0;
   const known = to - (times[0] ?? 0);
   return { from: to - (SPANS.find((span) => span >= known) ?? seconds), to };
 }
 
 /** Returns a time's x position, from 0 (left) to 1 (right). */
-export function shareOf(time: number, { from, to }: Span): number {
+export function timeToX(time: number, { from, to }: Span): number {
   return (time - from) / (to - from);
 }
 
 /** Returns the index of the sample closest to an x position. */
-export function nearest(times: readonly number[], span: Span, share: number): number {
-  const distances = times.map((time) => Math.abs(shareOf(time, span) - share));
+export function nearest(times: readonly number[], span: Span, ratio: number): number {
+  const distances = times.map((time) => Math.abs(timeToX(time, span) - ratio));
   return distances.indexOf(Math.min(...distances));
 }
 
 /** Builds the line and area paths, with gaps for missing values. `top` is the y-axis maximum. */
-export function pathsOf(
+export function buildPaths(
   times: readonly number[],
   values: Values,
   span: Span,
@@ -40,7 +40,7 @@ export function pathsOf(
   times.forEach((time, index) => {
     const value = values[index] ?? null;
     if (value === null) runs.push([]);
-    else runs.at(-1)?.push([Math.round(shareOf(time, span) * SIZE * 10) / 10, Math.round(SIZE - (value / top) * SIZE)]);
+    else runs.at(-1)?.push([Math.round(timeToX(time, span) * SIZE * 10) / 10, Math.round(SIZE - (value / top) * SIZE)]);
   });
   const drawn = runs.filter((run) => run.length > 0);
   return {
@@ -51,6 +51,6 @@ export function pathsOf(
 }
 
 /** Returns the largest value, or 0 if there are none. */
-export function peakOf(values: Values): number {
+export function maxValue(values: Values): number {
   return values.reduce<number>((peak, value) => Math.max(peak, value ?? 0), 0);
 }

@@ -3,7 +3,7 @@
 export type SeriesKind = "node" | "namespace" | "pod" | "route";
 
 /** The labels that identify a series. */
-export interface SeriesName {
+export interface SeriesLabels {
   kind: SeriesKind;
   name: string;
   namespace?: string;
@@ -15,7 +15,7 @@ export interface SeriesName {
 export type Values = (number | null)[];
 
 /** The metrics of one object. Each point is a timestamp followed by the `USAGE` or `TRAFFIC` values. */
-export interface Series extends SeriesName {
+export interface Series extends SeriesLabels {
   points: [time: number, ...values: Values][];
 }
 
@@ -25,11 +25,11 @@ export const USAGE = { cores: 1, bytes: 2 };
 export const TRAFFIC = { requests: 1, errors: 2, p50: 3, p95: 4, p99: 5 };
 
 /** One line of the stream. */
-export interface Line {
+export interface StreamMessage {
   kinds?: SeriesKind[];
   synced?: boolean;
   time?: number;
-  series?: (SeriesName & { id: number })[];
+  series?: (SeriesLabels & { id: number })[];
   points?: [id: number, ...values: Values][];
 }
 
@@ -43,7 +43,7 @@ export class History {
   constructor(readonly seconds: number) {}
 
   /** Adds a line from the stream. Series persist across streams, but their IDs are valid for only one stream. */
-  add({ kinds, time, series = [], points = [] }: Line): void {
+  add({ kinds, time, series = [], points = [] }: StreamMessage): void {
     if (kinds) this.beginStream();
     for (const { id, ...name } of series) {
       const key = [name.kind, name.namespace, name.name, name.routeKind, name.service].join("/");
@@ -54,7 +54,7 @@ export class History {
     if (time === undefined || time <= (this.times.at(-1) ?? 0)) return;
     this.times.push(time);
     for (const [id, ...values] of points) this.byId.get(id)?.points.push([time, ...values]);
-    this.forget(time - this.seconds);
+    this.dropBefore(time - this.seconds);
   }
 
   /** Returns the non-empty series of a kind that match `test`. */
@@ -67,13 +67,13 @@ export class History {
   }
 
   /** Sums a column across series at each timestamp. Missing samples count as 0. */
-  sum(series: readonly Series[], place: number): Values {
-    return this.fold(series, place, 0, (sum, value) => (sum ?? 0) + value);
+  sum(series: readonly Series[], column: number): Values {
+    return this.fold(series, column, 0, (sum, value) => (sum ?? 0) + value);
   }
 
   /** Returns the maximum at each timestamp. Percentiles cannot be summed, but their maximum is an upper bound. */
-  max(series: readonly Series[], place: number): Values {
-    return this.fold(series, place, null, (max, value) => Math.max(max ?? 0, value));
+  max(series: readonly Series[], column: number): Values {
+    return this.fold(series, column, null, (max, value) => Math.max(max ?? 0, value));
   }
 
   /** Counts the series that have a sample at each timestamp. */
@@ -83,7 +83,7 @@ export class History {
 
   private fold(
     all: readonly Series[],
-    place: number,
+    column: number,
     none: 0 | null,
     step: (sum: number | null, value: number) => number,
   ): Values {
@@ -92,14 +92,14 @@ export class History {
       let index = 0;
       for (const point of points) {
         while ((this.times[index] ?? Number.POSITIVE_INFINITY) < point[0]) index++;
-        const value = point[place];
+        const value = point[column];
         if (typeof value === "number") values[index] = step(values[index] ?? null, value);
       }
     }
     return values;
   }
 
-  private forget(before: number): void {
+  private dropBefore(before: number): void {
     if ((this.times[0] ?? before) >= before) return;
     this.times.splice(
       0,

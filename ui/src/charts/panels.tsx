@@ -6,8 +6,8 @@ import { ErrorNotice, Notice, Select } from "../components";
 import { useStore } from "../store";
 import { Chart } from "./Chart";
 import { type History, type Series, TRAFFIC, USAGE } from "./history";
-import { BYTES, CORES, RATE, SECONDS, SHARE } from "./units";
-import { HOUR_SECONDS, type Numbers, range } from "./useHistory";
+import { BYTES, CORES, PERCENT, RATE, SECONDS } from "./units";
+import { HOUR_SECONDS, type Metrics, range } from "./useMetrics";
 
 interface Props {
   history: History;
@@ -18,25 +18,25 @@ interface Props {
 export function TrafficCharts({ history, series }: Props) {
   const requests = history.sum(series, TRAFFIC.requests);
   const errors = history.sum(series, TRAFFIC.errors);
-  const share = (index: number) => {
+  const ratio = (index: number) => {
     const all = requests[index];
-    return all ? `${SHARE.format((errors[index] ?? 0) / all)} of requests` : undefined;
+    return all ? `${PERCENT.format((errors[index] ?? 0) / all)} of requests` : undefined;
   };
   return (
     <div className="charts">
-      <Chart title="Requests" unit={RATE} history={history} curves={[{ color: "accent", values: requests }]} />
+      <Chart title="Requests" unit={RATE} history={history} lines={[{ color: "accent", values: requests }]} />
       <Chart
         title="Errors (5xx)"
         unit={RATE}
         history={history}
-        curves={[{ color: errors.some(Boolean) ? "error" : "muted", values: errors }]}
-        note={share}
+        lines={[{ color: errors.some(Boolean) ? "error" : "muted", values: errors }]}
+        note={ratio}
       />
       <Chart
         title={series.length > 1 ? "Latency (slowest route)" : "Latency"}
         unit={SECONDS}
         history={history}
-        curves={[
+        lines={[
           { label: "p95", color: "violet", values: history.max(series, TRAFFIC.p95) },
           { label: "p50", color: "blue", values: history.max(series, TRAFFIC.p50) },
           { label: "p99", color: "muted", values: history.max(series, TRAFFIC.p99) },
@@ -58,17 +58,17 @@ export function UsageCharts({ history, series, children }: Props & { children?: 
         title="CPU"
         unit={CORES}
         history={history}
-        curves={[{ color: "blue", values: history.sum(series, USAGE.cores) }]}
+        lines={[{ color: "blue", values: history.sum(series, USAGE.cores) }]}
       />
-      <Chart title="Memory" unit={BYTES} history={history} curves={[{ color: "violet", values: bytes }]} note={note} />
+      <Chart title="Memory" unit={BYTES} history={history} lines={[{ color: "violet", values: bytes }]} note={note} />
       {children}
     </div>
   );
 }
 
 /** Explains why metrics are unavailable, if they are. */
-export function NumbersNotice({ numbers }: { numbers: Numbers }) {
-  if (!numbers.denied) return <ErrorNotice error={numbers.error} action="read metrics" />;
+export function MetricsNotice({ metrics }: { metrics: Metrics }) {
+  if (!metrics.denied) return <ErrorNotice error={metrics.error} action="read metrics" />;
   return (
     <Notice tone="neutral" title="You do not have permission to read metrics.">
       Charts require the list permission in the metrics.k8s.io API group.
@@ -87,7 +87,7 @@ const RANGES = [
 export function RangeSelect() {
   const seconds = useStore(range);
   const config = useAsync("config", (signal) =>
-    json<{ prometheus: boolean }>("/ui/api/config", { signal, isMinor: true }),
+    json<{ prometheus: boolean }>("/ui/api/config", { signal, lowPriority: true }),
   );
   if (!config.value?.prometheus) return null;
   return (

@@ -16,7 +16,7 @@ const small = (value: number) =>
 
 export const COUNT: Unit = { format: formatCount, axisMin: 2 };
 export const RATE: Unit = { format: (value) => `${small(value)}/s`, axisMin: 1 };
-export const SHARE: Unit = { format: (value) => `${small(value * 100)}%`, axisMin: 0.01 };
+export const PERCENT: Unit = { format: (value) => `${small(value * 100)}%`, axisMin: 0.01 };
 export const SECONDS: Unit = {
   format: (value) => (value < 1 ? `${small(value * 1000)} ms` : `${digits(value)} s`),
   axisMin: 0.001,
@@ -36,12 +36,12 @@ export const BYTES: Unit = {
 };
 
 /** Formats a value, or returns a dash if it is missing. */
-export function show(unit: Unit, value: number | null | undefined): string {
+export function formatValue(unit: Unit, value: number | null | undefined): string {
   return value === null || value === undefined ? "–" : unit.format(value);
 }
 
 /** Rounds `peak` up to an axis maximum whose midpoint is also a round number. */
-export function axisEnd(unit: Unit, peak: number): number {
+export function axisMax(unit: Unit, peak: number): number {
   const least = Math.max(peak, unit.axisMin);
   if (unit.binary) return 2 ** Math.ceil(Math.log2(least));
   const decade = 10 ** Math.floor(Math.log10(least));

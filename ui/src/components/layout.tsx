@@ -85,10 +85,10 @@ export function Status({ tone, children }: { tone: Tone; children: ReactNode }) 
 }
 
 /** A list of name-value pairs. Pairs without a value are omitted. */
-export function Facts({ facts }: { facts: [name: string, value: ReactNode][] }) {
+export function DescriptionList({ entries }: { entries: [name: string, value: ReactNode][] }) {
   return (
     <dl className="description-list">
-      {facts
+      {entries
         .filter(([, value]) => value || value === 0)
         .map(([name, value]) => (
           <div key={name}>

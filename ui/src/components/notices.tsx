@@ -42,7 +42,15 @@ export function ErrorNotice({
 }
 
 /** A placeholder for a view with no content. */
-export function Empty({ icon: Icon, title, children }: { icon?: LucideIcon; title: string; children?: ReactNode }) {
+export function EmptyState({
+  icon: Icon,
+  title,
+  children,
+}: {
+  icon?: LucideIcon;
+  title: string;
+  children?: ReactNode;
+}) {
   return (
     <div className="empty">
       {Icon && <Icon />}

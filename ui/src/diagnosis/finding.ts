@@ -52,7 +52,7 @@ export interface Context {
 }
 
 /** Where a pod spec is defined, and therefore where the user should fix it. */
-export interface Origin {
+export interface PodSpecOrigin {
   object: Reference;
   /** The path of the pod's spec in `object`. */
   path: string;
@@ -65,8 +65,8 @@ export function referenceTo(apiVersion: string, kind: string, { metadata }: Kube
 }
 
 /** Builds an error finding for `field`, which is relative to the pod spec. */
-export function inSpec(
-  origin: Origin,
+export function podSpecFinding(
+  origin: PodSpecOrigin,
   field: string,
   text: Pick<Finding, "title" | "cause" | "advice" | "evidence">,
 ): Finding {
@@ -89,7 +89,7 @@ export function containerPath(spec: PodSpec, name: string): string {
 }
 
 /** Capitalizes a server message and adds final punctuation. */
-export function sentence(fragment: string): string {
+export function toSentence(fragment: string): string {
   const text = fragment.trim();
   return text && `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.!?]$/.test(text) ? "" : "."}`;
 }

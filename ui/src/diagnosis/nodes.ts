@@ -1,12 +1,12 @@
 /** Diagnoses node conditions. */
 import { type Finding, referenceTo } from "./finding";
-import { conditionOf, type Node } from "./objects";
+import { findCondition, type Node } from "./objects";
 
 const PRESSURES = { MemoryPressure: "memory", DiskPressure: "disk space", PIDPressure: "process IDs" };
 
 /** Whether the node's Ready condition is true. */
 export function isNodeReady(node: Node): boolean {
-  return conditionOf(node.status?.conditions, "Ready", "True") !== undefined;
+  return findCondition(node.status?.conditions, "Ready", "True") !== undefined;
 }
 
 /** Node problems cannot be fixed by editing a field, so findings link to `status.conditions`. */
@@ -28,7 +28,7 @@ export function diagnoseNode(node: Node): Finding | undefined {
     };
   }
   for (const [type, what] of Object.entries(PRESSURES)) {
-    const pressure = conditionOf(conditions, type, "True");
+    const pressure = findCondition(conditions, type, "True");
     if (!pressure) continue;
     const cause = `Node ${name} is low on ${what} and is evicting pods.`;
     return {

@@ -9,7 +9,7 @@ export type { IngressBackend } from "kubernetes-types/networking/v1";
 type WithSpec<T extends { spec?: unknown }> = Stored<T> & { spec: NonNullable<T["spec"]> };
 
 /** A map of labels, annotations or resource quantities. */
-export type Strings = Record<string, string>;
+export type StringMap = Record<string, string>;
 /** Adds pod-level resources, which `kubernetes-types` does not include yet. */
 export type PodSpec = Core.PodSpec & { resources?: Core.ResourceRequirements };
 export type Pod = WithSpec<Core.Pod>;
@@ -31,7 +31,7 @@ export interface Condition {
 
 /** A workload's pod template. */
 export interface PodTemplate {
-  metadata?: { labels?: Strings };
+  metadata?: { labels?: StringMap };
   spec: PodSpec;
 }
 
@@ -93,23 +93,27 @@ export function keyOf(object: KubeObject): string {
 }
 
 /** Finds the condition with the given type and status. */
-export function conditionOf(conditions: Condition[] | undefined, type: string, status: string): Condition | undefined {
+export function findCondition(
+  conditions: Condition[] | undefined,
+  type: string,
+  status: string,
+): Condition | undefined {
   return conditions?.find((it) => it.type === type && it.status === status);
 }
 
 /** When an event last happened, in milliseconds since the epoch. */
-export function timeOf(event: Event): number {
+export function eventTimestamp(event: Event): number {
   return Date.parse(event.lastTimestamp ?? event.eventTime ?? event.metadata.creationTimestamp ?? "") || 0;
 }
 
 /** Whether a Service's selector matches these labels. An empty selector matches nothing. */
-export function selects(selector: Strings | undefined, labels: Strings | undefined): boolean {
-  const demands = Object.entries(selector ?? {});
-  return demands.length > 0 && demands.every(([key, value]) => labels?.[key] === value);
+export function matchesSelector(selector: StringMap | undefined, labels: StringMap | undefined): boolean {
+  const requirements = Object.entries(selector ?? {});
+  return requirements.length > 0 && requirements.every(([key, value]) => labels?.[key] === value);
 }
 
 /** Formats labels as comma-separated `key=value` pairs. */
-export function labelText(labels: Strings): string {
+export function formatLabels(labels: StringMap): string {
   return Object.entries(labels)
     .map(([key, value]) => `${key}=${value}`)
     .join(", ");

@@ -31,10 +31,10 @@ export function podRequest(spec: PodSpec, resource: string): number {
 }
 
 /** Returns the field path and value of the largest container request or limit for a resource. */
-export function largestDemand(spec: PodSpec, resource: string, side: "requests" | "limits" = "requests") {
+export function largestRequirement(spec: PodSpec, resource: string, section: "requests" | "limits" = "requests") {
   const all = (["containers", "initContainers"] as const).flatMap((list) =>
     (spec[list] ?? []).map(({ resources }, index) => {
-      const written = resources?.[side]?.[resource] || !resources?.limits?.[resource] ? side : "limits";
+      const written = resources?.[section]?.[resource] || !resources?.limits?.[resource] ? section : "limits";
       return { field: `${list}[${index}].resources.${written}.${resource}`, value: resources?.[written]?.[resource] };
     }),
   );

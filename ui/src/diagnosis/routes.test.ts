@@ -3,7 +3,7 @@ import { expect, test } from "vitest";
 import type { Context } from "./finding";
 import type { HttpRoute, Ingress, Service } from "./objects";
 import { diagnoseHttpRoute, diagnoseIngress, diagnoseService } from "./routes";
-import { context, NOW, object, podSpec, told, warning } from "./testing";
+import { context, formatFindings, NOW, object, podSpec, warning } from "./testing";
 
 const DAY = 86_400_000;
 const service = (spec: object) => object<Service>("web", { spec: { selector: { app: "web" }, ...spec } });
@@ -40,7 +40,7 @@ test.each<[backend: object, known: Partial<Context>, expected: RegExp]>([
   [{ name: "wbe" }, {}, /^$/],
   [{ name: "web", port: { number: 81 } }, { services }, /port 81.*backend.service.port$/],
 ])("checks Ingress backend %j", (backend, known, expected) => {
-  expect(told(diagnoseIngress(ingress(backend), context([], known)))).toMatch(expected);
+  expect(formatFindings(diagnoseIngress(ingress(backend), context([], known)))).toMatch(expected);
 });
 
 test.each([
@@ -52,8 +52,12 @@ test.each([
   ["absent", undefined, /^Missing certificate/],
 ])("checks a certificate that is %s, given an earlier missing-Secret event", (_, certificate, expected) => {
   const certificates = new Map(certificate === undefined ? [] : [["shop/tls", certificate]]);
-  const surroundings = context([warning("web", "CertificateNotUsable", "Secret tls does not exist")], { certificates });
-  expect(told(diagnoseIngress(ingress({}, { tls: [{ secretName: "tls" }] }), surroundings))).toMatch(expected);
+  const clusterContext = context([warning("web", "CertificateNotUsable", "Secret tls does not exist")], {
+    certificates,
+  });
+  expect(formatFindings(diagnoseIngress(ingress({}, { tls: [{ secretName: "tls" }] }), clusterContext))).toMatch(
+    expected,
+  );
 });
 
 test.each([
@@ -63,5 +67,5 @@ test.each([
 ])("diagnoses an HTTPRoute with false condition %j", (condition, expected) => {
   const rules = ["one", "two"].map((name) => ({ backendRefs: [{ name }] }));
   const status = { parents: [{ conditions: [{ status: "False", ...condition }] }] };
-  expect(told(diagnoseHttpRoute(object<HttpRoute>("web", { spec: { rules }, status })))).toMatch(expected);
+  expect(formatFindings(diagnoseHttpRoute(object<HttpRoute>("web", { spec: { rules }, status })))).toMatch(expected);
 });

@@ -1,21 +1,21 @@
 /** Diagnoses routing problems in Services, Ingresses, HTTPRoutes and their certificates. */
-import { type Context, type Finding, referenceTo, sentence } from "./finding";
+import { type Context, type Finding, referenceTo, toSentence } from "./finding";
 import {
-  conditionOf,
+  findCondition,
+  formatLabels,
   type Gateway,
   type HttpRoute,
   type Ingress,
   type IngressBackend,
-  labelText,
   type PodTemplate,
   type Service,
-  type Strings,
+  type StringMap,
 } from "./objects";
 
 /** How long before expiry to warn about a certificate. Capped at a quarter of its lifetime. */
-const CERTIFICATE_NOTICE_MS = 14 * 24 * 3600_000;
+const EXPIRY_WARNING_MS = 14 * 24 * 3600_000;
 
-type Text = Omit<Finding, "object" | "field">;
+type FindingText = Omit<Finding, "object" | "field">;
 
 /**
  * Diagnoses a Service. `selected` contains the matching pods and templates, so it covers workloads scaled to zero.
@@ -24,14 +24,14 @@ type Text = Omit<Finding, "object" | "field">;
 export function diagnoseService(
   service: Service,
   selected: readonly PodTemplate[],
-  others: () => Strings[],
+  others: () => StringMap[],
 ): Finding[] {
   const { selector = {}, type, ports = [] } = service.spec;
   if (type === "ExternalName" || Object.keys(selector).length === 0) return [];
   const object = referenceTo("v1", "Service", service);
   if (selected.length === 0) {
     const nearest = nearestLabels(selector, others());
-    const cause = `No pod or workload in this namespace has the labels ${labelText(selector)}.`;
+    const cause = `No pod or workload in this namespace has the labels ${formatLabels(selector)}.`;
     const advice = nearest
       ? `Did you mean ${nearest}?`
       : "Update the selector to match the labels of the backend pods.";
@@ -57,10 +57,10 @@ export function diagnoseService(
 }
 
 /** Returns every Ingress backend with its host, URL path and field path. */
-export function backendsOf({
+export function ingressBackends({
   spec,
 }: Ingress): { host?: string; path: string; backend: IngressBackend; field: string }[] {
-  const ofRules = (spec.rules ?? []).flatMap(({ host, http }, rule) =>
+  const ruleBackends = (spec.rules ?? []).flatMap(({ host, http }, rule) =>
     (http?.paths ?? []).map(({ path = "/", backend }, index) => ({
       host,
       path,
@@ -69,8 +69,8 @@ export function backendsOf({
     })),
   );
   return spec.defaultBackend
-    ? [...ofRules, { path: "/", backend: spec.defaultBackend, field: "spec.defaultBackend" }]
-    : ofRules;
+    ? [...ruleBackends, { path: "/", backend: spec.defaultBackend, field: "spec.defaultBackend" }]
+    : ruleBackends;
 }
 
 /** Diagnoses an Ingress. */
@@ -79,7 +79,7 @@ export function diagnoseIngress(ingress: Ingress, context: Context): Finding[] {
   const object = referenceTo("networking.k8s.io/v1", "Ingress", ingress);
   const events = context.events(ingress);
   const findings: Finding[] = [];
-  const add = (text: Text | undefined, field: string) => {
+  const add = (text: FindingText | undefined, field: string) => {
     if (text && !findings.some((it) => it.cause === text.cause)) findings.push({ ...text, object, field });
   };
   const unserved = ingress.status?.loadBalancer?.ingress?.length
@@ -93,7 +93,7 @@ export function diagnoseIngress(ingress: Ingress, context: Context): Finding[] {
       "spec.ingressClassName",
     );
   }
-  for (const { host, path, backend, field } of backendsOf(ingress)) {
+  for (const { host, path, backend, field } of ingressBackends(ingress)) {
     if (!backend.service || !context.services) continue;
     const { name, port } = backend.service;
     const service = context.services.get(`${namespace}/${name}`);
@@ -120,10 +120,10 @@ export function diagnoseIngress(ingress: Ingress, context: Context): Finding[] {
     const reasons = isIssued
       ? /^(CannotIssue|IssuingFailed|OrderDelayed)$/
       : /^(CertificateNotUsable|CannotIssue|IssuingFailed)$/;
-    const complaint = events.find(
+    const warning = events.find(
       (it) => reasons.test(it.reason ?? "") && (isIssued || it.message?.includes(` ${secretName} `)),
     );
-    add(certificateFault(namespace, secretName, context, complaint?.message), `spec.tls[${index}].secretName`);
+    add(diagnoseCertificate(namespace, secretName, context, warning?.message), `spec.tls[${index}].secretName`);
   });
   return findings;
 }
@@ -133,15 +133,15 @@ export function diagnoseHttpRoute(route: HttpRoute): Finding[] {
   const all = (route.status?.parents ?? []).flatMap((it) => it.conditions ?? []);
   const conditions = all.filter((it) => it.observedGeneration === route.metadata.generation);
   const at = { severity: "error", object: referenceTo("gateway.networking.k8s.io/v1", "HTTPRoute", route) } as const;
-  const refused = conditionOf(conditions, "Accepted", "False");
-  if (refused) {
-    const field = refused.reason === "NoMatchingListenerHostname" ? "spec.hostnames" : "spec.parentRefs";
+  const rejected = findCondition(conditions, "Accepted", "False");
+  if (rejected) {
+    const field = rejected.reason === "NoMatchingListenerHostname" ? "spec.hostnames" : "spec.parentRefs";
     const advice = "Reference a listener that allows this route and its hostnames.";
-    return [{ ...at, title: "Route not accepted", cause: sentence(refused.message ?? ""), advice, field }];
+    return [{ ...at, title: "Route not accepted", cause: toSentence(rejected.message ?? ""), advice, field }];
   }
-  const unresolved = conditionOf(conditions, "ResolvedRefs", "False");
+  const unresolved = findCondition(conditions, "ResolvedRefs", "False");
   if (!unresolved) return [];
-  const cause = sentence(unresolved.message ?? "");
+  const cause = toSentence(unresolved.message ?? "");
   const rule = route.spec.rules?.findIndex((it) => it.backendRefs?.some(({ name }) => cause.includes(name))) ?? -1;
   const advice = "Reference an existing Service. Cross-namespace references require a ReferenceGrant.";
   return [
@@ -160,22 +160,22 @@ export function diagnoseGateway(gateway: Gateway, context: Context): Finding[] {
   const object = referenceTo("gateway.networking.k8s.io/v1", "Gateway", gateway);
   return gateway.spec.listeners.flatMap(({ tls }, listener) =>
     (tls?.certificateRefs ?? []).flatMap(({ name, namespace = gateway.metadata.namespace }, index) => {
-      const text = certificateFault(namespace, name, context);
+      const text = diagnoseCertificate(namespace, name, context);
       return text ? [{ ...text, object, field: `spec.listeners[${listener}].tls.certificateRefs[${index}].name` }] : [];
     }),
   );
 }
 
-function certificateFault(
+function diagnoseCertificate(
   namespace: string | undefined,
   secret: string,
   context: Context,
-  complaint?: string,
-): Text | undefined {
+  warning?: string,
+): FindingText | undefined {
   const certificate = context.certificates?.get(`${namespace}/${secret}`);
   const advice =
     "Update tls.crt and tls.key in the Secret, or use a new Secret name and set the gateway.coracle.dev/issuer annotation.";
-  const text = (title: string, what: string, severity: Finding["severity"] = "error"): Text => ({
+  const text = (title: string, what: string, severity: Finding["severity"] = "error"): FindingText => ({
     severity,
     title,
     cause: `The certificate in Secret ${secret} ${what}.`,
@@ -183,14 +183,14 @@ function certificateFault(
   });
   if (certificate === null) return text("Invalid certificate", "is not a valid PEM-encoded X.509 certificate");
   if (!certificate) {
-    if (!complaint || !context.certificates) return undefined;
+    if (!warning || !context.certificates) return undefined;
     const cause = `No certificate was found in Secret ${secret}, so the gateway serves a self-signed certificate.`;
     return {
       severity: "error",
       title: "Missing certificate",
       cause,
       advice: "Create the Secret or configure a certificate issuer.",
-      evidence: complaint,
+      evidence: warning,
     };
   }
   const { notBefore, notAfter } = certificate;
@@ -199,24 +199,24 @@ function certificateFault(
     return text("Certificate has expired", `expired on ${day(notAfter)}, so clients reject it`);
   if (context.now < notBefore - 3600_000)
     return text("Certificate not yet valid", `is not valid until ${day(notBefore)}`);
-  const notice = Math.min(CERTIFICATE_NOTICE_MS, (notAfter - notBefore) / 4);
+  const notice = Math.min(EXPIRY_WARNING_MS, (notAfter - notBefore) / 4);
   return notAfter - context.now < notice
     ? text("Certificate expires soon", `expires on ${day(notAfter)}`, "warning")
     : undefined;
 }
 
 /** Suggests labels that differ from the selector by a likely typo. */
-function nearestLabels(selector: Strings, candidates: Strings[]): string | undefined {
+function nearestLabels(selector: StringMap, candidates: StringMap[]): string | undefined {
   const keys = Object.keys(selector);
   const near = candidates
     .filter((labels) => keys.every((key) => key in labels))
     .map((labels) => ({
-      text: labelText(Object.fromEntries(keys.map((key) => [key, labels[key] ?? ""]))),
+      text: formatLabels(Object.fromEntries(keys.map((key) => [key, labels[key] ?? ""]))),
       distance: keys.reduce((sum, key) => sum + editDistance(selector[key] ?? "", labels[key] ?? ""), 0),
     }));
   // Allow only one edit for short values, where two edits would match almost anything.
-  const slipsMax = Object.values(selector).join("").length > 5 ? 2 : 1;
-  return near.filter((it) => it.distance <= slipsMax).sort((a, b) => a.distance - b.distance)[0]?.text;
+  const maxDistance = Object.values(selector).join("").length > 5 ? 2 : 1;
+  return near.filter((it) => it.distance <= maxDistance).sort((a, b) => a.distance - b.distance)[0]?.text;
 }
 
 /** Counts insertions, deletions, substitutions and adjacent transpositions (optimal string alignment distance). */

@@ -1,15 +1,15 @@
 /** Diagnoses unschedulable pods from the scheduler's summary of nodes rejected by each filter. */
-import { type Context, type Finding, inSpec, type Origin, sentence } from "./finding";
-import { labelText, type Pod } from "./objects";
-import { largestDemand, parseQuantity } from "./quantity";
+import { type Context, type Finding, type PodSpecOrigin, podSpecFinding, toSentence } from "./finding";
+import { formatLabels, type Pod } from "./objects";
+import { largestRequirement, parseQuantity } from "./quantity";
 
-type Obstacle = [cause: string, advice: string, field: string];
+type Explanation = [cause: string, advice: string, field: string];
 
 /**
  * Message pattern, cause, advice and field. Later filters come first because nodes that fail them passed the earlier
  * ones.
  */
-const OBSTACLES: [RegExp, ...Obstacle][] = [
+const FILTER_EXPLANATIONS: [RegExp, ...Explanation][] = [
   [
     /anti-affinity/,
     "No node satisfies the pod anti-affinity rules.",
@@ -50,37 +50,45 @@ const OBSTACLES: [RegExp, ...Obstacle][] = [
 ];
 
 /** Explains the message in a pod's `PodScheduled` condition. */
-export function diagnoseScheduling(pod: Pod, message: string, origin: Origin, context: Context): Finding {
+export function diagnoseScheduling(pod: Pod, message: string, origin: PodSpecOrigin, context: Context): Finding {
   // Drop the preemption details, which repeat the filter messages.
   const filters = message.split(/ preemption:/)[0] ?? "";
-  const known = OBSTACLES.find(([pattern]) => pattern.test(filters))?.slice(1) as Obstacle | undefined;
-  const [cause, advice, field] = shortage(filters, origin, context) ??
+  const known = FILTER_EXPLANATIONS.find(([pattern]) => pattern.test(filters))?.slice(1) as Explanation | undefined;
+  const [cause, advice, field] = explainInsufficientResources(filters, origin, context) ??
     known ??
-    placement(pod, filters, context) ?? [sentence(filters), "Add a node that meets the pod's requirements.", ""];
-  return inSpec(origin, field, { title: "Pod unschedulable", cause, advice, evidence: message });
+    explainPlacement(pod, filters, context) ?? [
+      toSentence(filters),
+      "Add a node that meets the pod's requirements.",
+      "",
+    ];
+  return podSpecFinding(origin, field, { title: "Pod unschedulable", cause, advice, evidence: message });
 }
 
-function shortage(filters: string, origin: Origin, context: Context): Obstacle | undefined {
+function explainInsufficientResources(
+  filters: string,
+  origin: PodSpecOrigin,
+  context: Context,
+): Explanation | undefined {
   const resource = /Insufficient ([\w./-]*\w)/.exec(filters)?.[1];
   if (!resource) return undefined;
-  const { field, value } = largestDemand(origin.spec, resource);
+  const { field, value } = largestRequirement(origin.spec, resource);
   const sizes = [...context.nodes.values()].map((it) => it.status?.allocatable?.[resource] ?? "0");
   const largest = sizes.sort((a, b) => parseQuantity(b) - parseQuantity(a))[0];
   const amount = (quantity?: string) =>
     resource === "cpu" ? `${parseQuantity(quantity)} CPU` : `${quantity} of ${resource}`;
-  const asked = `The pod requests ${value ? amount(value) : resource}`;
+  const requested = `The pod requests ${value ? amount(value) : resource}`;
   return largest !== undefined && parseQuantity(largest) < parseQuantity(value)
-    ? [`${asked}, but the largest node has ${amount(largest)}.`, "Reduce the request or add a larger node.", field]
-    : [`${asked}, more than any node has available.`, "Reduce the request, stop other pods, or add a node.", field];
+    ? [`${requested}, but the largest node has ${amount(largest)}.`, "Reduce the request or add a larger node.", field]
+    : [`${requested}, more than any node has available.`, "Reduce the request, stop other pods, or add a node.", field];
 }
 
-function placement(pod: Pod, filters: string, context: Context): Obstacle | undefined {
+function explainPlacement(pod: Pod, filters: string, context: Context): Explanation | undefined {
   const { nodeSelector, affinity } = pod.spec;
   if (/node affinity\/selector/.test(filters)) {
     const nodes = /taint|unschedulable/.test(filters) ? "No schedulable node" : "No node";
     return nodeSelector && !affinity?.nodeAffinity
       ? [
-          `${nodes} has the labels ${labelText(nodeSelector)}.`,
+          `${nodes} has the labels ${formatLabels(nodeSelector)}.`,
           "Fix the node selector or label a node.",
           "nodeSelector",
         ]

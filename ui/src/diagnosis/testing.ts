@@ -1,5 +1,5 @@
 /** Object builders for table-driven tests. Objects contain only the fields that a test sets. */
-import type { Context, Origin } from "./finding";
+import type { Context, PodSpecOrigin } from "./finding";
 import type { Event, Pod, PodSpec } from "./objects";
 
 export const NOW = Date.parse("2030-01-01T12:00:00Z");
@@ -31,7 +31,7 @@ export function warning(about: string, reason: string, message: string, fields: 
 }
 
 /** The template of the Deployment `web`. */
-export function origin(spec: PodSpec, kind = "Deployment"): Origin {
+export function origin(spec: PodSpec, kind = "Deployment"): PodSpecOrigin {
   return { object: { apiVersion: "apps/v1", kind, namespace: "shop", name: "web" }, path: "spec.template.spec", spec };
 }
 
@@ -43,7 +43,7 @@ export function context(events: Event[] = [], fields: Partial<Context> = {}): Co
 }
 
 /** Formats findings as `title | cause | field`, without the pod template path prefix. */
-export function told(findings: { title: string; cause: string; field: string }[]): string {
+export function formatFindings(findings: { title: string; cause: string; field: string }[]): string {
   return findings
     .map(({ title, cause, field }) => `${title} | ${cause} | ${field.replace("spec.template.spec.", "")}`)
     .join("\n");

@@ -1,16 +1,16 @@
 /** Tests for pod and workload diagnoses, using messages captured from a real cluster. */
 import { describe, expect, test } from "vitest";
 import type { Claim, Event, Node, Workload } from "./objects";
-import { ago, context, object, origin, pod, podSpec, told, warning } from "./testing";
+import { ago, context, formatFindings, object, origin, pod, podSpec, warning } from "./testing";
 import { diagnosePods, diagnoseWorkload } from "./workloads";
 
 const waiting = (reason: string, message = "") => ({ state: { waiting: { reason, message } } });
-const ended = (exitCode: number, fields: object = {}) => ({
+const terminated = (exitCode: number, fields: object = {}) => ({
   lastState: { terminated: { exitCode, finishedAt: ago(2), ...fields } },
 });
 const looping = (exitCode: number, fields: object = {}) => ({
   ...waiting("CrashLoopBackOff"),
-  ...ended(exitCode, fields),
+  ...terminated(exitCode, fields),
 });
 const running = (seconds: number) => ({ state: { running: { startedAt: ago(seconds) } } });
 const unhealthy = (message: string, count = 3) => [warning("web-1", "Unhealthy", message, { count })];
@@ -91,8 +91,8 @@ describe("containers", () => {
     ],
     ["exit code", { args: ["x"] }, looping(3), [], /exited with code 3.*args$/],
     ["exits successfully", { command: ["true"] }, looping(0), [], /exits with code 0.*command$/],
-    ["between two crashes", {}, { ...running(1), ...ended(3) }, [], /^Crash loop/],
-    ["crashed long ago", {}, { ...running(900), ...ended(3, { finishedAt: ago(901) }), ready: true }, [], /^$/],
+    ["between two crashes", {}, { ...running(1), ...terminated(3) }, [], /^Crash loop/],
+    ["crashed long ago", {}, { ...running(900), ...terminated(3, { finishedAt: ago(901) }), ready: true }, [], /^$/],
     [
       "memory",
       { resources: { limits: { memory: "16Mi" } } },
@@ -130,7 +130,7 @@ describe("containers", () => {
   ])("%s", (_, container, status, events, expected) => {
     const spec = podSpec(container);
     const pods = [pod(spec, { containerStatuses: [{ name: "app", ...status }] })];
-    expect(told(diagnosePods([...pods, ...pods], origin(spec), context(events)))).toMatch(expected);
+    expect(formatFindings(diagnosePods([...pods, ...pods], origin(spec), context(events)))).toMatch(expected);
   });
 
   test("reports a failed init container and ignores a completed one", () => {
@@ -147,15 +147,17 @@ describe("containers", () => {
 });
 
 describe("volumes", () => {
-  test.each<[volume: object, why: string, expected: RegExp]>([
+  test.each<[volume: object, details: string, expected: RegExp]>([
     [{ secret: {} }, 'secret "db" not found', /^Missing Secret .*volumes\[0\].secret.secretName$/],
     [{ configMap: {} }, 'configmap "cm" references non-existent config key: z', /key z.*volumes\[0\].configMap.items$/],
     [{ hostPath: {} }, "hostPath is not allowed on this node", /not allowed.*volumes\[0\].hostPath$/],
-  ])("%j", (volume, why, expected) => {
+  ])("%j", (volume, details, expected) => {
     const spec = podSpec({}, { volumes: [{ name: "v", ...volume }] });
-    const events = context([warning("web-1", "FailedMount", `MountVolume.SetUp failed for volume "v" : ${why}`)]);
+    const events = context([warning("web-1", "FailedMount", `MountVolume.SetUp failed for volume "v" : ${details}`)]);
     const diagnose = (status: object) =>
-      told(diagnosePods([pod(spec, { containerStatuses: [{ name: "app", ...status }] })], origin(spec), events));
+      formatFindings(
+        diagnosePods([pod(spec, { containerStatuses: [{ name: "app", ...status }] })], origin(spec), events),
+      );
     expect(diagnose(waiting("ContainerCreating"))).toMatch(expected);
     expect(diagnose(running(1))).toBe("");
   });
@@ -169,10 +171,16 @@ describe("scheduling", () => {
   const claimed = (claimName: string) =>
     podSpec({}, { volumes: [{ name: "v", persistentVolumeClaim: { claimName } }] });
   const claim = (name: string, spec: object): [string, Claim] => [`shop/${name}`, object(name, { spec })];
-  const surroundings = context([warning("fast", "ProvisioningFailed", 'storageclass.storage.k8s.io "ssd" not found')], {
-    nodes: new Map([["a", node]]),
-    claims: new Map([claim("fast", { storageClassName: "ssd" }), claim("shared", { accessModes: ["ReadWriteMany"] })]),
-  });
+  const clusterContext = context(
+    [warning("fast", "ProvisioningFailed", 'storageclass.storage.k8s.io "ssd" not found')],
+    {
+      nodes: new Map([["a", node]]),
+      claims: new Map([
+        claim("fast", { storageClassName: "ssd" }),
+        claim("shared", { accessModes: ["ReadWriteMany"] }),
+      ]),
+    },
+  );
   test.each([
     [
       "1 Insufficient cpu. no new claims",
@@ -209,17 +217,19 @@ describe("scheduling", () => {
     ],
     ["1 node(s) did not have enough free storage.", claimed("shared"), /spec.resources.requests.storage$/],
     ["1 Too many pods.", claimed("shared"), /^Pod unschedulable \| The nodes have reached their pod limit/],
-  ])("%s", (why, spec, expected) => {
-    const conditions = [{ type: "PodScheduled", status: "False", message: `0/1 nodes are available: ${why}` }];
-    expect(told(diagnosePods([pod(spec, { conditions })], origin(spec), surroundings))).toMatch(expected);
+  ])("%s", (details, spec, expected) => {
+    const conditions = [{ type: "PodScheduled", status: "False", message: `0/1 nodes are available: ${details}` }];
+    expect(formatFindings(diagnosePods([pod(spec, { conditions })], origin(spec), clusterContext))).toMatch(expected);
   });
 
   test("attributes an unready pod to its unreachable node", () => {
-    const gone = object<Node>("a", { status: { conditions: [{ type: "Ready", status: "Unknown" }] } });
+    const unreachable = object<Node>("a", { status: { conditions: [{ type: "Ready", status: "Unknown" }] } });
     const spec = podSpec({}, { nodeName: "a" });
-    expect(told(diagnosePods([pod(spec, {})], origin(spec), context([], { nodes: new Map([["a", gone]]) })))).toMatch(
-      /a has stopped reporting/,
-    );
+    expect(
+      formatFindings(
+        diagnosePods([pod(spec, {})], origin(spec), context([], { nodes: new Map([["a", unreachable]]) })),
+      ),
+    ).toMatch(/a has stopped reporting/);
   });
 });
 
@@ -253,14 +263,14 @@ describe("workloads", () => {
       /webhook g.example: service "g" not found/,
     ],
     ["something new", /^Pod creation failed \| Something new\./],
-  ])("%s", (why, expected) => {
-    const workload = withCondition("ReplicaFailure", "True", { message: `pods "web-1" is forbidden: ${why}` });
-    expect(told(diagnoseWorkload(workload, [], 1, origin(spec), context()))).toMatch(expected);
+  ])("%s", (details, expected) => {
+    const workload = withCondition("ReplicaFailure", "True", { message: `pods "web-1" is forbidden: ${details}` });
+    expect(formatFindings(diagnoseWorkload(workload, [], 1, origin(spec), context()))).toMatch(expected);
   });
 
   test("reports a StatefulSet's FailedCreate event only while pods are missing", () => {
     const diagnose = (desired: number) =>
-      told(
+      formatFindings(
         diagnoseWorkload(
           object("web", { spec: {} }),
           [],
@@ -279,7 +289,7 @@ describe("workloads", () => {
       pod(once, { phase: "Failed", containerStatuses: [{ name: "app", state: { terminated: { exitCode: 2 } } }] }),
     ];
     const diagnose = (kind: string, type: string) =>
-      told(diagnoseWorkload(withCondition(type, "True", {}), pods, 0, origin(once, kind), context()));
+      formatFindings(diagnoseWorkload(withCondition(type, "True", {}), pods, 0, origin(once, kind), context()));
     expect(diagnose("Job", "Failed")).toMatch(/^Container failed .* code 2/);
     expect(diagnose("Job", "Complete")).toBe("");
     expect(diagnose("Deployment", "Available")).toBe("");
@@ -289,6 +299,6 @@ describe("workloads", () => {
     ["Job", withCondition("Failed", "True", { reason: "DeadlineExceeded" }), /spec.activeDeadlineSeconds$/],
     ["Deployment", withCondition("Progressing", "False", {}), /^Rollout stalled/],
   ])("falls back to the %s condition", (kind, workload, expected) => {
-    expect(told(diagnoseWorkload(workload, [], 0, origin(spec, kind), context()))).toMatch(expected);
+    expect(formatFindings(diagnoseWorkload(workload, [], 0, origin(spec, kind), context()))).toMatch(expected);
   });
 });

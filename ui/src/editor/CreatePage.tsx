@@ -9,7 +9,7 @@ import { useNamespace } from "../session/namespace";
 import { type Change, planApply } from "./changes";
 import { useDraft } from "./drafts";
 import { Editor } from "./Editor";
-import { Review } from "./Review";
+import { ReviewDialog } from "./ReviewDialog";
 
 /** The route `/create`. `?resource=` selects the initial template. */
 export default function CreatePage() {
@@ -38,7 +38,7 @@ export default function CreatePage() {
         </Button>
       </div>
       {changes && (
-        <Review
+        <ReviewDialog
           changes={changes}
           onClose={() => setChanges(undefined)}
           onApplied={(results) => {

@@ -5,12 +5,12 @@ import { useMemo } from "react";
 import { toYaml } from "./yaml";
 
 /** Time limit for computing a diff. On timeout, all lines are shown as changed. */
-const COMPARE_MS_MAX = 1000;
+const DIFF_TIMEOUT_MS = 1000;
 
 /** Shows a YAML diff of two values. An undefined value is treated as an empty document. */
 export default function Diff({ before, after }: { before: unknown; after: unknown }) {
-  const [old, now] = [toYaml(before, { sorted: true }), toYaml(after, { sorted: true })];
-  const lines = useMemo(() => changedLines(old, now), [old, now]);
+  const [old, updated] = [toYaml(before, { sorted: true }), toYaml(after, { sorted: true })];
+  const lines = useMemo(() => changedLines(old, updated), [old, updated]);
   if (lines.length === 0) return <p className="muted">No changes.</p>;
   return (
     <section className="diff mono" aria-label="Changes" tabIndex={0}>
@@ -23,8 +23,8 @@ export default function Diff({ before, after }: { before: unknown; after: unknow
 }
 
 /** Returns lines prefixed with `+`, `-` or a space, with `@` between hunks. */
-function changedLines(old: string, now: string): string[] {
-  const hunks = structuredPatch("", "", old, now, "", "", { context: 4, timeout: COMPARE_MS_MAX })?.hunks;
+function changedLines(old: string, updated: string): string[] {
+  const hunks = structuredPatch("", "", old, updated, "", "", { context: 4, timeout: DIFF_TIMEOUT_MS })?.hunks;
   if (hunks) return hunks.flatMap(({ lines }) => ["@", ...lines]).slice(1);
-  return [...old.split("\n").map((line) => `-${line}`), ...now.split("\n").map((line) => `+${line}`)];
+  return [...old.split("\n").map((line) => `-${line}`), ...updated.split("\n").map((line) => `+${line}`)];
 }

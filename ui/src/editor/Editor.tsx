@@ -13,8 +13,8 @@ import { diffLines } from "diff";
 import { useEffect, useEffectEvent, useRef, useState } from "react";
 import { Status } from "../components";
 import { styleNonce } from "../csp";
-import { assistance } from "./assist";
-import { rangeOfField } from "./field";
+import { findFieldRange } from "./field";
+import { schemaExtensions } from "./schemaExtensions";
 
 interface EditorProps {
   text: string;
@@ -89,7 +89,7 @@ function extensions(readOnly: boolean, submit: () => void): Extension {
     EditorState.readOnly.of(readOnly),
     keymap.of([...own, ...defaultKeymap, ...historyKeymap, ...searchKeymap, ...foldKeymap, ...lintKeymap]),
     EditorView.lineWrapping,
-    assistance(),
+    schemaExtensions(),
     lineNumbers(),
     foldGutter(),
     history(),
@@ -101,7 +101,7 @@ function extensions(readOnly: boolean, submit: () => void): Extension {
 }
 
 function reveal(view: EditorView, field: string): void {
-  const [anchor, head] = rangeOfField(view.state.doc.toString(), field);
+  const [anchor, head] = findFieldRange(view.state.doc.toString(), field);
   view.dispatch({ selection: { anchor, head }, effects: EditorView.scrollIntoView(anchor, { y: "center" }) });
   view.focus();
 }

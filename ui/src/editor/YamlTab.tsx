@@ -9,23 +9,23 @@ import type { ObjectProps } from "../objects/tabs";
 import { type Change, planEdit } from "./changes";
 import { useDraft } from "./drafts";
 import { Editor } from "./Editor";
-import { Review } from "./Review";
-import { arranged, toYaml } from "./yaml";
+import { ReviewDialog } from "./ReviewDialog";
+import { forDisplay, toYaml } from "./yaml";
 
 /** The YAML tab. */
 export default function YamlTab({ resource, object }: ObjectProps) {
   const { name, namespace, uid } = object.metadata;
   const live = useMemo(
-    () => toYaml(arranged({ ...object, apiVersion: apiVersion(resource), kind: resource.kind })),
+    () => toYaml(forDisplay({ ...object, apiVersion: apiVersion(resource), kind: resource.kind })),
     [resource, object],
   );
   const { draft, text, edit, discard } = useDraft(uid, live);
-  const mayPatch = useCan("patch", resource, { namespace, name });
+  const canPatch = useCan("patch", resource, { namespace, name });
   const [changes, setChanges] = useState<Change[]>();
   const field = useSearchParams()[0].get("field") ?? undefined;
   const action = useAction();
-  if (mayPatch === undefined) return <Loading />;
-  const readOnly = !mayPatch || !resource.verbs.includes("patch");
+  if (canPatch === undefined) return <Loading />;
+  const readOnly = !canPatch || !resource.verbs.includes("patch");
   const review = () =>
     draft &&
     action.run(async () => setChanges(await planEdit(resource, objectPath(resource, object), draft.base, draft.text)));
@@ -54,7 +54,7 @@ export default function YamlTab({ resource, object }: ObjectProps) {
           </>
         )}
       </div>
-      {changes && <Review changes={changes} onApplied={applied} onClose={() => setChanges(undefined)} />}
+      {changes && <ReviewDialog changes={changes} onApplied={applied} onClose={() => setChanges(undefined)} />}
     </>
   );
 }

@@ -1,6 +1,6 @@
 /** Tests for locating a field in a manifest. */
 import { expect, test } from "vitest";
-import { rangeOfField } from "./field";
+import { findFieldRange } from "./field";
 
 const TEXT = `spec:
   containers:
@@ -17,5 +17,5 @@ test.each([
   ["spec.containers", "containers"],
   ["status", ""],
 ])("%s", (field, selected) => {
-  expect(TEXT.slice(...rangeOfField(TEXT, field))).toBe(selected);
+  expect(TEXT.slice(...findFieldRange(TEXT, field))).toBe(selected);
 });

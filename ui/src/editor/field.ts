@@ -5,7 +5,7 @@ import { isMap, isNode, isScalar, isSeq, parseDocument } from "yaml";
  * Returns the range to select: the value of a scalar field, so that typing replaces it, or otherwise the key. Falls
  * back to the nearest ancestor if the field is missing.
  */
-export function rangeOfField(text: string, field: string): [from: number, to: number] {
+export function findFieldRange(text: string, field: string): [from: number, to: number] {
   let node: unknown = parseDocument(text).contents;
   let found: readonly number[] = [0, 0];
   for (let rest = field.replace(/\[(\d+)\]/g, ".$1"); rest; ) {

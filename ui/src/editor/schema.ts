@@ -30,7 +30,7 @@ export interface Problem {
 /** The path segment that stands for any list item. */
 export const ITEM = "[]";
 
-const TYPE_WORDS: Record<string, string> = {
+const TYPE_NAMES: Record<string, string> = {
   object: "an object",
   array: "a list",
   string: "a string",
@@ -72,7 +72,7 @@ export function validate(node: ParsedNode | null, schema: Schema | undefined, ow
     !(actual === "integer" && schema.type === "number")
   ) {
     const hint = schema.type === "string" && isScalar(node) ? " Quote the value." : "";
-    return [problem(isScalar(node) ? node : (owner ?? node), `Expected ${TYPE_WORDS[schema.type]}.${hint}`)];
+    return [problem(isScalar(node) ? node : (owner ?? node), `Expected ${TYPE_NAMES[schema.type]}.${hint}`)];
   }
   if (isScalar(node) && schema.enum && !schema.enum.includes(node.value)) {
     return [problem(node, `Expected one of: ${schema.enum.join(", ")}.`)];

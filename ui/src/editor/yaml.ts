@@ -3,7 +3,7 @@ import { type Document, isScalar, parseAllDocuments, stringify, type Tags } from
 import type { KubeObject } from "../api/types";
 
 /** A decoded mapping. */
-export type Fields = Record<string, unknown>;
+export type JsonObject = Record<string, unknown>;
 
 /** YAML 1.1, where `0644` is octal and `yes` is true, except that timestamps remain strings as in JSON. */
 const DIALECT = {
@@ -23,12 +23,12 @@ export function parseDocuments(text: string): Document.Parsed[] {
 }
 
 /** Parses YAML documents into objects. Throws on the first error; syntax errors include the line number. */
-export function parseObjects(text: string): Fields[] {
+export function parseObjects(text: string): JsonObject[] {
   return parseDocuments(text).map((document) => {
     const [error] = document.errors;
     if (error) throw new Error(`Line ${text.slice(0, error.pos[0]).split("\n").length}: ${error.message}`);
     const object = document.toJS();
-    if (!isFields(object)) throw new Error("Each document must be an object with apiVersion and kind.");
+    if (!isJsonObject(object)) throw new Error("Each document must be an object with apiVersion and kind.");
     return object;
   });
 }
@@ -47,37 +47,42 @@ export function toYaml(value: unknown, options: { sorted?: boolean } = {}): stri
 }
 
 /** Puts fields in conventional order and hides the last-applied-configuration annotation, which edits preserve. */
-export function arranged({ apiVersion, kind, metadata, status, ...rest }: KubeObject & Fields): Fields {
+export function forDisplay({ apiVersion, kind, metadata, status, ...rest }: KubeObject & JsonObject): JsonObject {
   const { name, namespace, labels, annotations = {}, ...others } = metadata;
-  const { "kubectl.kubernetes.io/last-applied-configuration": _, ...notes } = annotations;
-  const first = { name, namespace, labels, annotations: Object.keys(notes).length > 0 ? notes : undefined };
+  const { "kubectl.kubernetes.io/last-applied-configuration": _, ...visibleAnnotations } = annotations;
+  const first = {
+    name,
+    namespace,
+    labels,
+    annotations: Object.keys(visibleAnnotations).length > 0 ? visibleAnnotations : undefined,
+  };
   return { apiVersion, kind, metadata: { ...first, ...others }, ...rest, status };
 }
 
 /** Strips the status and server-managed metadata from an object. */
-export function editable(object: Fields): Fields {
+export function editableFields(object: JsonObject): JsonObject {
   const { status: _, ...rest } = object;
-  if (!isFields(object.metadata)) return rest;
+  if (!isJsonObject(object.metadata)) return rest;
   const kept = Object.entries(object.metadata).filter(([key]) => !SERVER_METADATA.includes(key));
   return { ...rest, metadata: Object.fromEntries(kept) };
 }
 
 /** The JSON merge patch (RFC 7386) that turns `before` into `after`. */
-export function mergePatch(before: Fields, after: Fields): Fields {
-  const own = (fields: Fields, key: string) => (Object.hasOwn(fields, key) ? fields[key] : undefined);
+export function mergePatch(before: JsonObject, after: JsonObject): JsonObject {
+  const own = (fields: JsonObject, key: string) => (Object.hasOwn(fields, key) ? fields[key] : undefined);
   const changes = [...new Set([...Object.keys(before), ...Object.keys(after)])].flatMap((key) => {
-    const [old, now] = [own(before, key), own(after, key)];
+    const [old, updated] = [own(before, key), own(after, key)];
     // Removing the last visible annotation must not remove hidden annotations.
-    if (isFields(old) && (isFields(now) || (key === "annotations" && !now))) {
-      const nested = mergePatch(old, (now ?? {}) as Fields);
+    if (isJsonObject(old) && (isJsonObject(updated) || (key === "annotations" && !updated))) {
+      const nested = mergePatch(old, (updated ?? {}) as JsonObject);
       return Object.keys(nested).length > 0 ? [[key, nested]] : [];
     }
-    return JSON.stringify(old) === JSON.stringify(now) ? [] : [[key, now ?? null]];
+    return JSON.stringify(old) === JSON.stringify(updated) ? [] : [[key, updated ?? null]];
   });
   return Object.fromEntries(changes);
 }
 
 /** Whether a value is a mapping. */
-export function isFields(value: unknown): value is Fields {
+export function isJsonObject(value: unknown): value is JsonObject {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }

@@ -8,23 +8,23 @@ import { useTable } from "../api/hooks";
 import { listRoute, resourceId } from "../api/resources";
 import {
   Badge,
-  deferred,
-  Empty,
+  EmptyState,
   ErrorNotice,
   formatCount,
   Loading,
+  lazyComponent,
   Page,
   SearchField,
   Toggle,
   useAfterPaint,
 } from "../components";
 import { useNamespace } from "../session/namespace";
-import { iconOf } from "../shell/navigation";
-import { filterRows, pluralTitle, shownColumns } from "./columns";
+import { routeIcon } from "../shell/navigation";
+import { displayColumns, filterRows, pluralTitle } from "./columns";
 import { WithResource } from "./WithResource";
 
 /** Loaded in parallel with the rows, because virtual scrolling would make up a seventh of the initial bundle. */
-const ResourceTable = deferred(() => import("./ResourceTable"));
+const ResourceTable = lazyComponent(() => import("./ResourceTable"));
 
 /** The route `/r/:id`. */
 export function ListPage({ params }: { params: { id: string } }) {
@@ -33,19 +33,19 @@ export function ListPage({ params }: { params: { id: string } }) {
 }
 
 function List({ resource }: { resource: DiscoveredResource }) {
-  const chosen = useNamespace();
-  const namespace = resource.namespaced ? chosen : undefined;
+  const selected = useNamespace();
+  const namespace = resource.namespaced ? selected : undefined;
   const table = useTable(resource, { namespace });
   const [parameters, setParameters] = useSearchParams();
   const filter = parameters.get("q") ?? "";
   const [wide, setWide] = useState(false);
   const columns = useMemo(
-    () => shownColumns(table.columns, { wide, namespace: namespace === "" }),
+    () => displayColumns(table.columns, { wide, namespace: namespace === "" }),
     [table.columns, wide, namespace],
   );
   const applied = useAfterPaint(filter);
   const rows = useMemo(() => filterRows(table.items, applied), [table.items, applied]);
-  const mayCreate =
+  const canCreate =
     useCan("create", resource, { namespace }) !== false &&
     resource.verbs.includes("create") &&
     resource.kind !== "Event";
@@ -58,7 +58,7 @@ function List({ resource }: { resource: DiscoveredResource }) {
       title={title}
       status={table.items.length > 0 && <Badge>{applied ? `${formatCount(rows.length)} of ${total}` : total}</Badge>}
       actions={
-        mayCreate && (
+        canCreate && (
           <Link className="button plain" href={`/create?resource=${resourceId(resource)}`}>
             <Plus />
             Create
@@ -102,11 +102,11 @@ function NoRows({ resource, isFiltered, where }: { resource: DiscoveredResource;
   return (
     <div className="card">
       {isFiltered ? (
-        <Empty icon={SearchX} title="No results match the filter" />
+        <EmptyState icon={SearchX} title="No results match the filter" />
       ) : (
-        <Empty icon={iconOf(listRoute(resource))} title={`No ${pluralTitle(resource)} in ${where}`}>
+        <EmptyState icon={routeIcon(listRoute(resource))} title={`No ${pluralTitle(resource)} in ${where}`}>
           New objects appear here automatically.
-        </Empty>
+        </EmptyState>
       )}
     </div>
   );

@@ -8,14 +8,14 @@ import { objectRoute, type Resource } from "../api/resources";
 import type { Row } from "../api/types";
 import { Age, Status } from "../components";
 import { Store, useStore } from "../store";
-import { moment, type Order, pluralTitle, type ShownColumn, sorter, stateTone } from "./columns";
+import { ageToTimestamp, type DisplayColumn, type Order, pluralTitle, sorter, stateTone } from "./columns";
 
 /** Must match the row height in `lists.css`. */
 const ROW_PX = 37;
 /** The number of rows sampled to estimate column widths. */
 const SAMPLED_ROWS = 300;
 /** Wide columns shrink to this width before the table scrolls horizontally. */
-const SQUEEZED_PX = 280;
+const TRUNCATED_WIDTH_PX = 280;
 
 const narrowQuery = matchMedia("(width < 760px)");
 const narrow = new Store(narrowQuery.matches);
@@ -23,16 +23,16 @@ narrowQuery.addEventListener("change", ({ matches }) => narrow.set(matches));
 
 interface ResourceTableProps {
   resource: Resource;
-  columns: ShownColumn[];
+  columns: DisplayColumn[];
   rows: readonly Row[];
 }
 
 /** A table that scrolls within its parent. The arrow keys, Page Up, Page Down, Home and End move between rows. */
-export default function ResourceTable({ resource, columns: served, rows }: ResourceTableProps) {
+export default function ResourceTable({ resource, columns: allColumns, rows }: ResourceTableProps) {
   const isNarrow = useStore(narrow);
-  const columns = useMemo(() => (isNarrow ? forPhone(served) : served), [served, isNarrow]);
+  const columns = useMemo(() => (isNarrow ? mobileColumnOrder(allColumns) : allColumns), [allColumns, isNarrow]);
   const [order, setOrder] = useState<Order>({ column: "", descending: false });
-  const sortedBy = columns.find(({ name }) => name === order.column) ?? served[0];
+  const sortedBy = columns.find(({ name }) => name === order.column) ?? allColumns[0];
   const sort = useMemo(() => sortedBy && sorter(sortedBy, order.descending), [sortedBy, order.descending]);
   const sorted = useMemo(() => sort?.(rows) ?? rows, [sort, rows]);
   const widths = useWidths(columns, rows);
@@ -46,8 +46,8 @@ export default function ResourceTable({ resource, columns: served, rows }: Resou
   const items = virtualizer.getVirtualItems();
   const onKeyDown = (event: KeyboardEvent) => moveFocus(event, scroller.current, sorted.length);
   const layout = {
-    "--columns": widths.map((width) => `minmax(${Math.min(width, SQUEEZED_PX)}px, ${width}fr)`).join(" "),
-    minWidth: widths.reduce((sum, width) => sum + Math.min(width, SQUEEZED_PX), 0),
+    "--columns": widths.map((width) => `minmax(${Math.min(width, TRUNCATED_WIDTH_PX)}px, ${width}fr)`).join(" "),
+    minWidth: widths.reduce((sum, width) => sum + Math.min(width, TRUNCATED_WIDTH_PX), 0),
   };
   return (
     <div className="resource-table" ref={scroller}>
@@ -77,7 +77,7 @@ export default function ResourceTable({ resource, columns: served, rows }: Resou
 }
 
 /** Renders one table cell. */
-export function Cell({ column, row }: { column: ShownColumn; row: Row }) {
+export function Cell({ column, row }: { column: DisplayColumn; row: Row }) {
   const text = column.text(row);
   if (!text) return <span className="muted">–</span>;
   if (column.role === "time") return <Age time={text} />;
@@ -87,7 +87,7 @@ export function Cell({ column, row }: { column: ShownColumn; row: Row }) {
       <>
         {restarts}{" "}
         <span className="muted">
-          (<Age time={moment(age, row.receivedMs)} /> ago)
+          (<Age time={ageToTimestamp(age, row.receivedMs)} /> ago)
         </span>
       </>
     );
@@ -95,7 +95,7 @@ export function Cell({ column, row }: { column: ShownColumn; row: Row }) {
   return <Status tone={stateTone(text)}>{text}</Status>;
 }
 
-function Heading(props: { column: ShownColumn; descending?: boolean; onOrder: (order: Order) => void }) {
+function Heading(props: { column: DisplayColumn; descending?: boolean; onOrder: (order: Order) => void }) {
   const { column, descending, onOrder } = props;
   const direction = descending ? "descending" : "ascending";
   return (
@@ -136,15 +136,15 @@ const TableRow = memo(
 );
 
 /** Only two columns fit on a phone, so put the link and the status (or an event's object) first. */
-function forPhone(columns: ShownColumn[]): ShownColumn[] {
+function mobileColumnOrder(columns: DisplayColumn[]): DisplayColumn[] {
   const links = columns.filter(({ role }) => role === "name");
   const seconds = columns.filter(({ name }) => name === "Status" || name === "Object");
   return [...new Set([...links, ...seconds, ...columns])];
 }
 
 /** Returns column widths in pixels. Widths only grow, which keeps the layout stable as rows change. */
-function useWidths(columns: ShownColumn[], rows: readonly Row[]): number[] {
-  const widest = useRef(new WeakMap<ShownColumn, number>()).current;
+function useWidths(columns: DisplayColumn[], rows: readonly Row[]): number[] {
+  const widest = useRef(new WeakMap<DisplayColumn, number>()).current;
   return useMemo(() => {
     const step = Math.ceil(rows.length / SAMPLED_ROWS);
     const sample = rows.filter((_, index) => index % step === 0);

@@ -4,7 +4,7 @@ import type { Column, Row } from "../api/types";
 import type { Tone } from "../components";
 
 /** A column and its value accessor. */
-export interface ShownColumn {
+export interface DisplayColumn {
   name: string;
   description?: string;
   role: "name" | "time" | "state" | "text";
@@ -23,32 +23,32 @@ const STATE_COLUMNS = ["Status", "Phase", "State", "Ready"];
 const UNIT_SECONDS: Record<string, number> = { s: 1, m: 60, h: 3600, d: 86400, y: 365 * 86400 };
 
 /** Returns the default `kubectl get` columns, or all columns if `wide` is set. */
-export function shownColumns(
+export function displayColumns(
   columns: readonly Column[],
   options: { wide: boolean; namespace: boolean },
-): ShownColumn[] {
+): DisplayColumn[] {
   const isEvents = columns.some(({ name }) => name === "Last Seen");
-  const shown = columns.flatMap(({ name, type, description, priority }, index): ShownColumn[] => {
+  const visible = columns.flatMap(({ name, type, description, priority }, index): DisplayColumn[] => {
     if (priority > 0 && !options.wide) return [];
     const cell = (row: Row) => cellText(row.cells[index]);
     if (name === "Age" || name === "Created At") {
       return [{ name: "Age", role: "time", text: (row) => row.metadata.creationTimestamp ?? "" }];
     }
     if (type === "date" || TIME_COLUMNS.includes(name)) {
-      return [{ name, description, role: "time", text: (row) => moment(cell(row), row.receivedMs) }];
+      return [{ name, description, role: "time", text: (row) => ageToTimestamp(cell(row), row.receivedMs) }];
     }
     // Events show their name only in wide output, so use the reason as the link.
     if (name === (isEvents ? "Reason" : "Name")) return [{ name, role: "name", text: cell }];
     const isState = STATE_COLUMNS.includes(name) || (isEvents && name === "Type");
     return [{ name, description, role: isState ? "state" : "text", text: cell }];
   });
-  if (shown.length > 0 && !shown.some(({ role }) => role === "name")) {
-    shown.unshift({ name: "Name", role: "name", text: (row) => row.metadata.name });
+  if (visible.length > 0 && !visible.some(({ role }) => role === "name")) {
+    visible.unshift({ name: "Name", role: "name", text: (row) => row.metadata.name });
   }
-  if (shown.length > 0 && options.namespace) {
-    shown.splice(1, 0, { name: "Namespace", role: "text", text: (row) => row.metadata.namespace ?? "" });
+  if (visible.length > 0 && options.namespace) {
+    visible.splice(1, 0, { name: "Namespace", role: "text", text: (row) => row.metadata.namespace ?? "" });
   }
-  return shown;
+  return visible;
 }
 
 /** Returns the rows that match every word in `filter`. A `key=value` word also matches labels. */
@@ -65,7 +65,7 @@ export function filterRows(rows: readonly Row[], filter: string): readonly Row[]
 }
 
 /** Returns a function that sorts rows by `column`. Sort keys are cached because few rows change between calls. */
-export function sorter(column: ShownColumn, descending: boolean): (rows: readonly Row[]) => Row[] {
+export function sorter(column: DisplayColumn, descending: boolean): (rows: readonly Row[]) => Row[] {
   const keys = new WeakMap<Row, string>();
   // Ascending age means descending timestamp.
   const sign = descending === (column.role === "time") ? 1 : -1;
@@ -96,7 +96,7 @@ export function stateTone(state: string): Tone {
 }
 
 /** Returns a row's most relevant status, if its kind has one. */
-export function stateOf(columns: readonly Column[], row: Row): string | undefined {
+export function rowStatus(columns: readonly Column[], row: Row): string | undefined {
   const index = STATE_COLUMNS.map((name) => columns.findIndex((column) => column.name === name)).find((at) => at >= 0);
   if (index === undefined) return undefined;
   const state = cellText(row.cells[index]);
@@ -115,7 +115,7 @@ function cellText(cell: unknown): string {
 }
 
 /** Converts an age such as `5m3s`, relative to `receivedMs`, to a timestamp. */
-export function moment(age: string, receivedMs: number): string {
+export function ageToTimestamp(age: string, receivedMs: number): string {
   if (!/^(\d+[smhdy])+/.test(age)) return Number.isNaN(Date.parse(age)) ? "" : age;
   let seconds = 0;
   for (const [, count, unit = "s"] of age.replace(/ .*/, "").matchAll(/(\d+)(\D)/g)) {

@@ -1,15 +1,15 @@
 /** A virtualized list of log lines. */
 import { useVirtualizer } from "@tanstack/react-virtual";
 import { type ReactNode, useCallback, useLayoutEffect, useRef } from "react";
-import type { LogLine, Source } from "./lines";
+import type { LogLine, LogSource } from "./lines";
 
 interface LogLinesProps {
   lines: readonly LogLine[];
   /** The lowercase search term to highlight. */
   search: string;
-  times: boolean;
+  timestamps: boolean;
   /** Labels each line when there are multiple sources. */
-  label?: (source: Source) => string;
+  label?: (source: LogSource) => string;
   /** Keeps the last line visible. Scrolling up stops following, and scrolling to the bottom resumes it. */
   follow: boolean;
   onFollow: (follow: boolean) => void;
@@ -17,7 +17,7 @@ interface LogLinesProps {
 
 const LINE_PX = 20;
 const COLORS = ["accent", "violet", "warn", "ok", "blue"];
-const CLOCK = new Intl.DateTimeFormat("en-GB", {
+const TIME_FORMAT = new Intl.DateTimeFormat("en-GB", {
   hour: "2-digit",
   minute: "2-digit",
   second: "2-digit",
@@ -25,7 +25,7 @@ const CLOCK = new Intl.DateTimeFormat("en-GB", {
 });
 
 /** The scrollable log area. */
-export function LogLines({ lines, search, times, label, follow, onFollow }: LogLinesProps) {
+export function LogLines({ lines, search, timestamps, label, follow, onFollow }: LogLinesProps) {
   const scroller = useRef<HTMLDivElement>(null);
   const lastTop = useRef(0);
   const colors = useRef(new Map<string, string | undefined>()).current;
@@ -69,13 +69,15 @@ export function LogLines({ lines, search, times, label, follow, onFollow }: LogL
               ref={virtualizer.measureElement}
               style={{ top: start }}
             >
-              {times && line.time && <time dateTime={line.time}>{CLOCK.format(Date.parse(line.time) || 0)}</time>}
+              {timestamps && line.time && (
+                <time dateTime={line.time}>{TIME_FORMAT.format(Date.parse(line.time) || 0)}</time>
+              )}
               {origin && (
                 <span className="log-origin" title={line.source.pod} style={{ color: `var(--${colors.get(origin)})` }}>
                   {origin}
                 </span>
               )}
-              <span className="log-text">{marked(line.text, search)}</span>
+              <span className="log-text">{highlight(line.text, search)}</span>
             </div>
           );
         })}
@@ -84,7 +86,7 @@ export function LogLines({ lines, search, times, label, follow, onFollow }: LogL
   );
 }
 
-function marked(text: string, search: string): ReactNode {
+function highlight(text: string, search: string): ReactNode {
   if (!search) return text;
   const pattern = new RegExp(`(${search.replace(/[^\w\s]/g, "\\$&")})`, "i");
   return text.split(pattern).map((part, index) => (index % 2 === 1 ? <mark key={index}>{part}</mark> : part));

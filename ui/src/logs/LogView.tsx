@@ -5,44 +5,44 @@ import { Download, ScrollText } from "lucide-react";
 import { useEffect, useMemo, useState } from "react";
 import { useSearchParams } from "wouter";
 import type { Stored } from "../api/types";
-import { Button, Empty, ErrorNotice, Notice, SearchField, Select, Toggle, useAfterPaint } from "../components";
+import { Button, EmptyState, ErrorNotice, Notice, SearchField, Select, Toggle, useAfterPaint } from "../components";
 import { podContainers } from "../objects/pod";
 import { useStore } from "../store";
 import { LogLines } from "./LogLines";
-import { type LogLine, type Source, sourcesOf } from "./lines";
+import { type LogLine, type LogSource, logSources } from "./lines";
 import { Tail } from "./tail";
 
 /** Maximum number of containers streamed at once. Each uses one connection. */
-const SOURCES_MAX = 24;
+const MAX_SOURCES = 24;
 
 /** The log viewer. `name` is the base name of the downloaded file. */
 export function LogView({ pods, name }: { pods: readonly Stored<Pod>[]; name: string }) {
   // Query parameters set the initial options.
-  const [linked] = useSearchParams();
-  const [container, setContainer] = useState(linked.get("container") ?? "");
-  const [previous, setPrevious] = useState(linked.has("previous"));
-  const [times, setTimes] = useState(false);
-  const [typed, setTyped] = useState("");
+  const [searchParams] = useSearchParams();
+  const [container, setContainer] = useState(searchParams.get("container") ?? "");
+  const [previous, setPrevious] = useState(searchParams.has("previous"));
+  const [timestamps, setTimestamps] = useState(false);
+  const [query, setQuery] = useState("");
   // The snapshot displayed while following is paused.
   const [frozen, setFrozen] = useState<readonly LogLine[]>();
   const containers = [...new Set(pods.flatMap((pod) => podContainers(pod).map(({ spec }) => spec.name)))];
-  const sources = sourcesOf(pods, previous).filter((source) => !container || source.container === container);
-  const { lines, error } = useTail(sources.slice(0, SOURCES_MAX), `${container} ${previous}`, () =>
+  const sources = logSources(pods, previous).filter((source) => !container || source.container === container);
+  const { lines, error } = useTail(sources.slice(0, MAX_SOURCES), `${container} ${previous}`, () =>
     setFrozen(undefined),
   );
-  const search = useAfterPaint(typed).toLowerCase();
+  const search = useAfterPaint(query).toLowerCase();
   const all = frozen ?? lines;
-  const shown = useMemo(
+  const visible = useMemo(
     () => (search ? all.filter(({ text }) => text.toLowerCase().includes(search)) : all),
     [all, search],
   );
   const setFollow = (follow: boolean) => setFrozen(follow ? undefined : all);
-  const label = (source: Source) =>
+  const label = (source: LogSource) =>
     [pods.length > 1 && source.pod, containers.length > 1 && !container && source.container].filter(Boolean).join(" ");
   return (
     <>
       <div className="row">
-        <SearchField label="Search logs" value={typed} onChange={setTyped} />
+        <SearchField label="Search logs" value={query} onChange={setQuery} />
         {containers.length > 1 && (
           <Select
             label="Container"
@@ -58,28 +58,35 @@ export function LogView({ pods, name }: { pods: readonly Stored<Pod>[]; name: st
           <Toggle isSelected={previous} onChange={setPrevious}>
             Previous
           </Toggle>
-          <Toggle isSelected={times} onChange={setTimes}>
+          <Toggle isSelected={timestamps} onChange={setTimestamps}>
             Timestamps
           </Toggle>
           <Button
             icon={Download}
             aria-label="Download logs"
-            isDisabled={shown.length === 0}
-            onPress={() => download(name, shown)}
+            isDisabled={visible.length === 0}
+            onPress={() => download(name, visible)}
           />
         </div>
       </div>
       <ErrorNotice error={error} action="read these logs" />
-      {sources.length > SOURCES_MAX && (
+      {sources.length > MAX_SOURCES && (
         <Notice tone="info">
-          Showing logs for {SOURCES_MAX} of {sources.length} containers.
+          Showing logs for {MAX_SOURCES} of {sources.length} containers.
         </Notice>
       )}
       <div className="card log-card">
-        {shown.length > 0 ? (
-          <LogLines lines={shown} search={search} times={times} label={label} follow={!frozen} onFollow={setFollow} />
+        {visible.length > 0 ? (
+          <LogLines
+            lines={visible}
+            search={search}
+            timestamps={timestamps}
+            label={label}
+            follow={!frozen}
+            onFollow={setFollow}
+          />
         ) : (
-          <Empty icon={ScrollText} title={emptyTitle(all.length > 0, sources.length > 0, previous)} />
+          <EmptyState icon={ScrollText} title={emptyTitle(all.length > 0, sources.length > 0, previous)} />
         )}
       </div>
     </>
@@ -87,7 +94,7 @@ export function LogView({ pods, name }: { pods: readonly Stored<Pod>[]; name: st
 }
 
 /** Streams log lines from `sources`. Clears the buffer when `selection` changes. */
-function useTail(sources: Source[], selection: string, onReset: () => void) {
+function useTail(sources: LogSource[], selection: string, onReset: () => void) {
   const [current, setCurrent] = useState(() => ({ selection, tail: new Tail() }));
   if (current.selection !== selection) {
     setCurrent({ selection, tail: new Tail() });

@@ -2,7 +2,7 @@
 import type { Pod } from "kubernetes-types/core/v1";
 import { useList } from "../api/hooks";
 import { PODS } from "../api/resources";
-import { podsOf } from "../api/selectors";
+import { podListOptions } from "../api/selectors";
 import type { Stored } from "../api/types";
 import { ErrorNotice } from "../components";
 import type { ObjectProps } from "../objects/tabs";
@@ -10,7 +10,7 @@ import { LogView } from "./LogView";
 
 /** The Logs tab. */
 export function LogsTab({ resource, object }: ObjectProps) {
-  const selection = podsOf(resource, object);
+  const selection = podListOptions(resource, object);
   const { items, error } = useList<Pod>(selection && PODS, selection);
   return (
     <>

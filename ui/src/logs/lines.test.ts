@@ -1,6 +1,6 @@
 import type { ContainerStatus } from "kubernetes-types/core/v1";
 import { expect, test } from "vitest";
-import { type LogLine, merge, parseLine, sourcesOf } from "./lines";
+import { type LogLine, logSources, merge, parseLine } from "./lines";
 
 test("escapes and control characters are removed", () => {
   const raw = "2030-01-01T00:00:00.5Z \x1b[31mred\x1b[0m \x1b]8;;javascript:x\x07link\x1b]8;;\x1b\\ \u202eab\r\x1bc";
@@ -20,7 +20,7 @@ test("keeps the source key while a container waits to restart", () => {
       spec: { containers: [{ name: "c" }] },
       status: { containerStatuses },
     };
-    return sourcesOf([pod], previous).map(({ key }) => key);
+    return logSources([pod], previous).map(({ key }) => key);
   };
   const lastState = { terminated: { exitCode: 1, containerID: "1" } };
   expect(keys({ state: { waiting: {} } })).toEqual([]);

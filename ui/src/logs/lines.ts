@@ -4,7 +4,7 @@ import type { Stored } from "../api/types";
 import { podContainers } from "../objects/pod";
 
 /** One run of one container. */
-export interface Source {
+export interface LogSource {
   /** Changes when the container restarts. */
   key: string;
   namespace: string;
@@ -20,7 +20,7 @@ export interface LogLine {
   /** RFC 3339 with nine fractional digits, so that timestamps sort as strings. */
   time: string;
   text: string;
-  source: Source;
+  source: LogSource;
 }
 
 // biome-ignore lint/suspicious/noControlCharactersInRegex: matches terminal escape sequences
@@ -29,7 +29,7 @@ const ESCAPES = /\x1b(?:\[[0-?]*[ -/]*[@-~]|[\]P^_][^\x07\x1b]*(?:\x07|\x1b\\)?|
 const CONTROLS = /[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]/g;
 
 /** Returns the current run of each started container, or the previous run if `previous` is set. */
-export function sourcesOf(pods: readonly Stored<Pod>[], previous: boolean): Source[] {
+export function logSources(pods: readonly Stored<Pod>[], previous: boolean): LogSource[] {
   return pods.flatMap((pod) =>
     podContainers(pod).flatMap(({ spec, status }) => {
       const { state, lastState, containerID } = status ?? {};

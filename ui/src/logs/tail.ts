@@ -3,11 +3,11 @@ import { type ApiError, toApiError } from "../api/client";
 import { apiPath, PODS } from "../api/resources";
 import { streamLines } from "../api/socket";
 import { Store } from "../store";
-import { type LogLine, merge, parseLine, type Source } from "./lines";
+import { type LogLine, type LogSource, merge, parseLine } from "./lines";
 
 /** Buffer limits in lines and characters. The oldest lines are dropped first. */
-export const LINES_MAX = 20_000;
-const CHARS_MAX = 16 << 20;
+export const MAX_LINES = 20_000;
+const MAX_CHARS = 16 << 20;
 /** The number of existing lines requested from each container. */
 const TAIL_LINES = 2000;
 const PUBLISH_MS = 100;
@@ -22,7 +22,7 @@ export interface TailState {
 /** Manages the log streams for one view. Lines from deleted containers are retained. */
 export class Tail {
   readonly store = new Store<TailState>({ lines: [] });
-  private readonly streams = new Map<string, { source: Source; abort: AbortController; error?: ApiError }>();
+  private readonly streams = new Map<string, { source: LogSource; abort: AbortController; error?: ApiError }>();
   /**
    * The latest timestamp per container, for deduplication. Logs are requested by name, so streams for two runs can
    * overlap.
@@ -33,7 +33,7 @@ export class Tail {
   private timer?: ReturnType<typeof setTimeout>;
 
   /** Opens and closes streams to match `sources`. */
-  follow(sources: Source[]): void {
+  follow(sources: LogSource[]): void {
     for (const [key, { abort }] of this.streams) {
       if (sources.some((source) => source.key === key)) continue;
       abort.abort();
@@ -50,7 +50,7 @@ export class Tail {
     }
   }
 
-  private async run(source: Source): Promise<void> {
+  private async run(source: LogSource): Promise<void> {
     const stream = { source, abort: new AbortController(), error: undefined as ApiError | undefined };
     this.streams.set(source.key, stream);
     const { signal } = stream.abort;
@@ -66,7 +66,7 @@ export class Tail {
         if (seen && time <= seen) return;
         last = time;
         this.lastTimes.set(name, time);
-        if (this.added.push({ id: this.nextId++, time, text, source }) >= LINES_MAX) this.publish();
+        if (this.added.push({ id: this.nextId++, time, text, source }) >= MAX_LINES) this.publish();
         this.publishSoon();
       };
       const onOpen = () => {
@@ -92,12 +92,12 @@ export class Tail {
   private publish(): void {
     clearTimeout(this.timer);
     this.timer = undefined;
-    const lines = merge(this.store.get().lines, this.added, LINES_MAX);
+    const lines = merge(this.store.get().lines, this.added, MAX_LINES);
     this.added = [];
     let chars = 0;
     const excess = lines.findLastIndex(({ text }) => {
       chars += text.length;
-      return chars > CHARS_MAX;
+      return chars > MAX_CHARS;
     });
     this.store.set({
       lines: lines.slice(excess + 1),
@@ -106,6 +106,6 @@ export class Tail {
   }
 }
 
-function containerName({ namespace, pod, container }: Source): string {
+function containerName({ namespace, pod, container }: LogSource): string {
   return `${namespace}/${pod}/${container}`;
 }

@@ -1,7 +1,7 @@
 /** The containers of a pod, with their states. */
 import type { Container, ContainerState, ContainerStatus, EphemeralContainer, Pod } from "kubernetes-types/core/v1";
 import { resourceId } from "../api/resources";
-import { Age, Badge, Card, Facts, Status } from "../components";
+import { Age, Badge, Card, DescriptionList, Status } from "../components";
 import { stateTone } from "../lists/columns";
 import { podContainers } from "./pod";
 import type { ObjectProps } from "./tabs";
@@ -18,7 +18,7 @@ export function Containers({ resource, object }: ObjectProps) {
               <h3>{spec.name}</h3>
               {role && <Badge>{role}</Badge>}
             </div>
-            <ContainerFacts spec={spec} status={status} />
+            <ContainerDetails spec={spec} status={status} />
           </div>
         ))}
       </div>
@@ -26,7 +26,7 @@ export function Containers({ resource, object }: ObjectProps) {
   );
 }
 
-function ContainerFacts({ spec, status }: { spec: Container | EphemeralContainer; status?: ContainerStatus }) {
+function ContainerDetails({ spec, status }: { spec: Container | EphemeralContainer; status?: ContainerStatus }) {
   const command = [...(spec.command ?? []), ...(spec.args ?? [])].join(" ");
   const amounts = (list: Record<string, string> = {}) =>
     Object.entries(list)
@@ -41,8 +41,8 @@ function ContainerFacts({ spec, status }: { spec: Container | EphemeralContainer
     return source ? `${name} from ${source}` : `${name}=${value}`;
   });
   return (
-    <Facts
-      facts={[
+    <DescriptionList
+      entries={[
         ["State", status?.state && <State key="" state={status.state} />],
         ["Last state", status?.lastState?.terminated && <State key="" state={status.lastState} />],
         ["Restarts", status?.restartCount || undefined],

@@ -3,7 +3,7 @@ import type { ConfigMap } from "kubernetes-types/core/v1";
 import { Eye, EyeOff } from "lucide-react";
 import { useState } from "react";
 import { resourceId } from "../api/resources";
-import { Button, Card, Facts } from "../components";
+import { Button, Card, DescriptionList } from "../components";
 import type { ObjectProps } from "./tabs";
 
 /** Longer values are truncated until the user expands them. */
@@ -27,8 +27,8 @@ export function Data({ resource, object }: ObjectProps) {
   );
   return (
     <Card title="Data" actions={isSecret && reveal}>
-      <Facts
-        facts={entries.map(([key, text]) => [
+      <DescriptionList
+        entries={entries.map(([key, text]) => [
           key,
           isSecret && !revealed ? "••••••••" : <LongText key="" text={text} />,
         ])}
@@ -39,12 +39,12 @@ export function Data({ resource, object }: ObjectProps) {
 
 /** Preformatted text, truncated with a "Show all" button if it is long. */
 export function LongText({ text }: { text: string }) {
-  const [whole, setWhole] = useState(false);
-  if (whole || text.length <= PREVIEW_CHARS) return <pre>{text}</pre>;
+  const [expanded, setExpanded] = useState(false);
+  if (expanded || text.length <= PREVIEW_CHARS) return <pre>{text}</pre>;
   return (
     <>
       <pre>{text.slice(0, PREVIEW_CHARS)}…</pre>
-      <Button variant="quiet" onPress={() => setWhole(true)}>
+      <Button variant="quiet" onPress={() => setExpanded(true)}>
         Show all
       </Button>
     </>

@@ -3,11 +3,11 @@ import type { Event } from "kubernetes-types/core/v1";
 import { Activity } from "lucide-react";
 import { useList } from "../api/hooks";
 import { EVENTS } from "../api/resources";
-import { Age, Card, Empty, ErrorNotice, Loading, SimpleTable, Status } from "../components";
+import { Age, Card, EmptyState, ErrorNotice, Loading, SimpleTable, Status } from "../components";
 import type { ObjectProps } from "./tabs";
 
 /** Maximum number of events shown. Older events are available on the Events page. */
-const EVENTS_MAX = 200;
+const MAX_EVENTS = 200;
 
 /** Lists the object's events, newest first. */
 export function EventsTab({ resource, object: { metadata } }: ObjectProps) {
@@ -23,12 +23,12 @@ export function EventsTab({ resource, object: { metadata } }: ObjectProps) {
   return (
     <Card flush>
       {events.length === 0 ? (
-        <Empty icon={Activity} title="No events">
+        <EmptyState icon={Activity} title="No events">
           Events are retained for one hour.
-        </Empty>
+        </EmptyState>
       ) : (
         <SimpleTable label="Events" head={["Reason", "Message", "Count", "From", "Last seen"]}>
-          {events.slice(0, EVENTS_MAX).map((event) => (
+          {events.slice(0, MAX_EVENTS).map((event) => (
             <tr key={event.metadata.uid}>
               <td>
                 <Status tone={event.type === "Warning" ? "warn" : "neutral"}>

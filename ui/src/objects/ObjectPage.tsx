@@ -8,12 +8,12 @@ import type { DiscoveredResource } from "../api/discovery";
 import { nameSelector, useAsync, useObject, useTable } from "../api/hooks";
 import { apiPath, listRoute, objectRoute } from "../api/resources";
 import type { KubeObject } from "../api/types";
-import { Badge, Empty, ErrorNotice, Loading, Page } from "../components";
-import { pluralTitle, stateOf, stateTone } from "../lists/columns";
+import { Badge, EmptyState, ErrorNotice, Loading, Page } from "../components";
+import { pluralTitle, rowStatus, stateTone } from "../lists/columns";
 import { WithResource } from "../lists/WithResource";
 import { type ObjectProps, TABS } from "./tabs";
 
-interface Address {
+interface RouteParams {
   id: string;
   namespace: string;
   name: string;
@@ -21,14 +21,14 @@ interface Address {
 }
 
 /** The route `/r/:id/:namespace/:name/:tab?`. */
-export default function ObjectPage({ params }: { params: Address }) {
-  const address = { ...params, name: decodeName(params.name) };
-  return <WithResource id={params.id}>{(resource) => <Loaded resource={resource} address={address} />}</WithResource>;
+export default function ObjectPage({ params }: { params: RouteParams }) {
+  const route = { ...params, name: decodeName(params.name) };
+  return <WithResource id={params.id}>{(resource) => <ObjectView resource={resource} route={route} />}</WithResource>;
 }
 
-function Loaded({ resource, address }: { resource: DiscoveredResource; address: Address }) {
-  const { name } = address;
-  const namespace = resource.namespaced ? address.namespace : undefined;
+function ObjectView({ resource, route }: { resource: DiscoveredResource; route: RouteParams }) {
+  const { name } = route;
+  const namespace = resource.namespaced ? route.namespace : undefined;
   const live = useObject(resource, namespace, name);
   // Fall back to a single GET for users who can get the object but not list it.
   const path = live.error?.code === 403 ? apiPath(resource, namespace, name) : undefined;
@@ -46,16 +46,16 @@ function Loaded({ resource, address }: { resource: DiscoveredResource; address: 
         <ErrorNotice error={error} action={`view this ${resource.kind}`} />
         {loading && <Loading />}
         {!loading && !error && (
-          <Empty icon={Ghost} title={`${resource.kind} not found`}>
+          <EmptyState icon={Ghost} title={`${resource.kind} not found`}>
             The object was deleted or has not been created yet. This page updates if it is created.
-          </Empty>
+          </EmptyState>
         )}
       </Page>
     );
   }
   const props = { resource, object };
   const tabs = TABS.filter(({ applies }) => applies?.(props) ?? true);
-  const current = tabs.find(({ id }) => id === address.tab) ?? tabs[0];
+  const current = tabs.find(({ id }) => id === route.tab) ?? tabs[0];
   return (
     <Page
       key={object.metadata.uid}
@@ -86,7 +86,7 @@ function State({ resource, object: { metadata } }: ObjectProps) {
     namespace: metadata.namespace,
     fieldSelector: nameSelector(metadata.name),
   });
-  const state = metadata.deletionTimestamp ? "Terminating" : items[0] && stateOf(columns, items[0]);
+  const state = metadata.deletionTimestamp ? "Terminating" : items[0] && rowStatus(columns, items[0]);
   return state && <Badge tone={stateTone(state)}>{/^\d+\/\d+$/.test(state) ? `${state} ready` : state}</Badge>;
 }
 

@@ -3,13 +3,13 @@ import type { Event } from "kubernetes-types/core/v1";
 import type { Condition } from "kubernetes-types/meta/v1";
 import { type ReactNode, useMemo } from "react";
 import { Link } from "wouter";
-import { nameSelector, type Selection, useTable } from "../api/hooks";
+import { type ListOptions, nameSelector, useTable } from "../api/hooks";
 import { listRoute, NODES, objectRoute, PODS, resourceId } from "../api/resources";
-import { podsOf } from "../api/selectors";
+import { podListOptions } from "../api/selectors";
 import { ObjectCharts } from "../charts/ObjectCharts";
-import { Age, Card, ErrorNotice, Facts, Notice, SimpleTable, Status, type Tone } from "../components";
+import { Age, Card, DescriptionList, ErrorNotice, Notice, SimpleTable, Status, type Tone } from "../components";
 import type { Pod } from "../diagnosis/objects";
-import { shownColumns } from "../lists/columns";
+import { displayColumns } from "../lists/columns";
 import ResourceTable, { Cell } from "../lists/ResourceTable";
 import { Modules } from "../wasm/Modules";
 import { Containers } from "./Containers";
@@ -19,13 +19,13 @@ import { Ports } from "./Ports";
 import type { ObjectProps } from "./tabs";
 
 /** Condition types that indicate a problem when true. */
-const ADVERSE = /Pressure|Unavailable|Fail|Degraded|Stalled|Conflicted|DisruptionTarget|Limited/;
+const NEGATIVE_CONDITIONS = /Pressure|Unavailable|Fail|Degraded|Stalled|Conflicted|DisruptionTarget|Limited/;
 
 /** The summary of any object. */
 export function SummaryTab(props: ObjectProps) {
   const { resource, object } = props;
   const { deletionTimestamp, finalizers = [] } = object.metadata;
-  const pods = podsOf(resource, object);
+  const pods = podListOptions(resource, object);
   return (
     <>
       {deletionTimestamp && finalizers.length > 0 && (
@@ -54,7 +54,7 @@ function Details({ resource, object }: ObjectProps) {
     columns,
     items: [row],
   } = useTable(resource, { namespace, fieldSelector: nameSelector(name) });
-  const facts = shownColumns(columns, { wide: true, namespace: false }).flatMap((column): [string, ReactNode][] => {
+  const entries = displayColumns(columns, { wide: true, namespace: false }).flatMap((column): [string, ReactNode][] => {
     const text = row && column.text(row);
     if (!row || !text || ["Name", "Age"].includes(column.name)) return [];
     const about = column.name === "Object" && (object as Partial<Event>).involvedObject;
@@ -72,7 +72,7 @@ function Details({ resource, object }: ObjectProps) {
   });
   return (
     <Card title="Details">
-      <Facts facts={[...facts, ["Age", <Age key="" time={object.metadata.creationTimestamp} />]]} />
+      <DescriptionList entries={[...entries, ["Age", <Age key="" time={object.metadata.creationTimestamp} />]]} />
     </Card>
   );
 }
@@ -80,7 +80,9 @@ function Details({ resource, object }: ObjectProps) {
 function Metadata({ resource, object }: ObjectProps) {
   const { labels = {}, annotations = {}, ownerReferences, namespace, uid } = object.metadata;
   // Hide last-applied-configuration, which contains the whole object, including Secret values.
-  const notes = Object.entries(annotations).filter(([key]) => !key.endsWith("/last-applied-configuration"));
+  const visibleAnnotations = Object.entries(annotations).filter(
+    ([key]) => !key.endsWith("/last-applied-configuration"),
+  );
   const owners = ownerReferences?.map((owner) => (
     <div key={owner.uid}>
       <ObjectLink to={{ ...owner, namespace }} />
@@ -92,7 +94,7 @@ function Metadata({ resource, object }: ObjectProps) {
       {value}
     </Link>
   ));
-  const noted = notes.map(([key, value]) => (
+  const annotationItems = visibleAnnotations.map(([key, value]) => (
     <div key={key} className="annotation">
       <div className="muted">{key}</div>
       <LongText text={value} />
@@ -100,8 +102,8 @@ function Metadata({ resource, object }: ObjectProps) {
   ));
   return (
     <Card title="Metadata">
-      <Facts
-        facts={[
+      <DescriptionList
+        entries={[
           ["Owned by", owners],
           [
             "Labels",
@@ -111,7 +113,7 @@ function Metadata({ resource, object }: ObjectProps) {
               </div>
             ),
           ],
-          ["Annotations", noted.length > 0 && noted],
+          ["Annotations", annotationItems.length > 0 && annotationItems],
           ["UID", <code key="">{uid}</code>],
         ]}
       />
@@ -119,10 +121,10 @@ function Metadata({ resource, object }: ObjectProps) {
   );
 }
 
-function Pods({ selection }: { selection: Selection }) {
+function Pods({ selection }: { selection: ListOptions }) {
   const table = useTable(PODS, selection);
   const namespace = !selection.namespace;
-  const columns = useMemo(() => shownColumns(table.columns, { wide: false, namespace }), [table.columns, namespace]);
+  const columns = useMemo(() => displayColumns(table.columns, { wide: false, namespace }), [table.columns, namespace]);
   return (
     <Card title="Pods" flush={table.items.length > 0}>
       {table.items.length > 0 && <ResourceTable resource={PODS} columns={columns} rows={table.items} />}
@@ -161,5 +163,5 @@ function Conditions({ conditions }: { conditions: unknown }) {
 function conditionTone({ type, status, reason }: Condition): Tone {
   if (reason === "PodCompleted") return "neutral";
   if (status !== "True" && status !== "False") return "warn";
-  return (status === "True") === ADVERSE.test(type) ? "warn" : "ok";
+  return (status === "True") === NEGATIVE_CONDITIONS.test(type) ? "warn" : "ok";
 }

@@ -2,9 +2,9 @@
 import type { ComponentType } from "react";
 import type { DiscoveredResource } from "../api/discovery";
 import { resourceId } from "../api/resources";
-import { podsOf } from "../api/selectors";
+import { podListOptions } from "../api/selectors";
 import type { KubeObject } from "../api/types";
-import { deferred } from "../components";
+import { lazyComponent } from "../components";
 import { LogsTab } from "../logs/LogsTab";
 import { RelatedTab } from "../related/RelatedTab";
 import { EventsTab } from "./EventsTab";
@@ -37,17 +37,17 @@ export const TABS: Tab[] = [
     id: "logs",
     label: "Logs",
     component: LogsTab,
-    applies: (props) => is("pods")(props) || podsOf(props.resource, props.object) !== undefined,
+    applies: (props) => is("pods")(props) || podListOptions(props.resource, props.object) !== undefined,
     fill: true,
   },
   {
     id: "terminal",
     label: "Terminal",
-    component: deferred(() => import("../terminal/TerminalTab")),
+    component: lazyComponent(() => import("../terminal/TerminalTab")),
     applies: is("pods"),
     fill: true,
   },
   { id: "events", label: "Events", component: EventsTab },
   { id: "related", label: "Related", component: RelatedTab },
-  { id: "yaml", label: "YAML", component: deferred(() => import("../editor/YamlTab")), fill: true },
+  { id: "yaml", label: "YAML", component: lazyComponent(() => import("../editor/YamlTab")), fill: true },
 ];

@@ -7,15 +7,15 @@ import { findByKind, useDiscovery } from "../api/discovery";
 import { useAsync, useWatches, watchSpec } from "../api/hooks";
 import { listRoute, objectRoute } from "../api/resources";
 import type { Row } from "../api/types";
-import { Button, Empty, ErrorNotice, Loading, Status } from "../components";
-import { stateOf, stateTone } from "../lists/columns";
+import { Button, EmptyState, ErrorNotice, Loading, Status } from "../components";
+import { rowStatus, stateTone } from "../lists/columns";
 import type { ObjectProps } from "../objects/tabs";
-import { iconOf } from "../shell/navigation";
-import { type Branch, familyOf, flatten, type Member } from "./ownership";
+import { routeIcon } from "../shell/navigation";
+import { flatten, type GraphObject, ownershipTree, type TreeNode } from "./ownership";
 import { scan } from "./scan";
 
 /** Kinds that controllers can create at any time. They are watched even if the graph has none yet. */
-const VOLATILE = ["Pod", "ReplicaSet", "Job", "EndpointSlice", "ControllerRevision"];
+const ALWAYS_WATCHED_KINDS = ["Pod", "ReplicaSet", "Job", "EndpointSlice", "ControllerRevision"];
 /** Page size for an owner's dependents. */
 const CHILDREN_STEP = 12;
 
@@ -24,34 +24,37 @@ export function RelatedTab({ resource, object: { metadata } }: ObjectProps) {
   const { namespace, uid } = metadata;
   const { value, error } = useAsync(uid, () => scan(namespace));
   const self = useMemo(() => ({ kind: resource.kind, resource, metadata }), [resource, metadata]);
-  const followed = useMemo(() => {
-    const related = new Set(flatten(familyOf(self, value?.members ?? [])).map((member) => member.resource));
-    return value?.resources.filter((kind) => related.has(kind) || (namespace && VOLATILE.includes(kind.kind))) ?? [];
+  const watched = useMemo(() => {
+    const related = new Set(flatten(ownershipTree(self, value?.members ?? [])).map((member) => member.resource));
+    return (
+      value?.resources.filter((kind) => related.has(kind) || (namespace && ALWAYS_WATCHED_KINDS.includes(kind.kind))) ??
+      []
+    );
   }, [self, value, namespace]);
-  const tables = useWatches<Row>(followed.map((kind) => watchSpec(kind, "table", { namespace })));
+  const tables = useWatches<Row>(watched.map((kind) => watchSpec(kind, "table", { namespace })));
   if (error) return <ErrorNotice error={error} />;
   if (!value || tables.some(({ loading }) => loading)) return <Loading />;
-  const members = followed.flatMap((kind, index): Member[] => {
+  const members = watched.flatMap((kind, index): GraphObject[] => {
     const { items = [], columns = [] } = tables[index] ?? {};
     return items.map((row) => ({
       kind: kind.kind,
       resource: kind,
       metadata: row.metadata,
-      state: stateOf(columns, row),
+      state: rowStatus(columns, row),
     }));
   });
-  const roots = familyOf(self, members);
+  const roots = ownershipTree(self, members);
   return (
     <>
       {roots.some(({ children }) => children.length > 0) ? (
         <section className="card graph" aria-label="Owners and dependents">
-          <Branches branches={roots} current={uid} />
+          <Tree branches={roots} current={uid} />
         </section>
       ) : (
         <div className="card">
-          <Empty icon={Network} title="No related objects">
+          <EmptyState icon={Network} title="No related objects">
             This object has no owners or dependents.
-          </Empty>
+          </EmptyState>
         </div>
       )}
       {value.incomplete && <p className="muted">Resource types that you cannot list are not shown.</p>}
@@ -59,32 +62,32 @@ export function RelatedTab({ resource, object: { metadata } }: ObjectProps) {
   );
 }
 
-function Branches({ branches, current }: { branches: Branch[]; current: string }) {
-  const [shown, setShown] = useState(CHILDREN_STEP);
+function Tree({ branches, current }: { branches: TreeNode[]; current: string }) {
+  const [visible, setVisible] = useState(CHILDREN_STEP);
   return (
     <ul>
-      {branches.slice(0, shown).map(({ member, children }) => (
+      {branches.slice(0, visible).map(({ member, children }) => (
         <li key={member.metadata.uid}>
           <Vertex member={member} owned={children[0]?.member} isCurrent={member.metadata.uid === current} />
-          {children.length > 0 && <Branches branches={children} current={current} />}
+          {children.length > 0 && <Tree branches={children} current={current} />}
         </li>
       ))}
-      {branches.length > shown && (
+      {branches.length > visible && (
         <li>
-          <Button onPress={() => setShown(shown + CHILDREN_STEP)}>{branches.length - shown} more</Button>
+          <Button onPress={() => setVisible(visible + CHILDREN_STEP)}>{branches.length - visible} more</Button>
         </li>
       )}
     </ul>
   );
 }
 
-function Vertex({ member, owned, isCurrent }: { member: Member; owned?: Member; isCurrent: boolean }) {
+function Vertex({ member, owned, isCurrent }: { member: GraphObject; owned?: GraphObject; isCurrent: boolean }) {
   const { kind, metadata, state } = member;
   const { resources } = useDiscovery();
   // Resolve an owner that was not listed, such as a pod's node, from the owner reference.
   const reference = owned?.metadata.ownerReferences?.find(({ uid }) => uid === metadata.uid);
   const resource = member.resource ?? findByKind(resources, reference ?? {});
-  const Icon = iconOf(resource ? listRoute(resource) : "");
+  const Icon = routeIcon(resource ? listRoute(resource) : "");
   const content = (
     <>
       <Icon />

@@ -1,15 +1,15 @@
 /** Lists every resource type to find dependents, because owners do not reference their dependents. */
-import { listable } from "../api/access";
+import { filterListable } from "../api/access";
 import { type DiscoveredResource, refreshDiscovery } from "../api/discovery";
 import { watchSpec } from "../api/hooks";
 import type { Resource } from "../api/resources";
 import type { KubeObject } from "../api/types";
 import { listOnce } from "../api/watch";
-import type { Member } from "./ownership";
+import type { GraphObject } from "./ownership";
 
 /** The objects visible to the user in a namespace or the cluster. */
 export interface Scan {
-  members: Member[];
+  members: GraphObject[];
   /** The resource types that were listed. */
   resources: DiscoveredResource[];
   /** Whether any resource type was forbidden or failed to list. */
@@ -28,7 +28,7 @@ export async function scan(
       (resource.namespaced || !namespace) &&
       only(resource),
   );
-  const resources = await listable(candidates, namespace);
+  const resources = await filterListable(candidates, namespace);
   const lists = await Promise.all(
     resources.map((resource) => listOnce<KubeObject>(watchSpec(resource, "metadata", { namespace }))),
   );

@@ -6,12 +6,12 @@ import { useAction, useAsync } from "../api/hooks";
 import { Button, ErrorNotice, TextField, useTitle } from "../components";
 import logo from "../shell/logo.svg";
 import { useStore } from "../store";
-import { attempt, signInWithToken, startOidc } from "./session";
+import { signInState, signInWithToken, startOidc } from "./session";
 
 /** Shows the sign-in methods that the server supports. */
 export default function SignIn() {
   useTitle("Sign in");
-  const { error } = useStore(attempt);
+  const { error } = useStore(signInState);
   const [pasted, setPasted] = useState("");
   const config = useAsync("config", (signal) => json<{ oidc: boolean }>("/ui/api/config", { signal })).value;
   const oidc = useAction();

@@ -1,8 +1,8 @@
 /** The selected namespace, shared by all views. */
-import { persisted, useStore } from "../store";
+import { persistedStore, useStore } from "../store";
 
 /** Empty for all namespaces. */
-export const namespace = persisted("sessionStorage", "coracle.namespace");
+export const namespace = persistedStore("sessionStorage", "coracle.namespace");
 
 /** Returns the selected namespace, or an empty string for all namespaces. */
 export function useNamespace(): string {

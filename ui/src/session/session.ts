@@ -8,32 +8,32 @@ import { apiPath, NAMESPACES, PODS } from "../api/resources";
 import type { KubeObject } from "../api/types";
 import { Store } from "../store";
 import { namespace } from "./namespace";
-import { askOtherTabs, endInOtherTabs } from "./tabs";
+import { requestSessionFromOtherTabs, signOutOtherTabs } from "./tabs";
 import { token } from "./token";
 
 /** Whether a sign-in is in progress, and the last sign-in error. */
-export const attempt = new Store<{ pending: boolean; error?: ApiError }>({ pending: false });
+export const signInState = new Store<{ pending: boolean; error?: ApiError }>({ pending: false });
 
 const CALLBACK = "/ui/oidc/callback";
 const FLOW_KEY = "coracle.oidc";
 /** Maximum number of namespaces to check for a user without cluster-wide access. */
-const CANDIDATES_MAX = 30;
+const MAX_CANDIDATES = 30;
 
 /**
  * Signs in with the code in the URL and removes it from browser history. Without a code, requests another tab's
  * session.
  */
-export function signInFromAddress(): void {
+export function signInFromUrl(): void {
   const code = new URLSearchParams(location.hash.slice(1)).get("code");
   if (code) {
     history.replaceState(null, "", location.pathname + location.search);
     void signIn(() => exchange("/ui/api/session", { code }), "This sign-in link has expired or was already used.");
   } else if (location.pathname === CALLBACK) {
-    const answer = new URLSearchParams(location.search);
+    const params = new URLSearchParams(location.search);
     history.replaceState(null, "", "/ui/");
-    void signIn(() => finishOidc(answer), "The server rejected the token from the identity provider.");
+    void signIn(() => finishOidc(params), "The server rejected the token from the identity provider.");
   } else {
-    askOtherTabs();
+    requestSessionFromOtherTabs();
   }
 }
 
@@ -62,7 +62,7 @@ export async function startOidc(): Promise<void> {
 export function signOut(): void {
   // Sign out locally even if the request fails.
   request("/ui/api/session", { method: "DELETE" }).catch(() => {});
-  endInOtherTabs();
+  signOutOtherTabs();
   namespace.set("");
   token.set("");
 }
@@ -74,21 +74,21 @@ export async function userName(): Promise<string> {
   const review = await json<{ status: { userInfo: { username: string } } }>(path, {
     method: "POST",
     body,
-    isMinor: true,
+    lowPriority: true,
   });
   return review.status.userInfo.username;
 }
 
 async function signIn(obtain: () => Promise<string>, unauthorized: string): Promise<void> {
-  attempt.set({ pending: true });
+  signInState.set({ pending: true });
   try {
     token.set(await obtain());
-    const [user, seesAll] = await Promise.all([userName(), can("list", PODS)]);
-    if (!seesAll && !namespace.get()) namespace.set(await guessNamespace(user));
-    attempt.set({ pending: false });
+    const [user, hasClusterAccess] = await Promise.all([userName(), can("list", PODS)]);
+    if (!hasClusterAccess && !namespace.get()) namespace.set(await guessNamespace(user));
+    signInState.set({ pending: false });
   } catch (thrown) {
     const error = toApiError(thrown);
-    attempt.set({ pending: false, error: error.code === 401 ? new ApiError(401, unauthorized) : error });
+    signInState.set({ pending: false, error: error.code === 401 ? new ApiError(401, unauthorized) : error });
   }
 }
 
@@ -96,14 +96,14 @@ async function exchange(path: string, body: unknown): Promise<string> {
   return (await json<{ token: string }>(path, { method: "POST", body, bearer: "" })).token;
 }
 
-async function finishOidc(answer: URLSearchParams): Promise<string> {
+async function finishOidc(params: URLSearchParams): Promise<string> {
   const flow = JSON.parse(sessionStorage.getItem(FLOW_KEY) ?? "null");
   sessionStorage.removeItem(FLOW_KEY);
-  if (!flow || flow.state !== answer.get("state")) throw new Error("This sign-in was not started in this tab.");
-  const code = answer.get("code");
+  if (!flow || flow.state !== params.get("state")) throw new Error("This sign-in was not started in this tab.");
+  const code = params.get("code");
   if (!code)
     throw new Error(
-      `The identity provider returned an error: ${answer.get("error_description") ?? answer.get("error")}`,
+      `The identity provider returned an error: ${params.get("error_description") ?? params.get("error")}`,
     );
   history.replaceState(null, "", flow.back);
   const redirectUri = location.origin + CALLBACK;
@@ -114,7 +114,7 @@ async function finishOidc(answer: URLSearchParams): Promise<string> {
 async function guessNamespace(user: string): Promise<string> {
   const candidates = [/^system:serviceaccount:([^:]+):/.exec(user)?.[1] ?? user, "default"];
   if (await can("list", NAMESPACES)) {
-    const list = await json<{ items: KubeObject[] }>(apiPath(NAMESPACES), { query: { limit: CANDIDATES_MAX } });
+    const list = await json<{ items: KubeObject[] }>(apiPath(NAMESPACES), { query: { limit: MAX_CANDIDATES } });
     candidates.push(...list.items.map(({ metadata }) => metadata.name));
   }
   const allowed = await Promise.all(candidates.map((candidate) => can("list", PODS, { namespace: candidate })));

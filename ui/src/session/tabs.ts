@@ -7,16 +7,16 @@ type Message =
 
 const channel = new BroadcastChannel("coracle.session");
 const post = (message: Message) => channel.postMessage(message);
-let isAsking = false;
+let isRequesting = false;
 // Cancel any pending request. Otherwise, after signing out, this tab could accept a session meant for another tab.
 token.subscribe(() => {
-  isAsking = false;
+  isRequesting = false;
 });
 
 channel.onmessage = ({ data: message }: MessageEvent<Message>) => {
   if (message.type === "request" && token.get()) {
     post({ type: "response", token: token.get(), namespace: namespace.get() });
-  } else if (message.type === "response" && isAsking) {
+  } else if (message.type === "response" && isRequesting) {
     namespace.set(message.namespace);
     token.set(message.token);
   } else if (message.type === "signOut" && message.token === token.get()) {
@@ -25,12 +25,12 @@ channel.onmessage = ({ data: message }: MessageEvent<Message>) => {
 };
 
 /** Adopts the session of the first tab that responds, unless this tab signs in first. */
-export function askOtherTabs(): void {
-  isAsking = !token.get();
-  if (isAsking) post({ type: "request" });
+export function requestSessionFromOtherTabs(): void {
+  isRequesting = !token.get();
+  if (isRequesting) post({ type: "request" });
 }
 
 /** Signs out all other tabs that share this session. */
-export function endInOtherTabs(): void {
+export function signOutOtherTabs(): void {
   post({ type: "signOut", token: token.get() });
 }

@@ -1,5 +1,5 @@
 /** This tab's bearer token. It is kept in `sessionStorage`, so the browser never sends it automatically. */
-import { persisted } from "../store";
+import { persistedStore } from "../store";
 
 /** Empty when signed out. */
-export const token = persisted("sessionStorage", "coracle.token");
+export const token = persistedStore("sessionStorage", "coracle.token");

@@ -3,7 +3,7 @@ import { FilePlus, FolderOpen, LogOut, Search, Upload } from "lucide-react";
 import { useEffect, useState } from "react";
 import * as Aria from "react-aria-components";
 import { useLocation } from "wouter";
-import { listable, useCan } from "../api/access";
+import { filterListable, useCan } from "../api/access";
 import { refreshDiscovery, useDiscovery } from "../api/discovery";
 import { useAsync, useMetadata, useWatches, watchSpec } from "../api/hooks";
 import {
@@ -22,13 +22,13 @@ import { signOut } from "../session/session";
 import { useStore } from "../store";
 import { chooseModule } from "../wasm/DropTarget";
 import { type Command, rank, viewCommands } from "./commands";
-import { iconOf, NAVIGATION } from "./navigation";
+import { NAVIGATION, routeIcon } from "./navigation";
 import { THEME_COMMANDS } from "./theme";
 
 /** Maximum number of results shown. */
-const SHOWN_MAX = 30;
+const MAX_RESULTS = 30;
 /** Resource types that can be searched by object name. */
-const SEARCHED = [DEPLOYMENTS, STATEFUL_SETS, SERVICES, NODES, PODS];
+const SEARCHABLE_RESOURCES = [DEPLOYMENTS, STATEFUL_SETS, SERVICES, NODES, PODS];
 
 /** Searches commands, pages and objects. */
 export function Palette({ onClose }: { onClose: () => void }) {
@@ -36,11 +36,11 @@ export function Palette({ onClose }: { onClose: () => void }) {
   const [query, setQuery] = useState("");
   const { resources } = useDiscovery();
   useEffect(() => void refreshDiscovery(), []);
-  const destinations = NAVIGATION.flatMap(({ entries }) => entries);
-  const kinds = resources.filter((resource) => !destinations.some(({ route }) => route === listRoute(resource)));
+  const navItems = NAVIGATION.flatMap(({ entries }) => entries);
+  const kinds = resources.filter((resource) => !navItems.some(({ route }) => route === listRoute(resource)));
   const commands: Command[] = [
     ...useViewCommands(),
-    ...destinations.map(({ label, route, icon }) => {
+    ...navItems.map(({ label, route, icon }) => {
       const aliases = resources.find((resource) => listRoute(resource) === route)?.shortNames;
       return { label, icon, aliases, run: () => navigate(route) };
     }),
@@ -53,24 +53,26 @@ export function Palette({ onClose }: { onClose: () => void }) {
     ...kinds.map((resource) => ({
       label: pluralTitle(resource),
       detail: resource.group,
-      icon: iconOf(listRoute(resource)),
+      icon: routeIcon(listRoute(resource)),
       aliases: resource.shortNames,
       run: () => navigate(listRoute(resource)),
     })),
   ];
-  const shown = rank(commands, query, SHOWN_MAX);
-  return <Picker label="Search or run a command" commands={shown} query={query} onQuery={setQuery} onClose={onClose} />;
+  const visible = rank(commands, query, MAX_RESULTS);
+  return (
+    <Picker label="Search or run a command" commands={visible} query={query} onQuery={setQuery} onClose={onClose} />
+  );
 }
 
 /** Selects a namespace. Users who cannot list namespaces can type a name. */
 export function NamespacePicker({ onClose }: { onClose: () => void }) {
   const [query, setQuery] = useState("");
-  const shown = rank(useNamespaceCommands(), query, SHOWN_MAX);
+  const visible = rank(useNamespaceCommands(), query, MAX_RESULTS);
   const typed = query.trim();
-  if (/^[a-z0-9]([-a-z0-9]*[a-z0-9])?$/.test(typed) && !shown.some(({ label }) => label === typed)) {
-    shown.push({ label: `Use “${typed}”`, icon: FolderOpen, run: () => namespace.set(typed) });
+  if (/^[a-z0-9]([-a-z0-9]*[a-z0-9])?$/.test(typed) && !visible.some(({ label }) => label === typed)) {
+    visible.push({ label: `Use “${typed}”`, icon: FolderOpen, run: () => namespace.set(typed) });
   }
-  return <Picker label="Search namespaces" commands={shown} query={query} onQuery={setQuery} onClose={onClose} />;
+  return <Picker label="Search namespaces" commands={visible} query={query} onQuery={setQuery} onClose={onClose} />;
 }
 
 /**
@@ -97,11 +99,11 @@ function useNamespaceCommands(): Command[] {
 
 function useObjectCommands(): Command[] {
   const [, navigate] = useLocation();
-  const chosen = useNamespace();
-  const resources = useAsync(chosen, () => listable(SEARCHED, chosen)).value ?? [];
-  const collections = useWatches(resources.map((resource) => watchSpec(resource, "metadata", { namespace: chosen })));
+  const selected = useNamespace();
+  const resources = useAsync(selected, () => filterListable(SEARCHABLE_RESOURCES, selected)).value ?? [];
+  const collections = useWatches(resources.map((resource) => watchSpec(resource, "metadata", { namespace: selected })));
   return resources.flatMap((resource, index) => {
-    const icon = iconOf(listRoute(resource));
+    const icon = routeIcon(listRoute(resource));
     return (collections[index]?.items ?? []).map(({ metadata }) => ({
       label: metadata.name,
       detail: metadata.namespace ? `${resource.kind} in ${metadata.namespace}` : resource.kind,
@@ -126,8 +128,8 @@ const focus = (input: HTMLInputElement | null) => input?.focus();
  * A combobox in a dialog. The first result is active even if it loads after the last keystroke, so Enter always works.
  */
 function Picker({ label, commands, query, onQuery, onClose }: PickerProps) {
-  const [moved, setMoved] = useState(0);
-  const active = Math.min(moved, commands.length - 1);
+  const [cursor, setCursor] = useState(0);
+  const active = Math.min(cursor, commands.length - 1);
   const choose = (command: Command | undefined) => {
     if (!command) return;
     onClose();
@@ -152,18 +154,18 @@ function Picker({ label, commands, query, onQuery, onClose }: PickerProps) {
               value={query}
               onChange={(event) => {
                 onQuery(event.target.value);
-                setMoved(0);
+                setCursor(0);
               }}
               onKeyDown={(event) => {
                 const step = { ArrowDown: 1, ArrowUp: commands.length - 1 }[event.key];
-                if (step && active >= 0) setMoved((active + step) % commands.length);
+                if (step && active >= 0) setCursor((active + step) % commands.length);
                 if (event.key === "Enter") choose(commands[active]);
                 if (step || event.key === "Enter") event.preventDefault();
               }}
             />
             <kbd>Esc</kbd>
           </div>
-          <Options commands={commands} active={active} onPoint={setMoved} onChoose={choose} />
+          <Options commands={commands} active={active} onHover={setCursor} onSelect={choose} />
         </Aria.Dialog>
       </Aria.Modal>
     </Aria.ModalOverlay>
@@ -173,11 +175,11 @@ function Picker({ label, commands, query, onQuery, onClose }: PickerProps) {
 interface OptionsProps {
   commands: Command[];
   active: number;
-  onPoint: (index: number) => void;
-  onChoose: (command: Command) => void;
+  onHover: (index: number) => void;
+  onSelect: (command: Command) => void;
 }
 
-function Options({ commands, active, onPoint, onChoose }: OptionsProps) {
+function Options({ commands, active, onHover, onSelect }: OptionsProps) {
   if (commands.length === 0)
     return (
       <p id="commands" className="empty muted" role="status">
@@ -196,8 +198,8 @@ function Options({ commands, active, onPoint, onChoose }: OptionsProps) {
           tabIndex={-1}
           aria-selected={index === active}
           data-focused={index === active || undefined}
-          onPointerMove={() => onPoint(index)}
-          onClick={() => onChoose(command)}
+          onPointerMove={() => onHover(index)}
+          onClick={() => onSelect(command)}
         >
           <command.icon />
           <span className="truncate">{command.label}</span>

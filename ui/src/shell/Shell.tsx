@@ -7,14 +7,14 @@ import { useCan } from "../api/access";
 import { refreshDiscovery } from "../api/discovery";
 import { PODS } from "../api/resources";
 import { disconnected } from "../api/watch";
-import { Button, deferred, Notice, Toaster } from "../components";
+import { Button, lazyComponent, Notice, Toaster } from "../components";
 import { useNamespace } from "../session/namespace";
 import { useStore } from "../store";
 import { DropTarget } from "../wasm/DropTarget";
 import { ErrorBoundary } from "./ErrorBoundary";
 import { Brand, type Overlay, Sidebar } from "./Sidebar";
 
-const Overlays = deferred(() => import("./Overlays"), null);
+const Overlays = lazyComponent(() => import("./Overlays"), null);
 /** Delay before preloading overlays, so that no keystrokes are lost when the palette first opens. */
 const PRELOAD_MS = 800;
 

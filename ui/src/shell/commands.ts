@@ -31,15 +31,15 @@ export function useViewCommands(commands: Command[]): void {
 export function rank(commands: Command[], query: string, count: number): Command[] {
   const typed = query.trim().toLowerCase();
   const words = typed.split(/\s+/);
-  const whole: Command[] = [];
-  const beginning: Command[] = [];
+  const exact: Command[] = [];
+  const prefix: Command[] = [];
   const rest: Command[] = [];
   for (const command of commands) {
     const label = command.label.toLowerCase();
     const text = `${label} ${command.detail?.toLowerCase() ?? ""}`;
-    if (label === typed || command.aliases?.includes(typed)) whole.push(command);
-    else if (label.startsWith(typed)) beginning.push(command);
+    if (label === typed || command.aliases?.includes(typed)) exact.push(command);
+    else if (label.startsWith(typed)) prefix.push(command);
     else if (words.every((word) => text.includes(word))) rest.push(command);
   }
-  return [...whole, ...beginning, ...rest].slice(0, count);
+  return [...exact, ...prefix, ...rest].slice(0, count);
 }

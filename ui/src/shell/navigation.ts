@@ -21,14 +21,14 @@ import {
 } from "lucide-react";
 
 /** A navigation link. */
-export interface Destination {
+export interface NavItem {
   label: string;
   route: string;
   icon: LucideIcon;
 }
 
 /** Navigation links, grouped by section. */
-export const NAVIGATION: { heading?: string; entries: Destination[] }[] = [
+export const NAVIGATION: { heading?: string; entries: NavItem[] }[] = [
   {
     entries: [
       { label: "Applications", route: "/", icon: LayoutDashboard },
@@ -68,6 +68,6 @@ export const NAVIGATION: { heading?: string; entries: Destination[] }[] = [
 ];
 
 /** The icon of the list at `route`. */
-export function iconOf(route: string): LucideIcon {
+export function routeIcon(route: string): LucideIcon {
   return NAVIGATION.flatMap(({ entries }) => entries).find((entry) => entry.route === route)?.icon ?? Shapes;
 }

@@ -1,9 +1,9 @@
 /** The color theme. Follows the system preference unless the user overrides it. */
 import { Monitor, Moon, Sun } from "lucide-react";
-import { persisted, useStore } from "../store";
+import { persistedStore, useStore } from "../store";
 import type { Command } from "./commands";
 
-const theme = persisted("localStorage", "coracle.theme");
+const theme = persistedStore("localStorage", "coracle.theme");
 const apply = () => document.documentElement.setAttribute("data-theme", theme.get());
 theme.subscribe(apply);
 apply();
@@ -18,7 +18,7 @@ export const THEME_COMMANDS = [LIGHT, DARK, SYSTEM];
 /** Returns a command that toggles the theme. Switching back to the system's theme clears the override. */
 export function useThemeSwitch(): Command {
   const system = matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light";
-  const shown = useStore(theme) || system;
-  const other = shown === "dark" ? LIGHT : DARK;
-  return shown === system ? other : { ...other, run: SYSTEM.run };
+  const visible = useStore(theme) || system;
+  const other = visible === "dark" ? LIGHT : DARK;
+  return visible === system ? other : { ...other, run: SYSTEM.run };
 }

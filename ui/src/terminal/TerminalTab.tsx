@@ -6,12 +6,12 @@ import { useState } from "react";
 import { useCan } from "../api/access";
 import { objectPath, PODS } from "../api/resources";
 import type { Stored } from "../api/types";
-import { Button, Empty, Notice, Select } from "../components";
+import { Button, EmptyState, Notice, Select } from "../components";
 import { podContainers } from "../objects/pod";
 import type { ObjectProps } from "../objects/tabs";
-import { Debug } from "./Debug";
-import { splitCommand, type Target } from "./exec";
-import { Screen } from "./Screen";
+import { DebugDialog } from "./DebugDialog";
+import { type ExecTarget, splitCommand } from "./exec";
+import { TerminalSession } from "./TerminalSession";
 
 /** The Terminal tab. Commands require an explicit user action, so following a link cannot run one. */
 export default function TerminalTab({ object }: ObjectProps) {
@@ -20,26 +20,27 @@ export default function TerminalTab({ object }: ObjectProps) {
   const containers = podContainers(pod);
   const [container, setContainer] = useState(containers[0]?.spec.name ?? "");
   const [command, setCommand] = useState("sh");
-  const [target, setTarget] = useState<Target>();
-  const [awaited, setAwaited] = useState<string>();
+  const [target, setTarget] = useState<ExecTarget>();
+  const [pendingContainer, setPendingContainer] = useState<string>();
   const [debugging, setDebugging] = useState(false);
-  const mayExec = useCan("create", PODS, { namespace, name, subresource: "exec" });
-  const mayDebug = useCan("patch", PODS, { namespace, name, subresource: "ephemeralcontainers" });
-  const stateOf = (wanted?: string) => containers.find(({ spec }) => spec.name === wanted)?.status?.state;
-  const start = (inside: string, line: string) => {
-    setAwaited(undefined);
-    setContainer(inside);
-    setTarget({ pod: objectPath(PODS, pod), container: inside, command: splitCommand(line) });
+  const canExec = useCan("create", PODS, { namespace, name, subresource: "exec" });
+  const canDebug = useCan("patch", PODS, { namespace, name, subresource: "ephemeralcontainers" });
+  const stateOf = (containerName?: string) => containers.find(({ spec }) => spec.name === containerName)?.status?.state;
+  const start = (containerName: string, line: string) => {
+    setPendingContainer(undefined);
+    setContainer(containerName);
+    setTarget({ pod: objectPath(PODS, pod), container: containerName, command: splitCommand(line) });
   };
-  if (awaited && stateOf(awaited)?.running) start(awaited, "sh");
-  if (mayExec === false)
+  if (pendingContainer && stateOf(pendingContainer)?.running) start(pendingContainer, "sh");
+  if (canExec === false)
     return (
       <Notice tone="neutral" title="You do not have permission to run commands in this pod.">
         This requires the create permission on pods/exec in {namespace}.
       </Notice>
     );
   const isRunning = stateOf(container)?.running !== undefined;
-  const { reason = "starting", message } = stateOf(awaited)?.waiting ?? stateOf(awaited)?.terminated ?? {};
+  const { reason = "starting", message } =
+    stateOf(pendingContainer)?.waiting ?? stateOf(pendingContainer)?.terminated ?? {};
   return (
     <>
       <form
@@ -66,19 +67,26 @@ export default function TerminalTab({ object }: ObjectProps) {
         <Button type="submit" variant="primary" icon={Play} isDisabled={!isRunning}>
           Run
         </Button>
-        {mayDebug && (
+        {canDebug && (
           <Button icon={Bug} onPress={() => setDebugging(true)}>
             Debug
           </Button>
         )}
       </form>
-      {awaited && (
-        <Notice tone="info" title={`Waiting for ${awaited}: ${reason}`}>
+      {pendingContainer && (
+        <Notice tone="info" title={`Waiting for ${pendingContainer}: ${reason}`}>
           {message}
         </Notice>
       )}
-      {target ? <Screen target={target} /> : <Hint isRunning={isRunning} />}
-      {debugging && <Debug pod={pod} container={container} onAdded={setAwaited} onClose={() => setDebugging(false)} />}
+      {target ? <TerminalSession target={target} /> : <Hint isRunning={isRunning} />}
+      {debugging && (
+        <DebugDialog
+          pod={pod}
+          container={container}
+          onAdded={setPendingContainer}
+          onClose={() => setDebugging(false)}
+        />
+      )}
     </>
   );
 }
@@ -86,10 +94,13 @@ export default function TerminalTab({ object }: ObjectProps) {
 function Hint({ isRunning }: { isRunning: boolean }) {
   return (
     <div className="card terminal-hint">
-      <Empty icon={SquareTerminal} title={isRunning ? "Run a command in this pod" : "This container is not running"}>
+      <EmptyState
+        icon={SquareTerminal}
+        title={isRunning ? "Run a command in this pod" : "This container is not running"}
+      >
         Running a command starts a new instance of the container's module. Most modules do not include a shell; select
         Debug to add a container that does.
-      </Empty>
+      </EmptyState>
     </div>
   );
 }

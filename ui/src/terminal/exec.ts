@@ -3,7 +3,7 @@ import type { Terminal } from "@xterm/xterm";
 import { closeSocket, openSocket } from "../api/socket";
 
 /** The command to run and its container. */
-export interface Target {
+export interface ExecTarget {
   /** The pod's API path. */
   pod: string;
   container: string;
@@ -11,23 +11,23 @@ export interface Target {
 }
 
 /** The outcome of a session. */
-export interface Ending {
+export interface ExecResult {
   failed: boolean;
   message: string;
 }
 
 const CHANNEL = { stdin: 0, stdout: 1, stderr: 2, status: 3, resize: 4 };
 /** Maximum buffered terminal output. WebSockets have no backpressure, so excess output is dropped. */
-const BACKLOG_BYTES_MAX = 8 << 20;
+const MAX_BACKLOG_BYTES = 8 << 20;
 /** A generic message, because browsers do not expose WebSocket handshake errors. */
-const REFUSED =
+const HANDSHAKE_ERROR =
   "Failed to start the session. You may lack permission, or the container may have exited or only serve HTTP. Select Debug to open a shell in an ephemeral container.";
 
 /** Starts the command. Returns a function that disconnects. */
 export function exec(
-  target: Target,
+  target: ExecTarget,
   terminal: Terminal,
-  events: { onOpen(): void; onEnd(ending: Ending): void },
+  events: { onOpen(): void; onEnd(result: ExecResult): void },
 ): () => void {
   const { pod, container, command } = target;
   const socket = openSocket(
@@ -41,24 +41,24 @@ export function exec(
   };
   const resize = () => send(CHANNEL.resize, JSON.stringify({ Width: terminal.cols, Height: terminal.rows }));
   const listeners = [terminal.onData((text) => send(CHANNEL.stdin, text)), terminal.onResize(resize)];
-  let ending: Ending = { failed: true, message: REFUSED };
+  let result: ExecResult = { failed: true, message: HANDSHAKE_ERROR };
   let backlog = 0;
   socket.onopen = () => {
-    ending = { failed: true, message: "The connection was lost." };
+    result = { failed: true, message: "The connection was lost." };
     resize();
     events.onOpen();
   };
   socket.onmessage = ({ data }) => {
     const message = new Uint8Array(data);
     const bytes = message.subarray(1);
-    if (message[0] === CHANNEL.status && bytes.length > 0) ending = parseStatus(new TextDecoder().decode(bytes));
-    if ((message[0] !== CHANNEL.stdout && message[0] !== CHANNEL.stderr) || backlog > BACKLOG_BYTES_MAX) return;
+    if (message[0] === CHANNEL.status && bytes.length > 0) result = parseStatus(new TextDecoder().decode(bytes));
+    if ((message[0] !== CHANNEL.stdout && message[0] !== CHANNEL.stderr) || backlog > MAX_BACKLOG_BYTES) return;
     backlog += bytes.length;
     terminal.write(bytes, () => {
       backlog -= bytes.length;
     });
   };
-  socket.onclose = () => events.onEnd(ending);
+  socket.onclose = () => events.onEnd(result);
   return () => {
     for (const listener of listeners) listener.dispose();
     closeSocket(socket);
@@ -72,7 +72,7 @@ export function splitCommand(line: string): string[] {
   );
 }
 
-function parseStatus(text: string): Ending {
+function parseStatus(text: string): ExecResult {
   try {
     const { status, message, details } = JSON.parse(text);
     if (status === "Success") return { failed: false, message: "Command completed." };

@@ -14,7 +14,7 @@ import {
   Variable,
 } from "lucide-react";
 import { Notice } from "../components";
-import { type Capability, capabilitiesOf, type Module } from "./module";
+import { type Capability, getCapabilities, type Module } from "./module";
 
 const ICONS: Record<Capability["id"], LucideIcon> = {
   files: FolderOpen,
@@ -31,7 +31,7 @@ const ICONS: Record<Capability["id"], LucideIcon> = {
 
 /** Each capability expands to show the imports that grant it. */
 export function Capabilities({ module }: { module: Module }) {
-  const { capabilities, unknown } = capabilitiesOf(module.imports);
+  const { capabilities, unknown } = getCapabilities(module.imports);
   const absent = capabilities.filter(({ imports }) => imports.length === 0);
   return (
     <div className="capabilities">

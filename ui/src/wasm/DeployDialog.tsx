@@ -10,7 +10,7 @@ import { useNamespace } from "../session/namespace";
 import { Capabilities } from "./Capabilities";
 import { justDeployed } from "./DropTarget";
 import { deploy, inspect } from "./deploy";
-import { MANAGED_BY, mistakesOf, nameOf, type Settings } from "./manifest";
+import { MANAGED_BY, nameFromFile, type Settings, validateSettings } from "./manifest";
 import { canServe, describeModule } from "./module";
 
 const ISSUERS = [
@@ -24,10 +24,10 @@ const DEFAULTS = { hosts: "", port: "", environment: "", args: "", replicas: "",
 export default function DeployDialog({ file, onClose }: { file: File; onClose: () => void }) {
   const namespace = useNamespace() || "default";
   const [, navigate] = useLocation();
-  const [settings, setSettings] = useState<Settings>({ ...DEFAULTS, name: nameOf(file.name), namespace });
+  const [settings, setSettings] = useState<Settings>({ ...DEFAULTS, name: nameFromFile(file.name), namespace });
   const { value: module, error, loading } = useAsync(namespace, (signal) => inspect(file, namespace, signal));
   const action = useAction();
-  const isValid = !Object.values(mistakesOf(settings)).some(Boolean);
+  const isValid = !Object.values(validateSettings(settings)).some(Boolean);
   const submit = (event: FormEvent) => {
     event.preventDefault();
     if (!isValid || action.pending) return;
@@ -40,11 +40,11 @@ export default function DeployDialog({ file, onClose }: { file: File; onClose: (
     });
   };
   // Keep the form after a 403, because the user may have permission in another namespace.
-  const isUseless = error !== undefined && error.code !== 403;
+  const isFatalError = error !== undefined && error.code !== 403;
   return (
-    <Dialog title={`Deploy ${file.name}`} onClose={onClose} wide={!isUseless}>
+    <Dialog title={`Deploy ${file.name}`} onClose={onClose} wide={!isFatalError}>
       <ErrorNotice error={error} action={`push modules in ${namespace}`} />
-      {!isUseless && (
+      {!isFatalError && (
         <form className="stack" onSubmit={submit} noValidate>
           {module && !canServe(module) && (
             <Notice tone="warn" title="This module cannot serve requests.">
@@ -65,7 +65,7 @@ export default function DeployDialog({ file, onClose }: { file: File; onClose: (
               )}
             </section>
           </div>
-          {isValid && !action.pending && <Replacement settings={settings} />}
+          {isValid && !action.pending && <ReplaceNotice settings={settings} />}
           <ErrorNotice error={action.error} action={`deploy in ${settings.namespace}`} />
           <div className="dialog-actions">
             <Button onPress={onClose}>Cancel</Button>
@@ -80,11 +80,11 @@ export default function DeployDialog({ file, onClose }: { file: File; onClose: (
 }
 
 function Fields({ settings, onChange }: { settings: Settings; onChange: (settings: Settings) => void }) {
-  const mistakes = mistakesOf(settings);
+  const errors = validateSettings(settings);
   const field = (name: keyof Settings) => ({
     value: settings[name],
     onChange: (value: string) => onChange({ ...settings, [name]: value }),
-    validate: () => mistakes[name],
+    validate: () => errors[name],
   });
   return (
     <div className="stack">
@@ -117,7 +117,7 @@ function Fields({ settings, onChange }: { settings: Settings; onChange: (setting
 }
 
 /** Warns that redeploying removes any existing settings that are not in the form. */
-function Replacement({ settings }: { settings: Settings }) {
+function ReplaceNotice({ settings }: { settings: Settings }) {
   // Watch the globally selected namespace, so that typing in the form does not start new watches.
   const { items } = useMetadata(DEPLOYMENTS, { namespace: useNamespace(), labelSelector: MANAGED_BY.join("=") });
   if (!items.some(({ metadata }) => metadata.name === settings.name && metadata.namespace === settings.namespace))

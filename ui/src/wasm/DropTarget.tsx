@@ -2,11 +2,11 @@
 import "./wasm.css";
 import { Upload } from "lucide-react";
 import { useEffect, useState } from "react";
-import { Button, deferred } from "../components";
+import { Button, lazyComponent } from "../components";
 import { Store, useStore } from "../store";
 
-const DeployDialog = deferred(() => import("./DeployDialog"));
-const chosen = new Store<File | undefined>(undefined);
+const DeployDialog = lazyComponent(() => import("./DeployDialog"));
+const selected = new Store<File | undefined>(undefined);
 
 /** The most recently deployed application. Cleared once its page sends the first test request. */
 export const justDeployed = new Store<{ key: string; generation: number } | undefined>(undefined);
@@ -14,7 +14,7 @@ export const justDeployed = new Store<{ key: string; generation: number } | unde
 /** Opens the file picker. */
 export function chooseModule(): void {
   const input = Object.assign(document.createElement("input"), { type: "file", accept: ".wasm" });
-  input.onchange = () => chosen.set(input.files?.[0]);
+  input.onchange = () => selected.set(input.files?.[0]);
   input.click();
 }
 
@@ -29,7 +29,7 @@ export function DeployButton() {
 
 /** Rendered once, by the shell. */
 export function DropTarget() {
-  const file = useStore(chosen);
+  const file = useStore(selected);
   const [isOver, setOver] = useState(false);
   useEffect(() => {
     const abort = new AbortController();
@@ -50,11 +50,11 @@ export function DropTarget() {
     listen("dragover", () => {});
     listen("drop", ({ dataTransfer }) => {
       depth = 0;
-      chosen.set(dataTransfer?.files[0]);
+      selected.set(dataTransfer?.files[0]);
     });
     return () => {
       abort.abort();
-      chosen.set(undefined);
+      selected.set(undefined);
     };
   }, []);
   return (
@@ -66,7 +66,7 @@ export function DropTarget() {
         </div>
       )}
       {file && (
-        <DeployDialog key={`${file.name} ${file.lastModified}`} file={file} onClose={() => chosen.set(undefined)} />
+        <DeployDialog key={`${file.name} ${file.lastModified}`} file={file} onClose={() => selected.set(undefined)} />
       )}
     </>
   );

@@ -1,7 +1,7 @@
 /** Module details for a set of pods: capabilities, instances, starts, memory and compile time. */
 import { useEffect, useState } from "react";
 import { type ApiError, json, toApiError } from "../api/client";
-import { BYTES, COUNT, SECONDS, show } from "../charts/units";
+import { BYTES, COUNT, formatValue, SECONDS } from "../charts/units";
 import { Card, ErrorNotice } from "../components";
 import type { Pod } from "../diagnosis/objects";
 import { Capabilities } from "./Capabilities";
@@ -10,17 +10,18 @@ import { describeModule, isHttpHandler, mergeContainers, type RunningContainer }
 /** Polling interval while the page is visible. Module statistics cannot be watched. */
 const REFRESH_MS = 2000;
 /** Maximum number of pods to sample. Each pod requires a request to its node. */
-const PODS_ASKED_MAX = 8;
+const MAX_SAMPLED_PODS = 8;
 
 /** Renders one card per running container. */
 export function Modules({ pods }: { pods: readonly Pod[] }) {
   const running = pods.filter(
     (pod) => !pod.metadata.deletionTimestamp && pod.status?.containerStatuses?.some(({ state }) => state?.running),
   );
-  const asked = running.slice(0, PODS_ASKED_MAX);
-  const { containers, error } = useContainers(asked);
-  if (asked.length === 0) return null;
-  const scope = asked.length < running.length ? `${asked.length} of ${running.length} pods` : `${asked.length} pods`;
+  const sampled = running.slice(0, MAX_SAMPLED_PODS);
+  const { containers, error } = useContainers(sampled);
+  if (sampled.length === 0) return null;
+  const scope =
+    sampled.length < running.length ? `${sampled.length} of ${running.length} pods` : `${sampled.length} pods`;
   return (
     <>
       <ErrorNotice error={error} action="view module details for these pods" />
@@ -28,7 +29,7 @@ export function Modules({ pods }: { pods: readonly Pod[] }) {
         <ModuleCard
           key={container.name + container.module.digest}
           container={container}
-          scope={asked.length > 1 ? scope : undefined}
+          scope={sampled.length > 1 ? scope : undefined}
         />
       ))}
     </>
@@ -37,7 +38,7 @@ export function Modules({ pods }: { pods: readonly Pod[] }) {
 
 function ModuleCard({ container, scope }: { container: RunningContainer; scope?: string }) {
   const { name, module, instances, coldStarts, warmStarts, memoryBytes, memoryPeakBytes, compilation } = container;
-  const figures = [
+  const stats = [
     [
       "Instances",
       COUNT.format(instances),
@@ -48,7 +49,7 @@ function ModuleCard({ container, scope }: { container: RunningContainer; scope?:
     ["Memory", BYTES.format(memoryBytes), `peak ${BYTES.format(memoryPeakBytes)}${scope ? " per pod" : ""}`],
     [
       compilation?.cached ? "Loaded in" : "Compiled in",
-      show(SECONDS, compilation?.seconds),
+      formatValue(SECONDS, compilation?.seconds),
       compilation?.cached ? "from the node's cache" : "on the node",
     ],
   ];
@@ -64,7 +65,7 @@ function ModuleCard({ container, scope }: { container: RunningContainer; scope?:
     >
       <div className="stack">
         <dl className="stats">
-          {figures.map(([label, value, note]) => (
+          {stats.map(([label, value, note]) => (
             <div key={label}>
               <dt>{label}</dt>
               <dd>
@@ -90,22 +91,22 @@ function useContainers(pods: readonly Pod[]) {
     const abort = new AbortController();
     const { signal } = abort;
     let timer: ReturnType<typeof setTimeout>;
-    const ask = async () => {
-      const asked = document.hidden ? [] : paths.split(" ");
-      const answers = await Promise.allSettled(
-        asked.map((path) => json<{ containers: RunningContainer[] }>(path, { signal })),
+    const poll = async () => {
+      const sampled = document.hidden ? [] : paths.split(" ");
+      const results = await Promise.allSettled(
+        sampled.map((path) => json<{ containers: RunningContainer[] }>(path, { signal })),
       );
       if (signal.aborted) return;
       const containers = mergeContainers(
-        answers.flatMap((answer) => (answer.status === "fulfilled" ? answer.value.containers : [])),
+        results.flatMap((result) => (result.status === "fulfilled" ? result.value.containers : [])),
       );
-      const errors = answers.flatMap((answer) => (answer.status === "rejected" ? [toApiError(answer.reason)] : []));
+      const errors = results.flatMap((result) => (result.status === "rejected" ? [toApiError(result.reason)] : []));
       // Ignore pods that were just deleted.
       const error = errors.find(({ code }) => code !== 404);
-      if (asked.length > 0) setState({ containers, error });
-      if (error?.code !== 403) timer = setTimeout(ask, REFRESH_MS);
+      if (sampled.length > 0) setState({ containers, error });
+      if (error?.code !== 403) timer = setTimeout(poll, REFRESH_MS);
     };
-    void ask();
+    void poll();
     return () => {
       abort.abort();
       clearTimeout(timer);

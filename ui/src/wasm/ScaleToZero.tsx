@@ -3,12 +3,12 @@ import "./wasm.css";
 import { Activity, Moon, Sunrise } from "lucide-react";
 import { useList } from "../api/hooks";
 import { EVENTS } from "../api/resources";
-import type { State } from "../applications/application";
+import type { ApplicationState } from "../applications/application";
 import { Age, Card } from "../components";
-import { type Event, timeOf, type Workload } from "../diagnosis/objects";
+import { type Event, eventTimestamp, type Workload } from "../diagnosis/objects";
 
-const STEPS_SHOWN = 4;
-const STEPS: Record<string, string> = {
+const MAX_EVENTS = 4;
+const EVENT_LABELS: Record<string, string> = {
   Activated: "Activated",
   SuccessfulRescale: "Scaled",
   ScaledToZero: "Scaled to zero",
@@ -17,13 +17,21 @@ const STEPS: Record<string, string> = {
 };
 
 /** `idleTime` is the value of the workload's annotation. */
-export function ScaleToZero({ workload, state, idleTime }: { workload: Workload; state: State; idleTime: string }) {
+export function ScaleToZero({
+  workload,
+  state,
+  idleTime,
+}: {
+  workload: Workload;
+  state: ApplicationState;
+  idleTime: string;
+}) {
   const { namespace, uid } = workload.metadata;
   const events = useList<Event>(EVENTS, { namespace, fieldSelector: `involvedObject.uid=${uid}` }).items;
-  const steps = events
-    .filter(({ reason = "" }) => Object.hasOwn(STEPS, reason))
+  const scalingEvents = events
+    .filter(({ reason = "" }) => Object.hasOwn(EVENT_LABELS, reason))
     .reverse()
-    .sort((a, b) => timeOf(b) - timeOf(a));
+    .sort((a, b) => eventTimestamp(b) - eventTimestamp(a));
   const current = state.desired === 0 ? 0 : state.ready === 0 ? 1 : 2;
   const phases = [
     { Icon: Moon, title: "Idle", text: "No pods running" },
@@ -42,12 +50,12 @@ export function ScaleToZero({ workload, state, idleTime }: { workload: Workload;
         ))}
       </ol>
       <ul className="scaling-events" aria-label="Recent scaling events">
-        {steps
-          .slice(0, STEPS_SHOWN)
+        {scalingEvents
+          .slice(0, MAX_EVENTS)
           .map(({ metadata, reason = "", message = "", lastTimestamp, eventTime, count = 1 }) => (
             <li key={metadata.uid}>
               <span>
-                {STEPS[reason]}
+                {EVENT_LABELS[reason]}
                 <span className="muted">{` · ${message.replace(/^New size: (\d+); reason: (.*)/, "to $1, $2")}${count > 1 ? ` (${count} times)` : ""}`}</span>
               </span>
               <span className="muted">

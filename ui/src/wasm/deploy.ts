@@ -5,8 +5,8 @@ import { nameSelector } from "../api/hooks";
 import { apiPath, DEPLOYMENTS, INGRESSES, type Resource } from "../api/resources";
 import type { KubeObject } from "../api/types";
 import { type Ingress, keyOf } from "../diagnosis/objects";
-import { backendsOf } from "../diagnosis/routes";
-import { hostsOf, MANAGED_BY, objectsOf, type Settings } from "./manifest";
+import { ingressBackends } from "../diagnosis/routes";
+import { buildObjects, getHosts, MANAGED_BY, type Settings } from "./manifest";
 import type { Module } from "./module";
 
 /** The first bytes of every module and component. */
@@ -27,12 +27,12 @@ export async function inspect(file: File, namespace: string, signal: AbortSignal
 export async function deploy(file: File, settings: Settings): Promise<number> {
   const { name, namespace } = settings;
   await checkHosts(settings);
-  for (const { resource } of objectsOf(settings, "")) await checkOwner(resource, settings);
+  for (const { resource } of buildObjects(settings, "")) await checkOwner(resource, settings);
   const { image } = await json<{ image: string }>(modulePath(namespace, name), { method: "PUT", body: file });
   let generation = 0;
   // Dry-run all objects first, so that one invalid object does not cause a partial deployment.
   for (const dryRun of ["All", undefined]) {
-    for (const { resource, object } of objectsOf(settings, image)) {
+    for (const { resource, object } of buildObjects(settings, image)) {
       const { metadata } = await patch<KubeObject>(apiPath(resource, namespace, name), "apply", object, {
         fieldManager: MANAGED_BY[1],
         force: true,
@@ -47,17 +47,17 @@ export async function deploy(file: File, settings: Settings): Promise<number> {
 /** Rejects hosts that are already in use, because the older Ingress would take precedence. */
 async function checkHosts(settings: Settings): Promise<void> {
   const scope = (await can("list", INGRESSES)) ? undefined : settings.namespace;
-  const hosts = hostsOf(settings);
-  for (const other of await listed<Ingress>(apiPath(INGRESSES, scope))) {
+  const hosts = getHosts(settings);
+  for (const other of await listOrEmpty<Ingress>(apiPath(INGRESSES, scope))) {
     if (keyOf(other) === `${settings.namespace}/${settings.name}`) continue;
-    const taken = backendsOf(other).find(({ host = "", path }) => path === "/" && hosts.includes(host));
-    if (taken)
-      throw new Error(`Host ${taken.host} is already used by Ingress ${keyOf(other)}. Choose a different host.`);
+    const conflict = ingressBackends(other).find(({ host = "", path }) => path === "/" && hosts.includes(host));
+    if (conflict)
+      throw new Error(`Host ${conflict.host} is already used by Ingress ${keyOf(other)}. Choose a different host.`);
   }
 }
 
 async function checkOwner(resource: Resource, { name, namespace }: Settings): Promise<void> {
-  const [existing] = await listed<KubeObject>(apiPath(resource, namespace), nameSelector(name));
+  const [existing] = await listOrEmpty<KubeObject>(apiPath(resource, namespace), nameSelector(name));
   if (existing && existing.metadata.labels?.[MANAGED_BY[0]] !== MANAGED_BY[1]) {
     throw new Error(
       `${resource.kind} ${name} already exists and is not managed by the console or coracle run. Choose a different name.`,
@@ -66,7 +66,7 @@ async function checkOwner(resource: Resource, { name, namespace }: Settings): Pr
 }
 
 /** Ignores list errors. The apply that follows fails in the same way and reports them. */
-function listed<T>(path: string, fieldSelector?: string): Promise<T[]> {
+function listOrEmpty<T>(path: string, fieldSelector?: string): Promise<T[]> {
   return json<{ items: T[] }>(path, { query: { fieldSelector } }).then(
     ({ items }) => items,
     () => [],

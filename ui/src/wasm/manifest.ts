@@ -3,12 +3,12 @@
  * each other's applications.
  */
 import { apiVersion, DEPLOYMENTS, INGRESSES, type Resource, SERVICES } from "../api/resources";
-import { IDLE_TIME } from "../applications/application";
+import { IDLE_TIME_ANNOTATION } from "../applications/application";
 
 /** The label that marks objects managed by `coracle run`. Its value is also the field manager name. */
 export const MANAGED_BY = ["app.kubernetes.io/managed-by", "coracle-run"] as const;
 const NAME_LABEL = "app.kubernetes.io/name";
-const NAME_CHARS_MAX = 63;
+const MAX_NAME_CHARS = 63;
 
 /** Raw form values. Empty fields use the `coracle run` defaults. */
 export interface Settings {
@@ -27,16 +27,16 @@ export interface Settings {
 }
 
 /** Derives an application name from a file name. */
-export function nameOf(file: string): string {
+export function nameFromFile(file: string): string {
   return label(file.split(/[.:@]/)[0] ?? "");
 }
 
 /** Returns an error message for each invalid field. */
-export function mistakesOf(settings: Settings): Partial<Record<keyof Settings, string>> {
+export function validateSettings(settings: Settings): Partial<Record<keyof Settings, string>> {
   const { name, namespace, port, environment, replicas, idleTime } = settings;
-  const unless = (isGood: unknown, message: string) => (isGood ? undefined : message);
-  const badHost = hostsOf(settings).find((host) => !/^(\*\.)?[a-z0-9]([a-z0-9.-]*[a-z0-9])?$/.test(host));
-  const badVariable = linesOf(environment).find((line) => line.indexOf("=") < 1);
+  const unless = (isValid: unknown, message: string) => (isValid ? undefined : message);
+  const badHost = getHosts(settings).find((host) => !/^(\*\.)?[a-z0-9]([a-z0-9.-]*[a-z0-9])?$/.test(host));
+  const badVariable = nonEmptyLines(environment).find((line) => line.indexOf("=") < 1);
   return {
     name: unless(name && name === label(name), "Use lowercase letters, digits and hyphens."),
     namespace: unless(namespace && namespace === label(namespace), "Enter a valid namespace name."),
@@ -54,24 +54,24 @@ export function mistakesOf(settings: Settings): Partial<Record<keyof Settings, s
 }
 
 /** Returns the application's hostnames. Defaults to `NAME.localhost`. */
-export function hostsOf({ name, hosts }: Settings): string[] {
+export function getHosts({ name, hosts }: Settings): string[] {
   const given = hosts.split(/[\s,]+/).filter(Boolean);
   return given.length > 0 ? given : [`${name}.localhost`];
 }
 
 /** Builds the Deployment, Service and Ingress from validated settings. */
-export function objectsOf(settings: Settings, image: string): { resource: Resource; object: object }[] {
+export function buildObjects(settings: Settings, image: string): { resource: Resource; object: object }[] {
   const { name, namespace, replicas, idleTime, issuer } = settings;
   const labels = { [NAME_LABEL]: name };
   const entry = (resource: Resource, spec: object, annotations?: object) => {
     const metadata = { name, namespace, labels: { ...labels, [MANAGED_BY[0]]: MANAGED_BY[1] }, annotations };
     return { resource, object: { apiVersion: apiVersion(resource), kind: resource.kind, metadata, spec } };
   };
-  const env = linesOf(settings.environment).map((line) => {
+  const env = nonEmptyLines(settings.environment).map((line) => {
     const split = line.indexOf("=");
     return { name: line.slice(0, split).trim(), value: line.slice(split + 1) };
   });
-  const args = linesOf(settings.args);
+  const args = nonEmptyLines(settings.args);
   const container = {
     name,
     image,
@@ -81,7 +81,7 @@ export function objectsOf(settings: Settings, image: string): { resource: Resour
     args: args.length > 0 ? args : undefined,
   };
   const template = { metadata: { labels }, spec: { containers: [container], enableServiceLinks: false } };
-  const hosts = hostsOf(settings);
+  const hosts = getHosts(settings);
   const paths = [{ path: "/", pathType: "Prefix", backend: { service: { name, port: { name: "http" } } } }];
   const rules = hosts.map((host) => ({ host, http: { paths } }));
   const tls = issuer ? [{ hosts, secretName: `${name}-tls` }] : undefined;
@@ -89,7 +89,7 @@ export function objectsOf(settings: Settings, image: string): { resource: Resour
     entry(
       DEPLOYMENTS,
       { selector: { matchLabels: labels }, template, replicas: replicas ? Number(replicas) : undefined },
-      idleTime ? { [IDLE_TIME]: duration(idleTime) } : undefined,
+      idleTime ? { [IDLE_TIME_ANNOTATION]: duration(idleTime) } : undefined,
     ),
     entry(SERVICES, { selector: labels, ports: [{ name: "http", port: 80, targetPort: "http" }] }),
     entry(
@@ -104,11 +104,11 @@ function label(text: string): string {
   return text
     .replace(/[^a-zA-Z0-9]/gu, "-")
     .toLowerCase()
-    .slice(0, NAME_CHARS_MAX)
+    .slice(0, MAX_NAME_CHARS)
     .replace(/^-+|-+$/g, "");
 }
 
-function linesOf(text: string): string[] {
+function nonEmptyLines(text: string): string[] {
   return text.split(/\r?\n/).filter((line) => line.trim());
 }
 

@@ -96,7 +96,7 @@ const CAPABILITIES = [
 ] as const;
 
 /** Groups imports by capability. `unknown` lists the imports that the runtime does not provide. */
-export function capabilitiesOf(imports: readonly string[]): { capabilities: Capability[]; unknown: string[] } {
+export function getCapabilities(imports: readonly string[]): { capabilities: Capability[]; unknown: string[] } {
   let rest = [...imports];
   const capabilities = CAPABILITIES.map(({ pattern, ...capability }) => {
     const matcher = new RegExp(`^(${pattern})`);
@@ -122,9 +122,12 @@ export function isHttpHandler(module: Module): boolean {
 
 /** Whether the module can serve requests through an HTTP handler, sockets or a subprocess. */
 export function canServe(module: Module): boolean {
-  const ways = ["sockets", "accept", "processes"];
-  const { capabilities } = capabilitiesOf(module.imports);
-  return isHttpHandler(module) || capabilities.some(({ id, imports }) => ways.includes(id) && imports.length > 0);
+  const servingCapabilities = ["sockets", "accept", "processes"];
+  const { capabilities } = getCapabilities(module.imports);
+  return (
+    isHttpHandler(module) ||
+    capabilities.some(({ id, imports }) => servingCapabilities.includes(id) && imports.length > 0)
+  );
 }
 
 /** Returns a one-line summary of the module type. */

@@ -1,7 +1,7 @@
 /** Tests for capability detection and deploy form validation. */
 import { expect, test } from "vitest";
-import { mistakesOf, nameOf, type Settings } from "./manifest";
-import { canServe, capabilitiesOf, type Module, mergeContainers, type RunningContainer } from "./module";
+import { nameFromFile, type Settings, validateSettings } from "./manifest";
+import { canServe, getCapabilities, type Module, mergeContainers, type RunningContainer } from "./module";
 
 test.each([
   ["wasi:http/types@0.2.3", "basics"],
@@ -15,13 +15,13 @@ test.each([
   ["wasi_snapshot_preview1.fd_write", "basics"],
   ["env.path_open", undefined],
 ])("%s belongs to %s", (name, id) => {
-  const { capabilities, unknown } = capabilitiesOf([name]);
+  const { capabilities, unknown } = getCapabilities([name]);
   expect(capabilities.find(({ imports }) => imports.length > 0)?.id).toBe(id);
   expect(unknown).toEqual(id ? [] : [name]);
 });
 
 test("does not report the network as inaccessible for a module that accepts connections", () => {
-  const ids = (name: string) => capabilitiesOf([name]).capabilities.map(({ id }) => id);
+  const ids = (name: string) => getCapabilities([name]).capabilities.map(({ id }) => id);
   expect(ids("wasi_snapshot_preview1.sock_accept")).not.toContain("sockets");
   expect(ids("wasi_snapshot_preview1.fd_write")).toContain("sockets");
 });
@@ -44,10 +44,10 @@ test("merges container statistics by module", () => {
 });
 
 test("derives the application name from the file name", () => {
-  expect(["My_App.wasm", "-shop (1).component.wasm"].map(nameOf)).toEqual(["my-app", "shop--1"]);
+  expect(["My_App.wasm", "-shop (1).component.wasm"].map(nameFromFile)).toEqual(["my-app", "shop--1"]);
 });
 
-const GOOD: Settings = {
+const VALID_SETTINGS: Settings = {
   name: "a",
   namespace: "b",
   hosts: "a.test, *.b.test",
@@ -68,8 +68,8 @@ test.each([
   { replicas: "2" },
   { idleTime: "5" },
 ])("validates settings %j", (change) => {
-  const mistakes = Object.entries(mistakesOf({ ...GOOD, ...change })).filter(([, message]) => message);
-  expect(mistakes.map(([field]) => field)).toEqual(Object.keys(change));
+  const errors = Object.entries(validateSettings({ ...VALID_SETTINGS, ...change })).filter(([, message]) => message);
+  expect(errors.map(([field]) => field)).toEqual(Object.keys(change));
 });
 
 test.each([

@@ -4,14 +4,14 @@ import { Badge, Button, Dialog, ErrorNotice } from "../components";
 import type { Change } from "./changes";
 import Diff from "./Diff";
 
-interface ReviewProps {
+interface ReviewDialogProps {
   changes: Change[];
   onApplied: (results: Awaited<ReturnType<Change["apply"]>>[]) => void;
   onClose: () => void;
 }
 
 /** Shows the changes, and applies them in order. */
-export function Review({ changes, onApplied, onClose }: ReviewProps) {
+export function ReviewDialog({ changes, onApplied, onClose }: ReviewDialogProps) {
   const action = useAction();
   const apply = async () => {
     const results = [];

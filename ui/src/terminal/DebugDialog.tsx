@@ -1,7 +1,7 @@
 /** Adds an ephemeral debug container to a pod, like `kubectl debug`. */
 import type { Pod } from "kubernetes-types/core/v1";
 import { useState } from "react";
-import { Confirm } from "../actions/Confirm";
+import { ConfirmDialog } from "../actions/ConfirmDialog";
 import { patch } from "../api/client";
 import { objectPath, PODS } from "../api/resources";
 import type { Stored } from "../api/types";
@@ -9,7 +9,7 @@ import { TextField } from "../components";
 
 const TOOLBOX = "coracle.local/samples/toolbox:latest";
 
-interface DebugProps {
+interface DebugDialogProps {
   pod: Stored<Pod>;
   /** The container to copy volume mounts and environment variables from. */
   container: string;
@@ -18,7 +18,7 @@ interface DebugProps {
 }
 
 /** The debug container runs `sleep` and shells are started with exec, so later sessions can reuse it. */
-export function Debug({ pod, container, onAdded, onClose }: DebugProps) {
+export function DebugDialog({ pod, container, onAdded, onClose }: DebugDialogProps) {
   const [image, setImage] = useState(TOOLBOX);
   const target = pod.spec?.containers.find(({ name }) => name === container) ?? pod.spec?.containers[0];
   const run = async () => {
@@ -34,7 +34,7 @@ export function Debug({ pod, container, onAdded, onClose }: DebugProps) {
     return `Added container ${name}.`;
   };
   return (
-    <Confirm verb="Debug" name={pod.metadata.name} run={run} onClose={onClose}>
+    <ConfirmDialog verb="Debug" name={pod.metadata.name} run={run} onClose={onClose}>
       <p>
         Add an ephemeral container with a shell to this pod. It shares the pod's network and uses the volumes and
         environment of {target?.name}. It runs until the pod terminates.
@@ -46,6 +46,6 @@ export function Debug({ pod, container, onAdded, onClose }: DebugProps) {
         onChange={setImage}
         description="The image must include sh and sleep."
       />
-    </Confirm>
+    </ConfirmDialog>
   );
 }

@@ -3,19 +3,19 @@ import { FitAddon } from "@xterm/addon-fit";
 import type { Terminal } from "@xterm/xterm";
 import { useEffect, useRef, useState } from "react";
 import { Checkbox, Status } from "../components";
-import { persisted, useStore } from "../store";
-import { type Ending, exec, type Target } from "./exec";
+import { persistedStore, useStore } from "../store";
+import { type ExecResult, type ExecTarget, exec } from "./exec";
 import { openTerminal } from "./xterm";
 
 /** Screen reader mode is off by default because it slows output and breaks mobile keyboards. */
-const screenReader = persisted("localStorage", "coracle.screen-reader");
+const screenReader = persistedStore("localStorage", "coracle.screen-reader");
 
 /** Starts a session whenever `target` changes, and disconnects on unmount. */
-export function Screen({ target }: { target: Target }) {
+export function TerminalSession({ target }: { target: ExecTarget }) {
   const host = useRef<HTMLDivElement>(null);
   const [terminal, setTerminal] = useState<Terminal>();
-  const [state, setState] = useState<"connecting" | "open" | Ending>("connecting");
-  const isRead = useStore(screenReader) !== "";
+  const [state, setState] = useState<"connecting" | "open" | ExecResult>("connecting");
+  const screenReaderMode = useStore(screenReader) !== "";
   useEffect(() => {
     if (!host.current) return;
     const opened = openTerminal(host.current);
@@ -30,16 +30,16 @@ export function Screen({ target }: { target: Target }) {
       setState("open");
       opened.focus();
     };
-    const hangUp = exec(target, opened, { onOpen, onEnd: setState });
+    const disconnect = exec(target, opened, { onOpen, onEnd: setState });
     return () => {
-      hangUp();
+      disconnect();
       observer.disconnect();
       opened.dispose();
     };
   }, [target]);
   useEffect(() => {
-    if (terminal) terminal.options.screenReaderMode = isRead;
-  }, [terminal, isRead]);
+    if (terminal) terminal.options.screenReaderMode = screenReaderMode;
+  }, [terminal, screenReaderMode]);
   return (
     <>
       <div className="row terminal-status">
@@ -50,7 +50,7 @@ export function Screen({ target }: { target: Target }) {
           )}
           {typeof state === "object" && <Status tone={state.failed ? "error" : "neutral"}>{state.message}</Status>}
         </span>
-        <Checkbox isSelected={isRead} onChange={(on) => screenReader.set(on ? "on" : "")}>
+        <Checkbox isSelected={screenReaderMode} onChange={(on) => screenReader.set(on ? "on" : "")}>
           Screen reader mode
         </Checkbox>
       </div>

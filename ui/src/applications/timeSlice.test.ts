@@ -1,6 +1,6 @@
 /** Time slicing tests, using a fake clock. */
 import { expect, onTestFinished, test, vi } from "vitest";
-import { sliced } from "./sliced";
+import { timeSlice } from "./timeSlice";
 
 test("yields during a long computation, then processes only the latest input", () => {
   vi.useFakeTimers();
@@ -8,7 +8,7 @@ test("yields during a long computation, then processes only the latest input", (
   vi.spyOn(performance, "now").mockImplementation(() => clockMs);
   onTestFinished(() => void vi.useRealTimers());
   const results: number[] = [];
-  const submit = sliced(
+  const submit = timeSlice(
     function* (steps: number) {
       for (let step = 0; step < steps; step++) {
         clockMs += 1;

@@ -16,13 +16,13 @@ import { parseDocuments } from "./yaml";
 type SchemaFinder = (apiVersion: unknown, kind: unknown) => Promise<Schema | undefined>;
 
 /** Creates the extensions for one editor. Schemas are loaded per editor to pick up newly created CRDs. */
-export function assistance(): Extension {
+export function schemaExtensions(): Extension {
   const find = schemaFinder();
   return [
     autocompletion({ override: [(context) => complete(context, find)], icons: false, interactionDelay: 0 }),
     linter((view) => diagnose(view.state.doc.toString(), find), { delay: 300 }),
     lintGutter(),
-    hoverTooltip((view, offset) => explain(view, offset, find)),
+    hoverTooltip((view, offset) => fieldTooltip(view, offset, find)),
   ];
 }
 
@@ -74,13 +74,13 @@ async function complete(context: CompletionContext, find: SchemaFinder): Promise
             detail: field.type,
             info: field.description,
             boost: schema?.required?.includes(name) ? 1 : 0,
-            apply: hasColon ? name : name + opening(field, position.indent),
+            apply: hasColon ? name : name + keySuffix(field, position.indent),
           }));
   return { from: context.pos - position.word.length, options, validFor: /^[\w./-]*$/ };
 }
 
 /** Returns the text to insert between a completed key and its value. */
-function opening({ type }: Schema, indent: number): string {
+function keySuffix({ type }: Schema, indent: number): string {
   const nextLine = `:\n${" ".repeat(indent + 2)}`;
   if (type === "array") return `${nextLine}- `;
   return type === "object" ? nextLine : ": ";
@@ -102,7 +102,7 @@ async function diagnose(text: string, find: SchemaFinder): Promise<Diagnostic[]>
   return diagnostics;
 }
 
-async function explain({ state }: EditorView, offset: number, find: SchemaFinder): Promise<Tooltip | null> {
+async function fieldTooltip({ state }: EditorView, offset: number, find: SchemaFinder): Promise<Tooltip | null> {
   const word = state.wordAt(offset);
   const position = word && state.sliceDoc(word.to, word.to + 1) === ":" && positionAt(state.doc.toString(), word.to);
   if (!position) return null;

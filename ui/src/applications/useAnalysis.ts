@@ -3,7 +3,7 @@ import { useEffect, useMemo, useState } from "react";
 import { useCan } from "../api/access";
 import type { ApiError } from "../api/client";
 import { findById, useDiscovery } from "../api/discovery";
-import { type Selection, useList, useWatch } from "../api/hooks";
+import { type ListOptions, useList, useWatch } from "../api/hooks";
 import * as resources from "../api/resources";
 import type {
   Claim,
@@ -17,28 +17,28 @@ import type {
   Service,
   Workload,
 } from "../diagnosis/objects";
-import { surveyedLists } from "./lists";
-import { useSliced } from "./sliced";
-import { type Inventory, type Survey, survey } from "./survey";
+import { type Analysis, analyze, type Inventory } from "./analysis";
+import { useTimeSliced } from "./timeSlice";
+import { inventoryWatchSpecs } from "./watchSpecs";
 
 /** Refresh interval for time-dependent findings, such as certificate expiry. */
 const CLOCK_MS = 5000;
 
 /** The latest analysis and its loading state. */
-export interface LiveSurvey extends Survey {
+export interface AnalysisState extends Analysis {
   inventory: Inventory;
   loading: boolean;
   /** Error from listing pods. Errors from other lists are ignored. */
   error?: ApiError;
 }
 
-const NOT_YET: LiveSurvey = { applications: [], problems: [], inventory: {}, loading: true };
+const INITIAL_STATE: AnalysisState = { applications: [], problems: [], inventory: {}, loading: true };
 
 /** Analyzes the applications in a namespace, or in all namespaces if it is empty. */
-export function useSurvey(namespace: string): LiveSurvey {
+export function useAnalysis(namespace: string): AnalysisState {
   const scope = { namespace };
   const { resources: served } = useDiscovery();
-  const specs = surveyedLists(namespace);
+  const specs = inventoryWatchSpecs(namespace);
   const core = {
     pods: useWatch<Pod>(specs.pods),
     deployments: useWatch<Workload>(specs.deployments),
@@ -61,11 +61,11 @@ export function useSurvey(namespace: string): LiveSurvey {
     gateways?.some(({ spec }) => spec.listeners.some(({ tls }) => tls));
   const loading = Object.values(core).some((list) => list.loading);
   const inventory: Inventory = {
-    ...Object.fromEntries(Object.entries(core).map(([name, list]) => [name, known<unknown>(list)])),
+    ...Object.fromEntries(Object.entries(core).map(([name, list]) => [name, loadedItems<unknown>(list)])),
     httpRoutes,
     gateways,
-    claims: known(useWatch<Claim>(specs.claims)),
-    warnings: known(useWatch<Event>(specs.warnings)),
+    claims: loadedItems(useWatch<Claim>(specs.claims)),
+    warnings: loadedItems(useWatch<Event>(specs.warnings)),
     secrets: useIfAllowed<Secret>(hasTls ? resources.SECRETS : undefined, {
       namespace,
       fieldSelector: "type=kubernetes.io/tls",
@@ -81,21 +81,21 @@ export function useSurvey(namespace: string): LiveSurvey {
     () => ({ namespace, inventory: loading ? {} : inventory, now, loading }),
     [...lists, namespace, now, loading],
   );
-  const result = useSliced(input, function* (input) {
-    return { ...input, ...(yield* survey(input.inventory, input.now)) };
+  const result = useTimeSliced(input, function* (input) {
+    return { ...input, ...(yield* analyze(input.inventory, input.now)) };
   });
-  return { ...(result?.namespace === namespace ? result : NOT_YET), error };
+  return { ...(result?.namespace === namespace ? result : INITIAL_STATE), error };
 }
 
 /** Watches a resource only if the user can list it, which avoids 403 errors for commonly restricted resources. */
-function useIfAllowed<T>(resource: resources.Resource | undefined, selection: Selection) {
+function useIfAllowed<T>(resource: resources.Resource | undefined, selection: ListOptions) {
   const isAllowed = useCan("list", resource ?? resources.PODS, { namespace: selection.namespace || undefined });
   const list = useList<T>(isAllowed ? resource : undefined, selection);
-  return isAllowed && resource ? known(list) : undefined;
+  return isAllowed && resource ? loadedItems(list) : undefined;
 }
 
 /** Returns the items once loaded. Keeps stale items while the server is unreachable. */
-function known<T>(list: { items: readonly T[]; loading: boolean; error?: ApiError }): readonly T[] | undefined {
+function loadedItems<T>(list: { items: readonly T[]; loading: boolean; error?: ApiError }): readonly T[] | undefined {
   return list.loading || (list.error && list.items.length === 0) ? undefined : list.items;
 }
 

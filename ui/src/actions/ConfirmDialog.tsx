@@ -9,7 +9,7 @@ export interface ActionProps extends ObjectProps {
   onClose: () => void;
 }
 
-interface ConfirmProps {
+interface ConfirmDialogProps {
   /** The submit button label, also used as the title prefix. */
   verb: string;
   name: string;
@@ -23,7 +23,7 @@ interface ConfirmProps {
 }
 
 /** A dialog that runs an action when the user confirms it. */
-export function Confirm({ verb, name, danger, wide, isDisabled, run, onClose, children }: ConfirmProps) {
+export function ConfirmDialog({ verb, name, danger, wide, isDisabled, run, onClose, children }: ConfirmDialogProps) {
   const action = useAction();
   const submit = async () => {
     toast(await run());

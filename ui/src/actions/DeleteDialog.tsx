@@ -7,14 +7,14 @@ import { listRoute, objectPath, resourceId } from "../api/resources";
 import { Checkbox, Notice, TextField } from "../components";
 import { pluralTitle } from "../lists/columns";
 import type { ObjectProps } from "../objects/tabs";
-import { collectedWith, type Member } from "../related/ownership";
+import { cascadingDeletions, type GraphObject } from "../related/ownership";
 import { scan } from "../related/scan";
-import { Affected } from "./Affected";
-import { type ActionProps, Confirm } from "./Confirm";
+import { AffectedObjects } from "./AffectedObjects";
+import { type ActionProps, ConfirmDialog } from "./ConfirmDialog";
 
-const DEFINITIONS = "customresourcedefinitions.apiextensions.k8s.io";
+const CRD_RESOURCE = "customresourcedefinitions.apiextensions.k8s.io";
 /** Maximum number of names listed per kind. */
-const NAMES_MAX = 4;
+const MAX_NAMES = 4;
 
 /** Side effects of deletion that owner references do not reveal. */
 const WARNINGS: Record<string, string> = {
@@ -23,15 +23,15 @@ const WARNINGS: Record<string, string> = {
 };
 
 /** Deleting a namespace or CRD deletes all of its objects, so the user must type its name to confirm. */
-export function Delete({ resource, object, onClose }: ActionProps) {
+export function DeleteDialog({ resource, object, onClose }: ActionProps) {
   const [, navigate] = useLocation();
   const { name, uid, ownerReferences } = object.metadata;
   const id = resourceId(resource);
-  const holdsOthers = id === "namespaces" || id === DEFINITIONS;
-  const along = useAsync(uid, () => goesAlong({ resource, object }));
-  const members = along.value?.members ?? [];
+  const requiresName = id === "namespaces" || id === CRD_RESOURCE;
+  const dependents = useAsync(uid, () => findDependents({ resource, object }));
+  const members = dependents.value?.members ?? [];
   const [orphan, setOrphan] = useState(false);
-  const [typed, setTyped] = useState("");
+  const [input, setInput] = useState("");
   const controller = ownerReferences?.find((owner) => owner.controller);
   const run = async () => {
     const body = { propagationPolicy: orphan ? "Orphan" : "Background", preconditions: { uid } };
@@ -40,22 +40,22 @@ export function Delete({ resource, object, onClose }: ActionProps) {
     return `${name} is being deleted.`;
   };
   return (
-    <Confirm
+    <ConfirmDialog
       verb="Delete"
       name={name}
       danger
-      isDisabled={along.loading || (holdsOthers && typed !== name)}
+      isDisabled={dependents.loading || (requiresName && input !== name)}
       run={run}
       onClose={onClose}
     >
       <p role="status">
-        This {resource.kind} will be permanently deleted. {along.loading && "Checking for dependents…"}
-        {along.value && members.length === 0 && !WARNINGS[id] && "It has no dependents."}
+        This {resource.kind} will be permanently deleted. {dependents.loading && "Checking for dependents…"}
+        {dependents.value && members.length === 0 && !WARNINGS[id] && "It has no dependents."}
         {members.length > 0 &&
           (orphan ? "These dependents will be orphaned:" : "These dependents will also be deleted:")}
       </p>
-      {members.length > 0 && <Affected label="Dependents" entries={byKind(members)} />}
-      {(along.error || along.value?.incomplete) && (
+      {members.length > 0 && <AffectedObjects label="Dependents" entries={byKind(members)} />}
+      {(dependents.error || dependents.value?.incomplete) && (
         <p className="muted">This list may be incomplete because some resource types could not be listed.</p>
       )}
       {WARNINGS[id] && <Notice tone="warn">{WARNINGS[id]}</Notice>}
@@ -64,31 +64,31 @@ export function Delete({ resource, object, onClose }: ActionProps) {
           The {controller.kind} {controller.name} may create a replacement.
         </Notice>
       )}
-      {members.length > 0 && !holdsOthers && (
+      {members.length > 0 && !requiresName && (
         <Checkbox isSelected={orphan} onChange={setOrphan}>
           Keep dependents
         </Checkbox>
       )}
-      {holdsOthers && (
-        <TextField label={`Type ${name} to confirm`} value={typed} onChange={setTyped} autoComplete="off" />
+      {requiresName && (
+        <TextField label={`Type ${name} to confirm`} value={input} onChange={setInput} autoComplete="off" />
       )}
-    </Confirm>
+    </ConfirmDialog>
   );
 }
 
-async function goesAlong({ resource, object: { metadata } }: ObjectProps) {
+async function findDependents({ resource, object: { metadata } }: ObjectProps) {
   if (resourceId(resource) === "namespaces") return scan(metadata.name);
   // A CRD's name is the ID of the resource it defines.
-  if (resourceId(resource) === DEFINITIONS) return scan(undefined, (kind) => resourceId(kind) === metadata.name);
+  if (resourceId(resource) === CRD_RESOURCE) return scan(undefined, (kind) => resourceId(kind) === metadata.name);
   const { members, incomplete } = await scan(metadata.namespace);
-  return { members: collectedWith(metadata.uid, members), incomplete };
+  return { members: cascadingDeletions(metadata.uid, members), incomplete };
 }
 
-function byKind(members: Member[]): [string, string][] {
+function byKind(members: GraphObject[]): [string, string][] {
   return [...new Set(members.map(({ resource }) => resource))].flatMap((resource): [string, string][] => {
     if (!resource) return [];
     const names = members.filter((member) => member.resource === resource).map(({ metadata }) => metadata.name);
-    const listed = names.slice(0, NAMES_MAX).join(", ") + (names.length > NAMES_MAX ? ", …" : "");
+    const listed = names.slice(0, MAX_NAMES).join(", ") + (names.length > MAX_NAMES ? ", …" : "");
     return [[`${names.length} ${names.length === 1 ? resource.kind : pluralTitle(resource)}`, listed]];
   });
 }

@@ -4,13 +4,13 @@ import { Store, useStore } from "../store";
 import { Loading } from "./notices";
 
 /** Like `React.lazy`, with a built-in fallback and a `preload` method. */
-export function deferred<P extends object>(
+export function lazyComponent<P extends object>(
   load: () => Promise<{ default: ComponentType<P> }>,
   fallback: ReactNode = <Loading />,
 ) {
   const loaded = new Store<{ default?: ComponentType<P>; error?: unknown }>({});
   const preload = () => void load().then(loaded.set, (error) => loaded.set({ error }));
-  function Deferred(props: P) {
+  function LazyComponent(props: P) {
     const { default: Component, error } = useStore(loaded);
     useEffect(() => {
       if (!Component) preload();
@@ -18,5 +18,5 @@ export function deferred<P extends object>(
     if (error) throw error;
     return Component ? <Component {...props} /> : fallback;
   }
-  return Object.assign(Deferred, { preload });
+  return Object.assign(LazyComponent, { preload });
 }

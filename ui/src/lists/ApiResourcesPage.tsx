@@ -5,15 +5,15 @@ import { useEffect, useState } from "react";
 import { Link } from "wouter";
 import { refreshDiscovery, useDiscovery } from "../api/discovery";
 import { listRoute } from "../api/resources";
-import { Card, Empty, ErrorNotice, Loading, Page, SearchField } from "../components";
+import { Card, EmptyState, ErrorNotice, Loading, Page, SearchField } from "../components";
 import { pluralTitle } from "./columns";
 
 /** The route `/r`. */
-export function KindsPage() {
+export function ApiResourcesPage() {
   const { resources, loading, error } = useDiscovery();
   const [filter, setFilter] = useState("");
   useEffect(() => void refreshDiscovery(), []);
-  const shown = resources.filter(({ plural, group, shortNames }) =>
+  const visible = resources.filter(({ plural, group, shortNames }) =>
     `${plural}.${group} ${shortNames.join(" ")}`.includes(filter.trim().toLowerCase()),
   );
   return (
@@ -23,11 +23,11 @@ export function KindsPage() {
         <SearchField label="Filter resources" value={filter} onChange={setFilter} />
       </div>
       {loading && <Loading />}
-      {filter && shown.length === 0 && <Empty icon={SearchX} title="No results match the filter" />}
+      {filter && visible.length === 0 && <EmptyState icon={SearchX} title="No results match the filter" />}
       <div className="kinds">
-        {[...new Set(shown.map(({ group }) => group))].map((group) => (
+        {[...new Set(visible.map(({ group }) => group))].map((group) => (
           <Card key={group} title={group || "Core"}>
-            {shown
+            {visible
               .filter((resource) => resource.group === group)
               .map((resource) => (
                 <Link key={resource.plural} href={listRoute(resource)}>

@@ -2,10 +2,10 @@
 import { expect, test } from "vitest";
 import type { Gateway, HttpRoute, Ingress, Node, Pod, Service, Workload } from "../diagnosis/objects";
 import { NOW, object, podSpec } from "../diagnosis/testing";
-import { waysOfHttpRoute, waysOfIngress } from "./addresses";
-import { type Application, IDLE_TIME, podNameMatcher, stateOf, updatedPod } from "./application";
-import { capacityOf } from "./capacity";
-import { type Inventory, survey } from "./survey";
+import { httpRouteTargets, ingressTargets } from "./addresses";
+import { analyze, type Inventory } from "./analysis";
+import { type Application, applicationState, IDLE_TIME_ANNOTATION, podNameMatcher, updatedPod } from "./application";
+import { nodeCapacities } from "./capacity";
 
 const template = { metadata: { labels: { app: "web" } }, spec: podSpec() };
 const READY = { conditions: [{ type: "Ready", status: "True" }] };
@@ -28,10 +28,10 @@ const ingress = (host: string, path = "/", spec: object = {}) =>
     spec: { rules: [{ host, http: { paths: [{ path, backend }] } }], ...spec },
     status: { loadBalancer: { ingress: [{ ip: "10.0.0.1", ports: [{ port: 8080 }, { port: 443 }] }] } },
   });
-const only = (inventory: Inventory) => surveyed(inventory).applications[0] as Application;
+const firstApplication = (inventory: Inventory) => runAnalysis(inventory).applications[0] as Application;
 
-function surveyed(inventory: Inventory) {
-  const steps = survey(inventory, NOW);
+function runAnalysis(inventory: Inventory) {
+  const steps = analyze(inventory, NOW);
   let step = steps.next();
   while (!step.done) step = steps.next();
   return step.value;
@@ -41,13 +41,13 @@ test("does not treat a pod with the same image but old settings as updated", () 
   const current = replica(READY);
   const old = replica(READY);
   old.spec.containers = old.spec.containers.map((container) => ({ ...container, ports: [{ containerPort: 81 }] }));
-  expect(updatedPod(only({ deployments: [deployment(1)], pods: [old] }))).toBeUndefined();
-  expect(updatedPod(only({ deployments: [deployment(1)], pods: [old, current] }))).toBe(current);
+  expect(updatedPod(firstApplication({ deployments: [deployment(1)], pods: [old] }))).toBeUndefined();
+  expect(updatedPod(firstApplication({ deployments: [deployment(1)], pods: [old, current] }))).toBe(current);
 });
 
 test("groups pods by top-level owner", () => {
   const pod = (name: string, metadata: object) => object<Pod>(name, { spec: podSpec() }, metadata);
-  const { applications } = surveyed({
+  const { applications } = runAnalysis({
     deployments: [deployment(1)],
     cronJobs: [object("nightly", { spec: { jobTemplate: { spec: { template } } } })],
     jobs: [object("nightly-1", { spec: { template } }, ownedBy("CronJob", "nightly"))],
@@ -69,7 +69,7 @@ test("groups pods by top-level owner", () => {
   ]);
 });
 
-const sleepy = { annotations: { [IDLE_TIME]: "5m" } };
+const scaleToZero = { annotations: { [IDLE_TIME_ANNOTATION]: "5m" } };
 test.each([
   ["Running", deployment(1), [READY]],
   ["Starting", deployment(2), [READY, {}]],
@@ -77,27 +77,29 @@ test.each([
   ["Degraded", deployment(1), [READY, BROKEN]],
   ["Failing", deployment(1), [BROKEN]],
   ["Stopped", deployment(0), []],
-  ["Idle", deployment(0, sleepy), []],
-  ["Activating", deployment(1, sleepy), [{}]],
+  ["Idle", deployment(0, scaleToZero), []],
+  ["Activating", deployment(1, scaleToZero), [{}]],
 ])("%s", (label, workload, statuses) => {
-  expect(stateOf(only({ deployments: [workload], pods: statuses.map(replica) })).label).toBe(label);
+  expect(applicationState(firstApplication({ deployments: [workload], pods: statuses.map(replica) })).label).toBe(
+    label,
+  );
 });
 
 test("an application scaled to zero keeps its Service and addresses", () => {
   const inventory = { deployments: [deployment(0)], pods: [], services: [service], ingresses: [ingress("a.test")] };
-  expect(only(inventory).addresses.map(({ text }) => text)).toEqual(["a.test:8080", "web.shop.svc:80"]);
-  expect(surveyed(inventory).problems).toEqual([]);
+  expect(firstApplication(inventory).addresses.map(({ text }) => text)).toEqual(["a.test:8080", "web.shop.svc:80"]);
+  expect(runAnalysis(inventory).problems).toEqual([]);
 });
 
 test("reports an unmatched Service selector only when pods are loaded", () => {
-  expect(surveyed({ services: [service], deployments: [], pods: [] }).problems).toHaveLength(1);
-  expect(surveyed({ services: [service], deployments: [] }).problems).toHaveLength(0);
+  expect(runAnalysis({ services: [service], deployments: [], pods: [] }).problems).toHaveLength(1);
+  expect(runAnalysis({ services: [service], deployments: [] }).problems).toHaveLength(0);
 });
 
 test("reports an unreachable node once, with all affected applications", () => {
   const nodes = [object<Node>("a", { status: { conditions: [{ type: "Ready", status: "Unknown" }] } })];
   const pods = ["x", "y"].map((name) => object<Pod>(name, { spec: podSpec({}, { nodeName: "a" }) }));
-  expect(surveyed({ nodes, pods }).problems).toMatchObject([
+  expect(runAnalysis({ nodes, pods }).problems).toMatchObject([
     { title: "Node not ready", applications: [{ name: "x" }, { name: "y" }] },
   ]);
 });
@@ -109,7 +111,7 @@ test.each([
   [ingress("*.test"), undefined],
   [ingress("evil@a.test"), undefined],
 ])("computes the Ingress URL %#", (route, url) => {
-  expect(waysOfIngress(route)[0]?.address?.url).toBe(url);
+  expect(ingressTargets(route)[0]?.address?.url).toBe(url);
 });
 
 test("derives HTTPRoute addresses from listeners with matching hostnames", () => {
@@ -122,16 +124,16 @@ test("derives HTTPRoute addresses from listeners with matching hostnames", () =>
     hostnames: ["a.test"],
     rules: [{ backendRefs: [{ name: "web" }] }],
   };
-  const ways = waysOfHttpRoute(
+  const targets = httpRouteTargets(
     object<HttpRoute>("web", { spec }),
     new Map([["edge/gateway", object<Gateway>("gateway", { spec: { listeners } })]]),
   );
-  expect(ways).toMatchObject([{ service: "shop/web", address: { url: "https://a.test:8443/" } }]);
+  expect(targets).toMatchObject([{ service: "shop/web", address: { url: "https://a.test:8443/" } }]);
 });
 
 test("matches deleted pods by name", () => {
   const names = ["web-b2c4d-bbbbb", "web-admin-b2c4d", "web-api-b2c4d-bbbbb", "web"];
-  expect(names.filter(podNameMatcher(only({ deployments: [deployment(0)] })))).toEqual(["web-b2c4d-bbbbb"]);
+  expect(names.filter(podNameMatcher(firstApplication({ deployments: [deployment(0)] })))).toEqual(["web-b2c4d-bbbbb"]);
 });
 
 test("used node capacity is the greater of requests and usage", () => {
@@ -142,12 +144,12 @@ test("used node capacity is the greater of requests and usage", () => {
     initContainers: [{ ...requests("250m"), restartPolicy: "Always" }, requests("1")],
   });
   const pods = [{}, { phase: "Succeeded" }].map((status) => object<Pod>("p", { spec, status }));
-  expect(capacityOf([node], pods, new Map([["a", { cpu: 0.1, memory: 5000 }]]))).toEqual([
+  expect(nodeCapacities([node], pods, new Map([["a", { cpu: 0.1, memory: 5000 }]]))).toEqual([
     {
       name: "a",
       state: "Ready",
       allocatable: { cpu: 2, memory: 2 ** 30, pods: 110 },
-      taken: { cpu: 1.25, memory: 5000, pods: 1 },
+      used: { cpu: 1.25, memory: 5000, pods: 1 },
     },
   ]);
 });

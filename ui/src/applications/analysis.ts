@@ -9,26 +9,26 @@ import { diagnoseNode } from "../diagnosis/nodes";
 import {
   type Claim,
   type Event,
+  eventTimestamp,
   type Gateway,
   type HttpRoute,
   type Ingress,
   keyOf,
+  matchesSelector,
   type Node,
   type Pod,
   type PodTemplate,
   type Secret,
   type Service,
-  selects,
-  timeOf,
   type Workload,
 } from "../diagnosis/objects";
 import { diagnoseGateway, diagnoseHttpRoute, diagnoseIngress, diagnoseService } from "../diagnosis/routes";
 import { diagnoseClaim } from "../diagnosis/volumes";
 import { diagnosePods, diagnoseWorkload } from "../diagnosis/workloads";
-import { addressesOfService, type Way, waysOfHttpRoute, waysOfIngress } from "./addresses";
+import { httpRouteTargets, ingressTargets, type RouteTarget, serviceAddresses } from "./addresses";
 import { type Application, applicationKey, desiredPods } from "./application";
-import { memoized } from "./memoized";
-import type { Steps } from "./sliced";
+import { memoize } from "./memoize";
+import type { Steps } from "./timeSlice";
 
 /** The objects to analyze. An undefined list means unknown, not empty. */
 export interface Inventory {
@@ -55,7 +55,7 @@ export interface Problem extends Finding {
 }
 
 /** The applications and problems found in an inventory. */
-export interface Survey {
+export interface Analysis {
   applications: Application[];
   /** Sorted with errors first. */
   problems: Problem[];
@@ -64,7 +64,7 @@ export interface Survey {
 /** Pods are processed in batches because grouping one pod is cheaper than reading the clock. */
 const PODS_PER_STEP = 100;
 /** Maximum number of Services that get a selector suggestion. Each suggestion scans the namespace's applications. */
-const GUESSES_MAX = 20;
+const MAX_SUGGESTIONS = 20;
 
 const WORKLOADS = [
   ["deployments", "apps/v1", "Deployment"],
@@ -75,16 +75,16 @@ const WORKLOADS = [
 ] as const;
 
 /** Groups and diagnoses the objects of an inventory at the time `now`. */
-export function* survey(inventory: Inventory, now: number): Steps<Survey> {
-  const context = contextOf(inventory, now);
+export function* analyze(inventory: Inventory, now: number): Steps<Analysis> {
+  const context = buildContext(inventory, now);
   const applications = yield* group(inventory);
   const problems = new Map<string, Problem>();
-  const report: Report = (findings, sufferers) => {
+  const report: Report = (findings, affected) => {
     for (const finding of findings) {
       const key = problemKey(finding);
       const problem = problems.get(key) ?? { ...finding, applications: [] };
       problems.set(key, problem);
-      for (const application of sufferers) {
+      for (const application of affected) {
         if (application.findings.includes(problem)) continue;
         problem.applications.push(application.object);
         application.findings.push(problem);
@@ -93,8 +93,8 @@ export function* survey(inventory: Inventory, now: number): Steps<Survey> {
   };
   for (const application of applications) yield report(diagnose(application, context), [application]);
   yield* linkRoutes(inventory, yield* linkServices(inventory, applications, report), context, report);
-  for (const claim of inventory.claims ?? []) yield report(listOf(diagnoseClaim(claim, context)), []);
-  for (const node of inventory.nodes ?? []) report(listOf(diagnoseNode(node)), []);
+  for (const claim of inventory.claims ?? []) yield report(toArray(diagnoseClaim(claim, context)), []);
+  for (const node of inventory.nodes ?? []) report(toArray(diagnoseNode(node)), []);
   const order = (problem: Problem) =>
     `${problem.severity} ${problem.object.namespace ?? ""} ${(problem.applications[0] ?? problem.object).name}`;
   return { applications, problems: [...problems.values()].sort((a, b) => (order(a) < order(b) ? -1 : 1)) };
@@ -105,7 +105,7 @@ export function problemKey({ object, field, title }: Finding): string {
   return `${applicationKey(object)} ${field} ${title}`;
 }
 
-type Report = (findings: Finding[], sufferers: Iterable<Application>) => void;
+type Report = (findings: Finding[], affected: Iterable<Application>) => void;
 
 function diagnose(application: Application, context: Context): Finding[] {
   const { object, workload, pods, origin } = application;
@@ -161,7 +161,7 @@ function* group(inventory: Inventory): Steps<Application[]> {
 }
 
 /** Finds a pod's owner. Deployment names are derived from ReplicaSet names, which avoids watching ReplicaSets. */
-const ownerOf = memoized((pod: Pod) => {
+const ownerOf = memoize((pod: Pod) => {
   const { namespace, labels } = pod.metadata;
   const controller = controllerOf(pod);
   const suffix = `-${labels?.["pod-template-hash"]}`;
@@ -191,30 +191,30 @@ function* linkServices(
   }
   const nodeAddress = inventory.nodes?.[0]?.status?.addresses?.find(({ type }) => type.endsWith("IP"))?.address;
   const backends = new Map<string, Application[]>();
-  let guesses = 0;
+  let suggestions = 0;
   for (const service of inventory.services ?? []) {
     yield;
     const { namespace = "", annotations } = service.metadata;
     const { selector = {} } = service.spec;
     const candidates = Object.entries(selector).map((label) => byLabel.get(`${namespace} ${label}`) ?? []);
     if (candidates.length === 0) continue;
-    const neighbors = byNamespace.get(namespace) ?? [];
+    const siblings = byNamespace.get(namespace) ?? [];
     const fewest = candidates.reduce((a, b) => (b.length < a.length ? b : a));
-    let selected = fewest.filter(({ template }) => selects(selector, template.metadata?.labels));
+    let selected = fewest.filter(({ template }) => matchesSelector(selector, template.metadata?.labels));
     // Fall back to pod labels, because controllers add labels that are not in the template.
     if (selected.length === 0)
-      selected = neighbors.filter(({ pods }) => pods.some((pod) => selects(selector, pod.metadata.labels)));
+      selected = siblings.filter(({ pods }) => pods.some((pod) => matchesSelector(selector, pod.metadata.labels)));
     backends.set(keyOf(service), selected);
     for (const application of selected) {
       application.services.push(service);
-      application.addresses.push(...addressesOfService(service, nodeAddress));
+      application.addresses.push(...serviceAddresses(service, nodeAddress));
     }
     // A custom resource scaled to zero has no pods or known template, but its Service is annotated.
-    const isInDoubt =
+    const isUncertain =
       !inventory.pods || !inventory.deployments || annotations?.["scale.coracle.dev/activation"] !== undefined;
-    if (selected.length === 0 && isInDoubt) continue;
+    if (selected.length === 0 && isUncertain) continue;
     const others = () =>
-      guesses++ < GUESSES_MAX ? neighbors.map(({ template }) => template.metadata?.labels ?? {}) : [];
+      suggestions++ < MAX_SUGGESTIONS ? siblings.map(({ template }) => template.metadata?.labels ?? {}) : [];
     const templates = selected.map(({ template }) => template);
     report(diagnoseService(service, templates, others), selected);
   }
@@ -227,9 +227,9 @@ function* linkRoutes(
   context: Context,
   report: Report,
 ): Steps<void> {
-  const link = (ways: Way[], findings: Finding[]) => {
+  const link = (targets: RouteTarget[], findings: Finding[]) => {
     const reached = new Set<Application>();
-    for (const { service, via, address } of ways.toReversed()) {
+    for (const { service, via, address } of targets.toReversed()) {
       for (const application of backends.get(service) ?? []) {
         if (!reached.has(application)) application.routes.push(via);
         reached.add(application);
@@ -241,17 +241,18 @@ function* linkRoutes(
     report(findings, reached);
   };
   const gateways = byKey(inventory.gateways ?? []);
-  for (const ingress of inventory.ingresses ?? []) yield link(waysOf(ingress), diagnoseIngress(ingress, context));
+  for (const ingress of inventory.ingresses ?? [])
+    yield link(cachedIngressTargets(ingress), diagnoseIngress(ingress, context));
   for (const route of inventory.httpRoutes ?? [])
-    yield link(waysOfHttpRoute(route, gateways), diagnoseHttpRoute(route));
+    yield link(httpRouteTargets(route, gateways), diagnoseHttpRoute(route));
   for (const gateway of gateways.values()) report(diagnoseGateway(gateway, context), []);
 }
 
-const waysOf = memoized(waysOfIngress);
+const cachedIngressTargets = memoize(ingressTargets);
 
 const NONE: never[] = [];
 
-function contextOf(inventory: Inventory, now: number): Context {
+function buildContext(inventory: Inventory, now: number): Context {
   const warnings = warningsByUid(inventory.warnings ?? NONE);
   return {
     now,
@@ -263,22 +264,22 @@ function contextOf(inventory: Inventory, now: number): Context {
   };
 }
 
-const warningsByUid = memoized((warnings: readonly Event[]) => {
+const warningsByUid = memoize((warnings: readonly Event[]) => {
   const byUid = new Map<string, Event[]>();
   for (const event of warnings) append(byUid, event.involvedObject.uid ?? "", event);
   // Timestamps have one-second resolution. On a tie, treat the later list entry as newer.
-  for (const events of byUid.values()) events.reverse().sort((a, b) => timeOf(b) - timeOf(a));
+  for (const events of byUid.values()) events.reverse().sort((a, b) => eventTimestamp(b) - eventTimestamp(a));
   return byUid;
 });
 
-const nodesByName = memoized((nodes: readonly Node[]) => new Map(nodes.map((node) => [node.metadata.name, node])));
+const nodesByName = memoize((nodes: readonly Node[]) => new Map(nodes.map((node) => [node.metadata.name, node])));
 
-const certificatesOf = memoized(
+const certificatesOf = memoize(
   (secrets: readonly Secret[]) =>
     new Map<string, Certificate | null>(secrets.map((it) => [keyOf(it), parseCertificate(it.data?.["tls.crt"])])),
 );
 
-const indexed = memoized((objects: readonly KubeObject[]) => new Map(objects.map((object) => [keyOf(object), object])));
+const indexed = memoize((objects: readonly KubeObject[]) => new Map(objects.map((object) => [keyOf(object), object])));
 
 function byKey<T extends KubeObject>(objects: readonly T[]): ReadonlyMap<string, T> {
   return indexed(objects) as Map<string, T>;
@@ -294,6 +295,6 @@ function append<T>(map: Map<string, T[]>, key: string, value: T): void {
   else map.set(key, [value]);
 }
 
-function listOf(finding: Finding | undefined): Finding[] {
+function toArray(finding: Finding | undefined): Finding[] {
   return finding ? [finding] : [];
 }

@@ -3,7 +3,7 @@ import { watchSpec } from "../api/hooks";
 import * as resources from "../api/resources";
 
 /** Returns the watch specs for a namespace, or for all namespaces if it is empty. */
-export function surveyedLists(namespace: string) {
+export function inventoryWatchSpecs(namespace: string) {
   const list = (resource: resources.Resource, fieldSelector?: string) =>
     watchSpec(resource, "objects", { namespace, fieldSelector });
   return {

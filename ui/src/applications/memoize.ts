@@ -1,7 +1,7 @@
 /** Memoization by object identity, which watches preserve for unchanged objects. */
 
 /** Caches the result of `compute` until its argument is garbage collected. */
-export function memoized<A extends object, R extends object>(compute: (argument: A) => R): (argument: A) => R {
+export function memoize<A extends object, R extends object>(compute: (argument: A) => R): (argument: A) => R {
   const results = new WeakMap<A, R>();
   return (argument) => {
     let result = results.get(argument);

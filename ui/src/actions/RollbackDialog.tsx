@@ -4,24 +4,24 @@ import { useState } from "react";
 import { patch } from "../api/client";
 import { useList } from "../api/hooks";
 import { CONTROLLER_REVISIONS, objectPath, REPLICA_SETS } from "../api/resources";
-import { podsOf } from "../api/selectors";
-import { deferred, ErrorNotice, formatAge, Loading, Select } from "../components";
-import { type ActionProps, Confirm } from "./Confirm";
-import { type Revision, type RevisionHolder, revisionsOf } from "./revisions";
-import { isPaused, Paused } from "./workloads";
+import { podListOptions } from "../api/selectors";
+import { ErrorNotice, formatAge, Loading, lazyComponent, Select } from "../components";
+import { type ActionProps, ConfirmDialog } from "./ConfirmDialog";
+import { getRevisions, type Revision, type RevisionSource } from "./revisions";
+import { isPaused, PausedNotice } from "./workloads";
 
-const Diff = deferred(() => import("../editor/Diff"));
+const Diff = lazyComponent(() => import("../editor/Diff"));
 
 /** Lists previous revisions, newest first, and rolls back to the selected one. */
-export function RollBack({ resource, object, onClose }: ActionProps) {
+export function RollbackDialog({ resource, object, onClose }: ActionProps) {
   const { name, uid } = object.metadata;
-  const holders = useList<RevisionHolder>(
+  const sources = useList<RevisionSource>(
     resource.kind === "Deployment" ? REPLICA_SETS : CONTROLLER_REVISIONS,
-    podsOf(resource, object),
+    podListOptions(resource, object),
   );
-  const earlier = revisionsOf(uid, holders.items).slice(1);
-  const [chosen, setChosen] = useState("");
-  const target = earlier.find(({ number }) => String(number) === chosen) ?? earlier[0];
+  const earlier = getRevisions(uid, sources.items).slice(1);
+  const [selected, setSelected] = useState("");
+  const target = earlier.find(({ number }) => String(number) === selected) ?? earlier[0];
   const run = async () => {
     await patch(objectPath(resource, object), "json", [
       { op: "replace", path: "/spec/template", value: target?.template },
@@ -29,25 +29,32 @@ export function RollBack({ resource, object, onClose }: ActionProps) {
     return `${name} is rolling back to revision ${target?.number}.`;
   };
   return (
-    <Confirm verb="Roll back" name={name} wide isDisabled={!target || isPaused(object)} run={run} onClose={onClose}>
-      <ErrorNotice error={holders.error} action="list revisions" />
-      {holders.loading && <Loading />}
-      {!holders.loading && !holders.error && !target && <p>No previous revisions found.</p>}
+    <ConfirmDialog
+      verb="Roll back"
+      name={name}
+      wide
+      isDisabled={!target || isPaused(object)}
+      run={run}
+      onClose={onClose}
+    >
+      <ErrorNotice error={sources.error} action="list revisions" />
+      {sources.loading && <Loading />}
+      {!sources.loading && !sources.error && !target && <p>No previous revisions found.</p>}
       {target && (
         <>
           <Select
             label="To revision"
             showLabel
             value={String(target.number)}
-            onChange={setChosen}
+            onChange={setSelected}
             options={earlier.map((revision) => ({ id: String(revision.number), label: describe(revision) }))}
           />
 
           <Diff before={(object as Deployment).spec?.template} after={target.template} />
         </>
       )}
-      <Paused object={object} />
-    </Confirm>
+      <PausedNotice object={object} />
+    </ConfirmDialog>
   );
 }
 

@@ -17,27 +17,27 @@ import { justDeployed } from "../wasm/DropTarget";
 import { type Application, applicationKey, isRolledOut, updatedPod } from "./application";
 
 /** Maximum response body length to read and display. */
-const BODY_CHARS_MAX = 4096;
-const ANSWER_MS_MAX = 15_000;
+const MAX_BODY_CHARS = 4096;
+const REQUEST_TIMEOUT_MS = 15_000;
 
 /** The test request form. Sends a request automatically when a newly deployed application becomes ready. */
-export function Answer({ application, service }: { application: Application; service: Service }) {
+export function RequestForm({ application, service }: { application: Application; service: Service }) {
   const { object, workload, pods } = application;
   const isAllowed = useCan("get", PODS, { namespace: object.namespace, subresource: "proxy" });
   const [path, setPath] = useState("/");
   const [sent, setSent] = useState<{ url: string; at: number }>();
-  const answer = useAsync(sent && JSON.stringify(sent), (signal) => ask(sent?.url ?? "", signal));
+  const result = useAsync(sent && JSON.stringify(sent), (signal) => sendRequest(sent?.url ?? "", signal));
   const newest = updatedPod(application);
   const pod = newest ?? pods.find(isPodReady);
   const proxy = pod && proxyPath(pod, service);
   const deployed = useStore(justDeployed);
   const isNew = deployed?.key === applicationKey(object) && (workload?.metadata.generation ?? 0) >= deployed.generation;
-  const isDue = isNew && isAllowed && newest !== undefined && isRolledOut(application);
+  const shouldAutoSend = isNew && isAllowed && newest !== undefined && isRolledOut(application);
   useEffect(() => {
-    if (!isDue) return;
+    if (!shouldAutoSend) return;
     justDeployed.set(undefined);
     setSent({ url: `${proxy}/`, at: Date.now() });
-  }, [isDue, proxy]);
+  }, [shouldAutoSend, proxy]);
   if (!isAllowed) return null;
   const submit = (event: FormEvent) => {
     event.preventDefault();
@@ -45,18 +45,18 @@ export function Answer({ application, service }: { application: Application; ser
     const { pathname, search } = new URL(`http://application/${path.replace(/^\//, "")}`);
     if (proxy) setSent({ url: proxy + pathname + search, at: Date.now() });
   };
-  const { status = 0, milliseconds = 0, type, body } = answer.value ?? {};
+  const { status = 0, milliseconds = 0, type, body } = result.value ?? {};
   return (
     <>
       <form className="request-form" onSubmit={submit}>
         <TextField label="Request path" value={path} onChange={setPath} />
-        <Button type="submit" icon={Send} isDisabled={!proxy} isPending={answer.loading}>
+        <Button type="submit" icon={Send} isDisabled={!proxy} isPending={result.loading}>
           GET
         </Button>
       </form>
-      <ErrorNotice error={answer.error} />
+      <ErrorNotice error={result.error} />
       <div role="status" aria-label="Response" className="response">
-        {answer.value && (
+        {result.value && (
           <>
             <div className="row">
               <Badge tone={status >= 500 ? "error" : status >= 400 ? "warn" : "ok"}>{status || "Redirect"}</Badge>
@@ -76,20 +76,20 @@ function proxyPath(pod: Pod, { spec }: Service): string {
   return `${objectPath(PODS, pod)}:${named?.containerPort ?? target}/proxy`;
 }
 
-async function ask(url: string, signal: AbortSignal) {
-  const began = performance.now();
+async function sendRequest(url: string, signal: AbortSignal) {
+  const startedAt = performance.now();
   const response = await request(url, {
-    foreign: true,
-    signal: AbortSignal.any([signal, AbortSignal.timeout(ANSWER_MS_MAX)]),
+    proxied: true,
+    signal: AbortSignal.any([signal, AbortSignal.timeout(REQUEST_TIMEOUT_MS)]),
   });
-  const milliseconds = performance.now() - began;
+  const milliseconds = performance.now() - startedAt;
   const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
   let body = "";
   // Show the partial body if the response is interrupted or times out.
   const next = () => reader?.read().catch(() => undefined);
   for (let chunk = await next(); chunk?.value; chunk = await next()) {
     body += chunk.value;
-    if (body.length > BODY_CHARS_MAX) break;
+    if (body.length > MAX_BODY_CHARS) break;
   }
   reader?.cancel().catch(() => {});
   const type = response.headers.get("Content-Type");
@@ -97,6 +97,6 @@ async function ask(url: string, signal: AbortSignal) {
     status: response.status,
     milliseconds,
     type,
-    body: body.length > BODY_CHARS_MAX ? `${body.slice(0, BODY_CHARS_MAX)}…` : body,
+    body: body.length > MAX_BODY_CHARS ? `${body.slice(0, MAX_BODY_CHARS)}…` : body,
   };
 }
